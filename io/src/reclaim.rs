@@ -1,5 +1,5 @@
 //! Room that comes back: the tables of the database are rewritten without what was deleted, when
-//! the disk is full or somebody asks, one pass at a time and beside everything else.
+//! that is much, the disk is full or somebody asks, one pass at a time and beside everything else.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -56,7 +56,10 @@ impl Reclaimer {
                 let progress = move |done, of| {
                     show.set(Reclaimed { is_running: true, done, of, completed });
                 };
-                progress(0, 0);
+                // Most looks for much find nothing, and are no pass.
+                if what != Reclaim::Much {
+                    progress(0, 0);
+                }
                 storage.reclaim(what, Arc::new(progress)).await;
                 completed = if what == Reclaim::All { asked } else { completed };
                 signal.set(Reclaimed { is_running: false, completed, ..next.shown() });

@@ -36,7 +36,7 @@ const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// taken again.
 const FULL_PERCENT: u64 = 90;
 const FREE_PERCENT: u64 = 85;
-/// How often the room of what was deleted is wanted back while the disk is full.
+/// How often the room of what was deleted is wanted back: all of it while the disk is full.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How the loops reach the writer, and what it tells all of them.
@@ -80,7 +80,7 @@ pub(crate) struct Writer<S> {
     /// Whether nobody has looked yet how full the disk is.
     is_new: bool,
     reclaimer: Reclaimer,
-    /// When to ask it again, as long as the disk is full.
+    /// When to ask it again.
     reclaim_at: Instant,
 }
 
@@ -255,10 +255,13 @@ impl<S: Storage> Writer<S> {
                 let bound = if self.is_full { FREE_PERCENT } else { FULL_PERCENT };
                 let is_full = used.saturating_mul(100) >= capacity.saturating_mul(bound);
                 self.show(if is_full { DiskSpace::Full } else { DiskSpace::Free });
-                if is_full && now >= self.reclaim_at {
-                    // What was deleted by earlier runs of the node nobody remembers.
-                    let what = if self.is_new { Reclaim::All } else { Reclaim::Deleted };
-                    self.reclaimer.ask(what);
+                if now >= self.reclaim_at && (is_full || self.storage.holds_deleted()) {
+                    self.reclaimer.ask(match (is_full, self.is_new) {
+                        (false, _) => Reclaim::Much,
+                        (true, false) => Reclaim::Deleted,
+                        // What was deleted by earlier runs of the node nobody remembers.
+                        (true, true) => Reclaim::All,
+                    });
                     self.reclaim_at = now + RECLAIM_INTERVAL;
                 }
                 self.is_new = false;

@@ -131,6 +131,8 @@ pub struct Usage {
 /// Of what the room is to be given back, the least first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reclaim {
+    /// What was deleted of partitions where it is so much that rewriting the rest is worth it.
+    Much,
     /// What was deleted since the last time.
     Deleted,
     /// All that was ever deleted: everything is rewritten.
@@ -177,6 +179,11 @@ pub trait Storage: Clone + Send + Sync + 'static {
     /// Gives the room of what was deleted back to the disk, as far as it still takes any. Called by
     /// one task at a time.
     fn reclaim(&self, what: Reclaim, progress: Progress) -> impl Future<Output = ()> + Send;
+
+    /// Whether something that was deleted may still take room; never, where deleting gives it back.
+    fn holds_deleted(&self) -> bool {
+        false
+    }
 
     /// Reads messages (notes are stepped over), each checked.
     ///

@@ -103,6 +103,20 @@ fn the_configured_bound_refuses_publishes_and_reads_go_on() {
     takes_again_when_the_topic_is_deleted(&node.address);
 }
 
+#[test]
+fn room_comes_back_unasked_on_a_disk_that_is_not_full() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::start_with(folder.path(), &["--disk-max-size", "256MiB"]);
+    for number in 0..64 {
+        let body = json!({"topic": "t", "payload": noise(number)}).to_string();
+        assert_eq!(request(&node.address, "POST", "/publish", &body).status, 200);
+    }
+    let used = || get(&node.address, "/store").json()["disk"]["used_bytes"].as_u64();
+    eventually("room that is taken", || used().filter(|used| *used > 60 << 20));
+    assert_eq!(request(&node.address, "DELETE", "/topics/t", "").status, 200);
+    eventually("room that is given back", || used().filter(|used| *used < 32 << 20));
+}
+
 /// A small file system in memory, unmounted when it is dropped.
 struct Tmpfs(PathBuf);
 

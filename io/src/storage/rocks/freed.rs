@@ -12,7 +12,7 @@ const PARTITIONS_MAX: usize = 1 << 16;
 
 /// A range of which tables say that it takes no more than this is taken for empty: they tell by
 /// whole blocks.
-const LEFT_BYTES_MAX: u64 = 1 << 20;
+pub(super) const LEFT_BYTES_MAX: u64 = 1 << 20;
 
 /// From one key of the log to before another one.
 pub(super) type Keys = ([u8; 16], [u8; 16]);
@@ -42,10 +42,15 @@ impl Freed {
         })
     }
 
-    /// Those of which so many bytes are left, by their order, and that is more than nothing.
-    pub(super) fn where_left(self, left: &[u64]) -> Self {
-        let all = self.0.into_iter().zip(left);
-        Self(all.filter(|(_, left)| **left > LEFT_BYTES_MAX).map(|(one, _)| one).collect())
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Those that take more than `bytes`, and the others; `taken` says how many, by their order.
+    pub(super) fn split(self, taken: &[u64], bytes: u64) -> (Self, Self) {
+        let mut taken = taken.iter();
+        let (more, less) = self.0.into_iter().partition(|_| taken.next() > Some(&bytes));
+        (Self(more), Self(less))
     }
 
     /// These are to be remembered too.
@@ -89,6 +94,7 @@ mod tests {
         freed.note(&erase(7));
         let key = |index| log_key(PartitionId(7), EntryIndex(index));
         assert!(freed.ranges().eq([(key(0), key(NUMBER_MAX))]));
-        assert!(freed.where_left(&[LEFT_BYTES_MAX]).ranges().next().is_none());
+        let (more, less) = freed.split(&[100], 100);
+        assert!(more.is_empty() && !less.is_empty());
     }
 }

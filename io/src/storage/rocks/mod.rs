@@ -282,13 +282,18 @@ impl Open {
         Ok(())
     }
 
-    /// Rewrites tables of the log without what was deleted, until it is done or `closes`.
-    fn reclaim(&self, what: Reclaim, progress: &Progress, closes: &AtomicBool) {
+    /// Rewrites tables of the log without what was deleted, until it is done or all closes.
+    fn reclaim(&self, what: Reclaim, progress: &Progress, shared: &Shared) {
         let noted = || self.freed.lock().unwrap_or_else(PoisonError::into_inner);
         let known = || self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
-        let freed = std::mem::take(&mut *noted());
+        let mut freed = std::mem::take(&mut *noted());
+        if what == Reclaim::Much {
+            let little;
+            (freed, little) = self.split(freed, shared.sizes.table() / 2);
+            noted().append(little);
+        }
         let parts = match what {
-            Reclaim::Deleted => freed.ranges().collect(),
+            Reclaim::Much | Reclaim::Deleted => freed.ranges().collect(),
             Reclaim::All => freed::all(&known()),
         };
         if parts.is_empty() {
@@ -296,26 +301,32 @@ impl Open {
         }
         progress(0, parts.len());
         let log = self.family(LOG);
+        // First what takes no room: a flush may wait for a rewrite that finds none.
+        if let Err(error) = self.drop_tables(&parts) {
+            tracing::warn!(%error, "tables of what was deleted are rewritten, not dropped");
+        }
         // That something was deleted stands in a buffer at first.
         if let Err(error) = self.db.flush_cf(log) {
             tracing::warn!(%error, "what was deleted keeps its room until the next pass");
             return noted().append(freed);
         }
-        if let Err(error) = self.drop_tables(&parts) {
-            tracing::warn!(%error, "tables of what was deleted are rewritten, not dropped");
-        }
         for (done, (from, to)) in (1..).zip(&parts) {
-            if closes.load(Ordering::Relaxed) {
+            if shared.closes.load(Ordering::Relaxed) {
                 return;
             }
             self.db.compact_range_cf(log, Some(from), Some(to));
             progress(done, parts.len());
         }
         // What could not be rewritten for want of room is tried again.
+        let (left, _) = self.split(freed, freed::LEFT_BYTES_MAX);
+        noted().append(left);
+    }
+
+    /// What was deleted and takes more than so many bytes of tables, and the rest.
+    fn split(&self, freed: Freed, bytes: u64) -> (Freed, Freed) {
         let ranges: Vec<_> = freed.ranges().collect();
         let ranges: Vec<_> = ranges.iter().map(|(from, to)| Range::new(from, to)).collect();
-        let left = self.db.get_approximate_sizes_cf(log, &ranges);
-        noted().append(freed.where_left(&left));
+        freed.split(&self.db.get_approximate_sizes_cf(self.family(LOG), &ranges), bytes)
     }
 
     fn changes(
@@ -364,11 +375,18 @@ impl Storage for RocksStorage {
         self.shared.unless_failed(Open::sync)
     }
 
+    fn holds_deleted(&self) -> bool {
+        let open = self.shared.open.read().unwrap_or_else(PoisonError::into_inner);
+        let holds =
+            |open: &Open| !open.freed.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        open.as_ref().is_some_and(holds)
+    }
+
     async fn reclaim(&self, what: Reclaim, progress: Progress) {
         let shared = self.shared.clone();
         let done = self.apart(move |open| {
             let _rewriting = shared.rewriting.blocking_lock();
-            open.reclaim(what, &progress, &shared.closes);
+            open.reclaim(what, &progress, &shared);
             Ok(())
         });
         // Only a closed database has nothing to give.

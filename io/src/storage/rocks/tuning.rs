@@ -3,7 +3,8 @@
 //! Sizes follow the disk, so that a node also works on a small one.
 
 use rocksdb::{
-    BlockBasedOptions, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, Options,
+    BlockBasedOptions, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    DEFAULT_COLUMN_FAMILY_NAME, Options,
 };
 
 /// The column family of entries: partition ‖ index, big-endian → entry.
@@ -59,6 +60,11 @@ impl Sizes {
         LOG_BUFFERS * self.log_buffer + others * self.other_buffer
     }
 
+    /// How many bytes a table has, about.
+    pub(super) fn table(self) -> u64 {
+        self.log_buffer
+    }
+
     /// The options of the whole database.
     pub(super) fn database(self) -> Options {
         let mut opts = Options::default();
@@ -84,9 +90,11 @@ impl Sizes {
         opts
     }
 
-    /// The column families with their options.
-    pub(super) fn families(self) -> [ColumnFamilyDescriptor; 3] {
-        FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, self.family(name)))
+    /// The column families with their options. The default one is not used; but once RocksDB has
+    /// found the disk full, it rewrites nothing until the largest buffer of any family has room.
+    pub(super) fn families(self) -> [ColumnFamilyDescriptor; 4] {
+        [DEFAULT_COLUMN_FAMILY_NAME, LOG, STATE, METADATA]
+            .map(|name| ColumnFamilyDescriptor::new(name, self.family(name)))
     }
 
     fn family(self, name: &str) -> Options {
@@ -102,6 +110,11 @@ impl Sizes {
         };
         opts.set_write_buffer_size(bytes as usize);
         opts.set_max_write_buffer_number(number as i32);
+        // What is rewritten at a time has room in what is left free; a table that is a large part
+        // of the disk would never be, and is seldom all deleted.
+        opts.set_target_file_size_base(self.table());
+        opts.set_max_bytes_for_level_base(LOG_BUFFERS * self.table());
+        opts.set_max_compaction_bytes(2 * LOG_BUFFERS * self.table());
         opts
     }
 }
