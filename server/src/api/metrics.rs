@@ -130,6 +130,8 @@ struct Router {
 struct Storage {
     #[serde(skip)]
     level: LoadLevel,
+    /// What was configured, as in `/store`.
+    storage_type: &'static str,
     /// Whether publishes are refused because the disk takes no more.
     disk_full: bool,
     /// Messages of the partitions that it serves which the object store has.
@@ -233,7 +235,8 @@ pub(super) async fn metrics(
 fn gather(face: &Face, shards: &[ShardStatus]) -> Metrics {
     let view = face.0.node.view();
     let mut router = Router { http_answers: face.0.traffic.classes(), ..Router::default() };
-    let (mut storage, mut pending) = (Storage::default(), BTreeMap::new());
+    let mut storage = Storage { storage_type: face.storage_type(), ..Storage::default() };
+    let mut pending = BTreeMap::new();
     for backlog in shards.iter().flat_map(|shard| &shard.partitions).flat_map(|one| &one.backlogs) {
         *pending.entry(backlog.subscription.to_string()).or_default() += backlog.pending;
     }
@@ -440,6 +443,8 @@ impl Writer<'_, '_> {
     }
 
     fn storage(&mut self, storage: &Storage) -> fmt::Result {
+        let kind = std::iter::once((storage.storage_type, ConstGauge::new(1_u64)));
+        self.family(("sprawl_storage_type", "1 for where messages are kept"), "type", kind)?;
         let full = u64::from(storage.disk_full);
         self.gauge("sprawl_disk_full", "1 when publishes are refused for want of room", full)?;
         self.gauge("sprawl_archived_messages", "Messages in the object store", storage.archived)?;

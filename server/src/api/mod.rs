@@ -183,6 +183,12 @@ impl Face {
         }
     }
 
+    /// What was configured: `disk`, `memory`, or what the object store is.
+    fn storage_type(&self) -> &'static str {
+        let local = if self.0.in_memory { "memory" } else { "disk" };
+        self.0.node.archive().map_or(local, |archivist| archivist.kind())
+    }
+
     fn node_id(&self) -> &str {
         &self.0.node.identity().name
     }

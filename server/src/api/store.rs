@@ -9,7 +9,6 @@ use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::ids::TopicName;
 use sprawl_core::machine::{ArchiveStatus, Held, PartitionStatus};
-use sprawl_io::archive::Archivist;
 use sprawl_io::reclaim::Reclaimed;
 use utoipa::ToSchema;
 
@@ -147,11 +146,11 @@ pub(super) async fn store(State(face): State<Face>, _: NoQuery) -> Result<Respon
     let mut disk = Tier::of(partitions(), |partition| partition.disk);
     // Files hold more than messages, and compress them.
     disk.used_bytes = face.0.host.as_ref().map_or(disk.used_bytes, |host| host.read().data_bytes);
-    let archives = face.0.node.archive().map(Archivist::kind);
+    let archives = face.0.node.archive();
     let cloud = Tier::of(partitions(), |partition| partition.archive.held);
     let shown = Store {
         node_id: face.node_id().to_owned(),
-        storage_type: archives.unwrap_or(if face.0.in_memory { "memory" } else { "disk" }),
+        storage_type: face.storage_type(),
         memory: Tier::of(partitions(), |partition| partition.memory),
         disk,
         cloud: Tier { enabled: archives.is_some(), ..cloud },

@@ -39,6 +39,7 @@ fn the_store_shows_what_there_is_and_is_compacted() {
     let time = |tier: &str, field: &str| both[tier][field].as_str().expect("a time").to_owned();
     assert!(time("disk", "oldest_message") <= time("disk", "newest_message"), "{both}");
     assert_eq!((&both["cloud"]["enabled"], &both["storage_type"]), (&json!(false), &json!("disk")));
+    assert_eq!(get(address, "/metrics?format=json").json()["storage"]["storage_type"], "disk");
 
     assert_eq!(request(address, "DELETE", "/topics/a", "").status, 200);
     let url = format!("http://{address}");
