@@ -11,13 +11,14 @@ permissions:
 jobs:
   simulation:
     # Seeds that nobody has run, for hours; then what is too long for each push: each planted bug
-    # from many starts, the table of faults and phases, and two profiles that must give one history.
+    # from many starts, the table of faults and phases, and two profiles that must give one history;
+    # and the tiers at full size, with MinIO.
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     strategy:
       fail-fast: false
       matrix:
-        part: [soak, zoo, coverage, determinism]
+        part: [soak, zoo, coverage, determinism, drill]
     steps:
       - uses: actions/checkout@v4
       - name: Rust
@@ -25,6 +26,11 @@ jobs:
           rustup toolchain install stable --profile minimal -c clippy -c rustfmt -c llvm-tools
           rustup default stable
       - run: .ci/need
+      - name: MinIO
+        if: matrix.part == 'drill'
+        run: |
+          "$CONDA/bin/conda" create -y -p "$RUNNER_TEMP/minio" --override-channels -c conda-forge minio-server
+          echo "$RUNNER_TEMP/minio/bin" >>"$GITHUB_PATH"
       - run: .ci/nightly ${{ matrix.part }}
       - name: Plans of failed seeds
         if: failure()

@@ -103,7 +103,7 @@ pub enum Bug {
     /// A newcomer is told of once, on one datagram.
     JoinToldOnce,
     /// A node that hands on what another one handed to it does not count that.
-    HopsCountedAtTheOriginOnly,
+    HopsCountedOnce,
     /// What a follower holds of an earlier reign counts in the next one, without a look at where
     /// its log parts from the leader's.
     EarlierReignCounts,
@@ -138,16 +138,58 @@ pub enum Bug {
     FullFollowersForgotten,
     /// A state that takes the place of a whole log waits for room behind what finds none.
     ReplacementsWait,
+    /// A leader goes on archiving under the epoch of its manifest, and entries of its own reign
+    /// name these objects of an older one.
+    OlderEpochNamed,
+    /// The manifest is empty after a start from a stored state.
+    ManifestNotRebuilt,
     /// What deleted topics have left in the object store stays there.
     LeftoversStay,
     /// The object store is given a partition's state once in a reign, whatever is archived after.
     StateKeptOnce,
+    /// Older states stay in the object store, and a restore takes the first one that is listed.
+    OldestStateRestored,
     /// Compaction tells keys apart by a few bits of their hashes.
     KeysByShortHash,
     /// A partition that is restored takes what was never archived for there.
     RestoredBeyondArchive,
     /// A breaker that was opened once is never closed again.
     BreakerNeverCloses,
+    /// What was leased and not read comes after all that follows it in the log.
+    ReadyBehindTheLog,
+    /// A filter looks for headers and is shown none.
+    HeadersUnread,
+    /// A delivery whose lease has ended is not counted.
+    AttemptsNotCounted,
+    /// A message that waits before it is delivered again waits for ever.
+    PausesForgotten,
+    /// An acknowledgement that comes after its lease is answered, and not noted.
+    LateAckDropped,
+    /// A dead letter that is stored once more has another id.
+    DeadLettersRenamed,
+    /// Who does not know yet what its log holds says that there is no message of an id.
+    UnservedKnowsNone,
+    /// A reader is told to go on at the last message that it was given.
+    LastReadAgain,
+    /// A purge removes whole blocks of messages only, and says nothing of it.
+    PurgedByBlocks,
+    /// The offset that a message expects is compared with what is committed, not with what is
+    /// appended.
+    ExpectedByCommit,
+    /// A request of which nobody knows what became is answered as refused.
+    DoubtTakenForRefusal,
+    /// A copy of the directory of a node that runs is registered in its place.
+    CopiesTakenIn,
+    /// Nobody makes copies in the place of those that were lost.
+    LostCopiesStayLost,
+    /// Copies that had to share a zone stay there when another one has room.
+    CrowdedZonesStay,
+    /// A set that was frozen stays so when all of it is heard again.
+    FrozenForGood,
+    /// A voter has forgotten its vote when it starts.
+    VoteForgotten,
+    /// The last entry of the group's log is taken for a torn one at a start.
+    LastEntryDropped,
 }
 
 #[cfg(zoo)]

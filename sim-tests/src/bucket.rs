@@ -17,6 +17,7 @@ use sprawl_io::archive::Archive;
 use sprawl_io::archive::objects::{Awaited, LISTED_MAX, ObjectError, Objects};
 use tokio::time::Instant;
 
+use crate::invariants::{Findings, Object, Tiers};
 use crate::plan::Draw;
 
 /// How many of a hundred runs have an object store.
@@ -97,6 +98,7 @@ impl BucketPlan {
 pub(crate) struct Bucket {
     plan: Arc<BucketPlan>,
     began: Instant,
+    findings: Findings,
     /// Since when this is the way to another store, until all heals.
     astray_since: Option<Instant>,
     inner: Arc<Mutex<Inner>>,
@@ -127,7 +129,8 @@ enum Fate {
 }
 
 impl Bucket {
-    pub(crate) fn new(plan: BucketPlan, dice: Draw, began: Instant) -> Self {
+    pub(crate) fn new(plan: BucketPlan, dice: Draw, began: Instant, findings: Findings) -> Self {
+        findings.lock().tiers = Some(Tiers::default());
         let inner = Inner {
             objects: BTreeMap::new(),
             elsewhere: BTreeMap::new(),
@@ -137,7 +140,7 @@ impl Bucket {
             healed: false,
         };
         let (plan, inner) = (Arc::new(plan), Arc::new(Mutex::new(inner)));
-        Self { plan, began, astray_since: None, inner }
+        Self { plan, began, findings, astray_since: None, inner }
     }
 
     /// What a node is given to archive there when it starts.
@@ -193,7 +196,13 @@ impl Bucket {
             && inner.dice.range(0, 999) < self.plan.lost_permille
         {
             inner.objects.remove(name);
+            self.tell(name, Object::Lost);
         }
+    }
+
+    /// Something has become of an object in the cluster's own store.
+    fn tell(&self, name: &str, fate: Object) {
+        self.findings.tiers(|tiers| tiers.object(name, fate));
     }
 
     /// Whether this is the way to another store now.
@@ -225,7 +234,10 @@ impl Bucket {
         let mut inner = self.lock();
         let now = Instant::now();
         let late: Vec<_> = inner.late.extract_if(.., |(at, ..)| *at <= now).collect();
-        inner.objects.extend(late.into_iter().map(|(_, name, content)| (name, content)));
+        for (_, name, content) in late {
+            self.tell(&name, Object::Stored);
+            inner.objects.insert(name, content);
+        }
         if inner.healed || inner.dice.range(0, 999) >= self.plan.fail_permille {
             return Fate::Good;
         }
@@ -257,6 +269,9 @@ impl Objects for Bucket {
                 return refused();
             }
             self.objects(&mut inner).insert(name.to_owned(), content.clone());
+            if !self.is_astray(&inner) {
+                self.tell(name, Object::Stored);
+            }
             let Fate::Unanswered(again) = fate else { return Ok(()) };
             if let Some(span) = again.filter(|_| !self.is_astray(&inner)) {
                 inner.late.push((Instant::now() + span, name.to_owned(), content));
@@ -304,7 +319,10 @@ impl Objects for Bucket {
             if matches!(fate, Fate::Refused) {
                 return refused();
             }
-            self.objects(&mut self.lock()).remove(name);
+            let mut inner = self.lock();
+            if self.objects(&mut inner).remove(name).is_some() && !self.is_astray(&inner) {
+                self.tell(name, Object::Removed);
+            }
             if matches!(fate, Fate::Unanswered(_)) { refused() } else { Ok(()) }
         })
     }
@@ -321,7 +339,7 @@ mod tests {
             let mut dice = Draw::new(1, 1);
             let plans = std::iter::repeat_with(|| BucketPlan::draw(&mut dice, true, 1_000, 0));
             let plan = plans.flatten().next().expect("some have one");
-            let bucket = Bucket::new(plan, Draw::new(1, 2), Instant::now());
+            let bucket = Bucket::new(plan, Draw::new(1, 2), Instant::now(), Findings::default());
             sprawl_io::archive::contract::check(&bucket, "test/").await;
         });
     }

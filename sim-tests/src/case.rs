@@ -10,6 +10,7 @@ use crate::cluster::{self, ClusterPlan, Scenario, Third, ThirdPlan};
 use crate::coverage::Reached;
 use crate::plan::Plan;
 use crate::shrink::Parts;
+use crate::until::Until;
 use crate::world::{self, Watch, apart};
 
 /// What a seed is expanded to.
@@ -126,13 +127,10 @@ impl Case {
         })
     }
 
-    /// Whether its nodes archive.
-    pub(crate) fn has_object_store(&self) -> bool {
-        match self {
-            Self::Node(plan) => plan.bucket.is_some(),
-            Self::Cluster(plan) => plan.bucket.is_some(),
-            Self::Third(plan) => plan.cluster.bucket.is_some(),
-        }
+    /// Whether a run of it breaks an invariant; it is followed no further than that.
+    pub(crate) fn breaks(&self, invariant: &'static str, plant: impl Fn() + Sync) -> bool {
+        let until = Until { time: None, violated: Some(invariant) };
+        self.run(Watch { until, ..Watch::none() }, plant).violations().contains_key(invariant)
     }
 
     /// Whether this build runs it; why not.

@@ -21,6 +21,8 @@ mod clock;
 #[cfg(madsim)]
 mod cluster;
 #[cfg(madsim)]
+mod condition;
+#[cfg(madsim)]
 mod coverage;
 #[cfg(madsim)]
 mod disk;
@@ -41,7 +43,11 @@ mod story;
 #[cfg(madsim)]
 mod trace;
 #[cfg(madsim)]
+mod until;
+#[cfg(madsim)]
 mod world;
+#[cfg(all(madsim, zoo))]
+mod zoo;
 
 /// A run is millions of small things that are made and dropped: with the system's allocator it
 /// takes a third longer.

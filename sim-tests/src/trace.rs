@@ -51,9 +51,12 @@ struct Watched {
 }
 
 impl SimTrace {
-    pub(crate) fn new(findings: Findings, Watch { log, story, ticks, tamper }: Watch) -> Self {
+    pub(crate) fn new(
+        findings: Findings,
+        Watch { log, story, ticks, tamper, until }: Watch,
+    ) -> Self {
         let watched = Watched {
-            chronicle: Chronicle::new(log, ticks),
+            chronicle: Chronicle::new(log, until, ticks),
             story,
             coverage: Coverage::default(),
             findings,
@@ -197,9 +200,9 @@ impl Trace<Shard> for SimTrace {
             Phase::of_effect(effect, view, |phase| coverage.passes(phase, elapsed()));
         }
         story::shard_does(&watched.story, NODE, effects);
-        let findings = watched.findings.clone();
-        watched.commits.stepped(&shard.status(), &findings);
-        BoundsHold::stepped(shard, &watched.findings);
+        let Watched { commits, findings, .. } = &mut *watched;
+        shard.touched().for_each(|one| commits.stepped(one.id(), one.commit(), findings));
+        watched.findings.stepped(shard);
         if watched.chronicle.is_full() {
             for effect in effects {
                 watched
@@ -237,6 +240,7 @@ impl Trace<Control> for SimTrace {
         for effect in effects {
             if let ControlEffect::Show(view) = effect {
                 BoundsHold::shown(view, &watched.findings);
+                watched.findings.tiers(|tiers| tiers.shown(view));
                 watched.view = view.clone();
             }
         }

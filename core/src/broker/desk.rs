@@ -226,6 +226,8 @@ pub(crate) struct Desk<'a> {
 
 impl Desk<'_> {
     pub(crate) fn answer(&mut self, reply: ReplyTo, response: Response) {
+        let is_doubt = matches!(response, Response::Unknown) && planted(Bug::DoubtTakenForRefusal);
+        let response = if is_doubt { Response::Refused(Refused::NotReady) } else { response };
         self.bench.answers.push_back((reply, response));
     }
 

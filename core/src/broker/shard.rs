@@ -472,6 +472,11 @@ impl Shard {
         self.admission.waiting_bytes() + self.bench.ledger.in_flight
     }
 
+    /// The replicas that the last input has touched, for whoever checks them.
+    pub fn touched(&self) -> impl Iterator<Item = &Replica> {
+        self.touched.iter().filter_map(|id| Some(&self.partitions.get(id)?.replica))
+    }
+
     /// What it holds and has counted.
     #[must_use]
     pub fn status(&self) -> ShardStatus {

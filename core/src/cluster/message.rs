@@ -244,6 +244,12 @@ pub enum JoinRefused {
          good, `sprawlctl cluster decommission --at-once {0}`, and start this one again"
     )]
     HoldsAlone(String, usize),
+    /// A member starts under the name of another one that is down and cannot be spared.
+    #[error(
+        "the name '{0}' is that of another node, which is down and holds partitions that no node \
+         that runs has: start this one under its own name"
+    )]
+    NameNeeded(String),
 }
 
 impl JoinRefused {
@@ -251,7 +257,9 @@ impl JoinRefused {
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
-            Self::Copied(_) | Self::NameTaken(..) | Self::HoldsAlone(..) => true,
+            Self::Copied(_) | Self::NameTaken(..) | Self::HoldsAlone(..) | Self::NameNeeded(_) => {
+                true
+            }
             Self::OtherCluster(..)
             | Self::Retired
             | Self::OldBoot { .. }
@@ -271,6 +279,7 @@ impl JoinRefused {
             | Self::Copied(_)
             | Self::NameTaken(..)
             | Self::HoldsAlone(..)
+            | Self::NameNeeded(_)
             | Self::Full
             | Self::Level(_)
             | Self::Range => false,

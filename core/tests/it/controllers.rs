@@ -313,6 +313,24 @@ fn who_alone_has_something_is_replaced_when_that_is_given_up() {
 }
 
 #[test]
+fn a_member_does_not_take_the_name_of_one_that_cannot_be_spared() {
+    let mut world = World::cluster(7, 11, 0);
+    let config = TopicConfig { replication: 2, partitions: 7, ..TopicConfig::default() };
+    world.append(Change::CreateTopic { name: "a".parse().expect("a name"), config });
+    world.pass(1_000);
+    let view = world.view();
+    let mut pairs = view.partitions.values().map(|one| one.replicas.clone());
+    let pair = pairs.find(|disks| !disks.contains(&DiskId(1))).expect("one without the leader");
+    pair.iter().for_each(|disk| world.kill(disk.0 as usize - 1));
+    world.pass(4_000);
+    let name = view.nodes[&pair[0]].name.clone();
+    let again = Registration { name: name.clone(), run: 1, ..registration(pair[1], Boot(2)) };
+    let renamed = world.start(again);
+    world.pass(8_000);
+    assert_eq!(world.processes[renamed].halted, Some(Halt::Refused(JoinRefused::NameNeeded(name))));
+}
+
+#[test]
 fn a_node_that_leaves_gives_up_its_vote_first() {
     let mut world = World::cluster(4, 12, 1);
     let disk = DiskId(1);

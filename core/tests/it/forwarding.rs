@@ -495,7 +495,7 @@ fn who_leads_next_has_the_publisher_answered() {
         let stored = nodes.publish(first.0, "t", "a");
         assert_eq!(published(nodes.answers.get(&stored)), Some((0, false)));
         nodes.apart = true;
-        let waits = nodes.publish(first.0, "t", "b");
+        let waits = ["b", "c"].map(|id| nodes.publish(first.0, "t", id));
         if is_heard {
             nodes.hear_once();
         }
@@ -505,14 +505,16 @@ fn who_leads_next_has_the_publisher_answered() {
             Ruling { partition, epoch, version, leader, filled, removed, lost, placed, dropped };
         nodes.agree(Change::Rule { rulings: vec![ruling] });
         assert_eq!(nodes.partition("t").led_by(), Some(next));
-        assert!(!nodes.answers.contains_key(&waits), "{:?}", nodes.answers[&waits]);
+        assert!(waits.iter().all(|id| !nodes.answers.contains_key(id)));
         nodes.apart = false;
         nodes.pass(Duration::from_secs(1));
-        let answer = nodes.answers.get(&waits);
-        match is_heard {
-            true => assert_eq!(published(answer), Some((1, false))),
-            // Something else is in its place.
-            false => assert!(matches!(answer, Some(Response::Refused(Refused::NotReady)))),
+        for (offset, id) in (1..).zip(waits) {
+            let answer = nodes.answers.get(&id);
+            match is_heard {
+                true => assert_eq!(published(answer), Some((offset, false))),
+                // Something else is in its place, or before it.
+                false => assert!(matches!(answer, Some(Response::Refused(Refused::NotReady)))),
+            }
         }
         let again = nodes.publish(first.0, "t", "b");
         assert_eq!(published(nodes.answers.get(&again)), Some((1, is_heard)));

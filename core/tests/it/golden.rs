@@ -66,9 +66,10 @@ impl Forms {
         };
         self.change("register", Change::Register(said.clone()));
         self.change("replace", Change::Replace { disk: DiskId(2), boot, by: said });
-        self.change("retire", Change::Retire { disk, boot, loses: true });
+        self.change("retire", Change::Retire { disk, boot });
         self.change("decommission", Change::Decommission { disk, how: Leaving::Empty });
         self.change("decommission-at-once", Change::Decommission { disk, how: Leaving::AtOnce });
+        self.change("give-up", Change::Decommission { disk, how: Leaving::GivenUp });
         let nodes = vec![(disk, boot), (DiskId(2), Boot(1))];
         let (at, rulings) = (WallTime(9), vec![ruling()]);
         let fail = Change::Fail { nodes: nodes.clone(), at, rulings: rulings.clone() };
@@ -161,7 +162,7 @@ fn each_change_has_its_bytes() {
     forms.change("unsubscribe", Change::Unsubscribe { id, created, unused_since, asked: None });
     let (subscriptions, at) = (vec![name("s")], WallTime(5));
     forms.change("used", Change::Used { subscriptions, at });
-    forms.change("succeed", Change::Succeed);
+    forms.change("succeed", Change::Succeed { lost: vec![DiskId(2)] });
     let home = Home { cluster: ClusterId(1), partition: PartitionId(2) };
     let origin = Origin { home, epoch: Epoch(3), index: EntryIndex(4) };
     let partitions = vec![(PartitionId(2), Some(origin)), (PartitionId(3), None)];

@@ -15,7 +15,7 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
 use sprawl_core::machine::WallTime;
 
-use crate::world::registration;
+use crate::world::{giving_up, registration};
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/metadata.txt");
@@ -82,9 +82,13 @@ fn whoever_goes_on_alone_counts_beyond_what_others_may_have() {
     let mut view = cluster(3);
     create(&mut view, "t", 2);
     let (last, before) = (view.last_partition(), view.partitions.clone());
-    apply(&mut view, Change::Succeed);
+    apply(&mut view, Change::Succeed { lost: vec![DiskId(3)] });
+    assert!(view.retired.contains_key(&DiskId(3)), "with all that it held");
     for (id, partition) in &view.partitions {
-        assert!(partition.epoch == partition.epoch.line() && partition.epoch > before[id].epoch);
+        // The reign of who is lost ends in the new line.
+        let line = partition.epoch.line();
+        assert!(line > before[id].epoch);
+        assert_eq!(partition.epoch.0 - line.0, u64::from(before[id].leader == DiskId(3)));
     }
     create(&mut view, "later", 1);
     let made = view.last_partition();
@@ -115,7 +119,7 @@ fn only_a_partition_that_is_lost_begins_anew() {
     assert!(view.is_lost(&filling), "nobody has what its only copy lacks");
     filling.replicas.push(lost);
     assert!(!view.is_lost(&filling), "there is another copy");
-    apply(&mut view, Change::Retire { disk: lost, boot: Boot(1), loses: true });
+    giving_up(&view, lost).into_iter().for_each(|change| apply(&mut view, change));
     assert!(view.is_lost(&filling), "there was");
     apply(&mut view, regain());
     let now: Vec<PartitionId> =
@@ -135,7 +139,7 @@ fn only_a_partition_that_is_lost_begins_anew() {
 fn what_does_not_fit_is_refused() {
     let mut view = cluster(2);
     create(&mut view, "t", 4);
-    apply(&mut view, Change::Retire { disk: DiskId(1), boot: Boot(1), loses: true });
+    giving_up(&view, DiskId(1)).into_iter().for_each(|change| apply(&mut view, change));
     let fresh = registration(DiskId(5), Boot(1));
     let cases: [(Registration, Unfit); 6] = [
         (registration(DiskId(1), Boot(9)), Unfit::Retired),
@@ -201,10 +205,10 @@ fn the_last_node_that_stays_is_not_sent_away() {
     apply(&mut view, leave(2));
     let leaving: Vec<bool> = view.nodes.values().map(|node| node.leaving.is_some()).collect();
     assert_eq!(leaving, [true, false]);
-    apply(&mut view, Change::Retire { disk: DiskId(1), boot: Boot(2), loses: true });
+    apply(&mut view, Change::Retire { disk: DiskId(1), boot: Boot(2) });
     assert_eq!(view.nodes.len(), 2, "another run than the one that is to be retired");
-    apply(&mut view, Change::Retire { disk: DiskId(1), boot: Boot(1), loses: true });
-    apply(&mut view, Change::Retire { disk: DiskId(2), boot: Boot(1), loses: true });
+    apply(&mut view, Change::Retire { disk: DiskId(1), boot: Boot(1) });
+    apply(&mut view, Change::Retire { disk: DiskId(2), boot: Boot(1) });
     assert_eq!((view.nodes.len(), view.retired.len()), (1, 1));
 }
 
@@ -233,7 +237,7 @@ fn change() -> impl Strategy<Value = Change> {
     let subscription = || "[s-u]".prop_map(|id| id.parse::<SubscriptionId>().expect("a name"));
     let patterns = prop_oneof![Just("a"), Just("b"), Just("*"), Just("z.>")]
         .prop_map(|text| vec![text.parse::<TopicPattern>().expect("a pattern")]);
-    let how = prop_oneof![Just(Leaving::Empty), Just(Leaving::AtOnce)];
+    let how = prop_oneof![Just(Leaving::Empty), Just(Leaving::AtOnce), Just(Leaving::GivenUp)];
     prop_oneof![
         3 => (run(), 1_u16..4, 0_u32..3, 0_u8..3).prop_map(|((disk, boot), name, level, zone)| {
             let mut said = registration(disk, boot);
@@ -241,7 +245,7 @@ fn change() -> impl Strategy<Value = Change> {
             (said.name, said.level, said.zone) = (format!("n{name}"), level, format!("{zone}"));
             Change::Register(said)
         }),
-        1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot, loses: true }),
+        1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot }),
         1 => (disk(), how).prop_map(|(disk, how)| Change::Decommission { disk, how }),
         1 => prop::collection::vec(run(), 0..4)
             .prop_map(|nodes| Change::Fail { nodes, at: WallTime(1), rulings: vec![] }),
@@ -264,7 +268,7 @@ fn change() -> impl Strategy<Value = Change> {
             let created = ChangeIndex(0);
             Change::Unsubscribe { id, created, unused_since: None, asked: None }
         }),
-        1 => Just(Change::Succeed),
+        1 => prop::collection::vec(disk(), 0..2).prop_map(|lost| Change::Succeed { lost }),
         1 => (topic(), 1_u64..9).prop_map(|(topic, first)| {
             let home = Home { cluster: ClusterId(1), partition: PartitionId(first) };
             let origin = Origin { home, epoch: Epoch(1 << 30), index: EntryIndex(5) };

@@ -7,7 +7,7 @@ use sprawl_core::cluster::topic::{ConfigPatch, Durability, TopicConfig};
 use sprawl_core::ids::*;
 use sprawl_core::machine::WallTime;
 
-use crate::world::registration;
+use crate::world::{giving_up, registration};
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/partitions.txt");
@@ -238,10 +238,10 @@ fn the_number_that_a_set_keeps_follows_joins_and_leaves_and_never_failures() {
     let rulings = vec![ruling(&view)];
     fail(&mut view, &[first, second, DiskId(3)], rulings);
     assert_eq!((one(&view).min_in_sync, one(&view).frozen), (2, true));
-    apply(&mut view, Change::Retire { disk: DiskId(3), boot: Boot(1), loses: true });
+    giving_up(&view, DiskId(3)).into_iter().for_each(|change| apply(&mut view, change));
     assert_eq!(one(&view).min_in_sync, 1);
     // A retired leader leaves nobody who may lead while nobody else is there.
-    apply(&mut view, Change::Retire { disk: first, boot: Boot(1), loses: true });
+    giving_up(&view, first).into_iter().for_each(|change| apply(&mut view, change));
     let left = one(&view);
     assert_eq!((left.led_by(), left.in_sync.len(), left.epoch), (None, 2, Epoch(2)));
     register(&mut view, second.0, 2);
@@ -257,19 +257,27 @@ fn nobody_is_retired_with_the_last_copy_unless_that_is_given_up() {
     // That it leaves was decided while there were two.
     let rulings = vec![Ruling { removed: vec![second], ..ruling(&view) }];
     apply(&mut view, Change::Rule { rulings });
-    let retire = |disk, loses| Change::Retire { disk, boot: Boot(1), loses };
+    let retire = |disk| Change::Retire { disk, boot: Boot(1) };
     let name = view.nodes[&first].name.clone();
     let by = Registration { level: REPLICATION_LEVEL, name, ..registration(DiskId(9), Boot(1)) };
-    let attempts = [retire(first, false), Change::Replace { disk: first, boot: Boot(1), by }];
+    let attempts = [retire(first), Change::Replace { disk: first, boot: Boot(1), by }];
     let refused = |view: &mut View| {
         attempts.iter().for_each(|change| apply(view, change.clone()));
         assert!(view.nodes.contains_key(&first), "it alone has the partition");
     };
     refused(&mut view);
+    // Who runs is not given up, nor who has come back.
+    let decommission = Change::Decommission { disk: first, how: Leaving::GivenUp };
+    apply(&mut view, decommission.clone());
+    refused(&mut view);
     let mut dead = view.clone();
     fail(&mut dead, &[first], vec![]);
     refused(&mut dead);
-    apply(&mut dead, retire(first, true));
+    apply(&mut dead, decommission);
+    let mut back = dead.clone();
+    apply(&mut back, Change::Revive { nodes: vec![(first, Boot(1))] });
+    refused(&mut back);
+    apply(&mut dead, retire(first));
     assert!(dead.is_lost(&one(&dead)));
     adjust(&mut view, &[(second, 1, Standing::Tail)], &[]);
     refused(&mut view);
@@ -341,7 +349,8 @@ fn change() -> impl Strategy<Value = Change> {
         2 => run().prop_map(|(disk, boot)| {
             Change::Register(Registration { level: 2, ..registration(disk, boot) })
         }),
-        1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot, loses: true }),
+        1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot }),
+        1 => run().prop_map(|(disk, _)| Change::Decommission { disk, how: Leaving::GivenUp }),
         1 => (run(), run()).prop_map(|((disk, boot), (by, next))| {
             // A node that comes back under the name of another one.
             let name = registration(disk, boot).name;
@@ -385,7 +394,15 @@ proptest! {
         changes in prop::collection::vec(change(), 0..40),
     ) {
         let mut view = cluster(nodes, 3);
-        for mut change in changes {
+        // Giving a node up takes three changes, which chance would seldom put in a row.
+        let first = view.clone();
+        let steps = |change| match change {
+            Change::Decommission { disk, how: Leaving::GivenUp } if disk.0 <= nodes => {
+                giving_up(&first, disk).to_vec()
+            }
+            change => vec![change],
+        };
+        for mut change in changes.into_iter().flat_map(steps) {
             aim(&view, &mut change);
             let before = one(&view);
             apply(&mut view, change.clone());

@@ -19,6 +19,7 @@ use sprawl_core::ids::*;
 use sprawl_core::machine::{Unreadable, WallTime};
 
 use self::cluster::{Cluster, Disk, PARTITION};
+use crate::world::giving_up;
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/replication.txt");
@@ -373,8 +374,7 @@ fn a_set_that_waits_for_who_never_answers_takes_others_in() {
     for disk in before.members().filter(|disk| *disk != before.leader) {
         let at = cluster.position(disk);
         cluster.crash(at, 0);
-        let boot = cluster.nodes[at].boot;
-        cluster.agree(&Change::Retire { disk, boot, loses: true });
+        giving_up(&cluster.view, disk).iter().for_each(|change| cluster.agree(change));
     }
     assert!(cluster.partition().in_sync.iter().any(|one| one.standing == Standing::Lost));
     cluster.restart(leader);

@@ -13,7 +13,9 @@ use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::control::ControlSeed;
-use sprawl_core::cluster::metadata::{CAPACITY_NORMAL, Change, FEATURE_LEVEL, Registration, View};
+use sprawl_core::cluster::metadata::{
+    CAPACITY_NORMAL, Change, FEATURE_LEVEL, Leaving, Registration, View,
+};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
 use sprawl_core::ids::*;
@@ -87,6 +89,14 @@ pub(crate) fn registration(disk: DiskId, boot: Boot) -> Registration {
         level: FEATURE_LEVEL,
         clean: true,
     }
+}
+
+/// What retires a node with all that it alone holds.
+pub(crate) fn giving_up(view: &View, disk: DiskId) -> [Change; 3] {
+    let boot = view.nodes[&disk].boot;
+    let down = Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), rulings: Vec::new() };
+    let leaves = Change::Decommission { disk, how: Leaving::GivenUp };
+    [down, leaves, Change::Retire { disk, boot }]
 }
 
 /// Something handed to the writer and not yet synced.

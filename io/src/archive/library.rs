@@ -10,6 +10,7 @@ use sprawl_core::cluster::origin::{Home, Origin};
 use sprawl_core::cluster::topic::{Topic, TopicConfig};
 use sprawl_core::ids::{ClusterId, PartitionId, TopicName};
 use sprawl_core::machine::ControlRequest;
+use sprawl_core::zoo::{Bug, planted};
 
 use super::{AT_ONCE, Archivist, Place, STATE_BYTES_MAX, Unread, catalogue};
 
@@ -127,7 +128,10 @@ impl Archivist {
         origin: Option<Origin>,
     ) -> Result<Option<Inheritance>, Unread> {
         for home in [Some(home), origin.map(|origin| origin.home)].into_iter().flatten() {
-            let names = self.listed(&Origin::prefix(home)).await?;
+            let mut names = self.listed(&Origin::prefix(home)).await?;
+            if planted(Bug::OldestStateRestored) {
+                names.reverse();
+            }
             let origins = names.iter().rev().filter_map(|name| Origin::named(home, name));
             let origins = origins.map(|origin| (origin.name(), origin));
             let what = "without which the partition begins empty";

@@ -30,6 +30,7 @@ use sprawl_core::cluster::origin::{Home, Origin};
 use sprawl_core::ids::{ClusterId, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::machine::{ArchiveDone, ArchiveWork, Unreadable, WallTime};
 use sprawl_core::wire;
+use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
@@ -287,6 +288,7 @@ impl Archivist {
             }),
         };
         let removed = match older {
+            Ok(_) if planted(Bug::OldestStateRestored) => Ok(()),
             Ok(older) => self.remove(older).await,
             Err(error) => Err(format!("the object store: {error}")),
         };

@@ -158,8 +158,8 @@ fn gone(view: &View, stay: &BTreeSet<DiskId>) -> BTreeMap<TopicName, usize> {
 /// nothing, are among them.
 const TERMS_PASSED: u64 = 1 << 20;
 
-/// The end of the log: the group of the one voter, the change by which it goes on alone, and those
-/// by which the others are retired, in a term that nobody else has led.
+/// The end of the log: the group of the one voter, and the change by which it goes on alone and the
+/// others are retired, in a term that nobody else has led.
 fn writes(
     stored: &Stored,
     view: &View,
@@ -182,11 +182,8 @@ fn writes(
     let group = openraft::Membership::new(vec![BTreeSet::from([me])], places);
     let group = group.expect("the one voter has its place among them");
     let mut writes = vec![entry(EntryPayload::Membership(group))];
-    writes.push(entry(EntryPayload::Normal(Agreed(Change::Succeed))));
-    for (disk, node) in view.nodes.iter().filter(|(disk, _)| !stay.contains(disk)) {
-        let change = Change::Retire { disk: *disk, boot: node.boot, loses: true };
-        writes.push(entry(EntryPayload::Normal(Agreed(change))));
-    }
+    let lost = view.nodes.keys().copied().filter(|disk| !stay.contains(disk)).collect();
+    writes.push(entry(EntryPayload::Normal(Agreed(Change::Succeed { lost }))));
     writes.push(write_cell(Cell::Vote, &Vote::new(term, me)));
     writes
 }

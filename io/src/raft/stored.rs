@@ -86,7 +86,7 @@ pub(crate) struct Applied {
 impl Stored {
     /// Reads everything back.
     pub(crate) async fn load<S: Storage>(storage: &S) -> Result<Self, BadMetadata> {
-        let stored = Self {
+        let mut stored = Self {
             membership: read(storage, Cell::Membership, "the membership").await?,
             vote: read(storage, Cell::Vote, "the vote").await?,
             committed: read(storage, Cell::Committed, "the committed place").await?,
@@ -95,6 +95,15 @@ impl Stored {
             snapshot: snapshot(storage).await?,
         };
         stored.check()?;
+        if planted(Bug::VoteForgotten) {
+            stored.vote = None;
+        }
+        let committed = stored.committed.map_or(0, |committed| committed.index);
+        if planted(Bug::LastEntryDropped)
+            && let Some(last) = stored.log.last_entry().filter(|last| *last.key() > committed)
+        {
+            last.remove();
+        }
         Ok(stored)
     }
 

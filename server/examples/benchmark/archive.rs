@@ -18,7 +18,7 @@ use super::{SPAN, latency, runtime};
 pub(crate) const QUIET: [&str; 6] =
     ["--bind-port", "0", "--http-port", "0", "--log-level", "error"];
 /// The bucket of a service.
-const BUCKET: &str = "sprawl-benchmark";
+pub(crate) const BUCKET: &str = "sprawl-benchmark";
 /// How many messages a request publishes.
 const BATCH: usize = 1_000;
 /// How many a request publishes whose latency is measured, and how often each is.

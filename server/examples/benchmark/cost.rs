@@ -4,9 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use serde_json::{Value, json};
+use sprawl_io::archive::folder::Folder;
+use sprawl_io::archive::objects::{Objects, S3Keys, S3Options};
+use sprawl_io::archive::s3::S3;
 
-use super::archive::{QUIET, archived, sources, store};
+use super::archive::{BUCKET, QUIET, archived, sources, store};
 use super::connection::{Connection, get, post};
 use super::load::PAYLOAD_BYTES;
 use super::node::Node;
@@ -16,15 +20,19 @@ use super::runtime;
 const MESSAGES: usize = 1_000_000;
 const BATCH: usize = 1_000;
 const CONNECTIONS: usize = 4;
+/// How often all of the text is put there as it is, to see what the link takes.
+const PLAIN_PUTS: usize = 8;
 
 /// Prints the table.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let text: Arc<str> = String::from_utf8_lossy(&sources()?).into();
     let objects = folder.join("objects");
     let flags = [&QUIET[..], &store(&objects)?, &["--segment-age", "1s"]].concat();
+    let link = runtime()?.block_on(link(&objects, &text))?;
+    println!("the link, by plain puts one after the other: {:.0} MB/s\n", link / 1e6);
     println!(
         "| topics | put | get | list | remove | sent, of the payloads' bytes | read, of these \
-         | archived in, s |\n|---|---|---|---|---|---|---|---|"
+         | archived, msg/s | sent, of the link |\n|---|---|---|---|---|---|---|---|---|"
     );
     for topics in [1, 100, 10_000] {
         let data = folder.join(format!("data-{topics}"));
@@ -47,11 +55,37 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
         let requests = ["put", "get", "list", "remove"].map(|what| &asked["requests"][what]);
         let [put, get, list, remove] = requests;
         let (sent, read) = (share("bytes_sent"), share("bytes_read"));
+        let rate = MESSAGES as f64 / took;
+        let used = rate * PAYLOAD_BYTES as f64 * sent / link;
         println!(
-            "| {topics} | {put} | {get} | {list} | {remove} | {sent:.3} | {read:.3} | {took:.0} |"
+            "| {topics} | {put} | {get} | {list} | {remove} | {sent:.3} | {read:.3} | {rate:.0} \
+             | {used:.2} |"
         );
     }
     Ok(())
+}
+
+/// How many bytes a second the store takes where nothing is read, packed or verified.
+async fn link(folder: &Path, text: &str) -> anyhow::Result<f64> {
+    let given = |name| std::env::var_os(name)?.into_string().ok();
+    let store: Box<dyn Objects> = match given("MINIO_ENDPOINT") {
+        None => Box::new(Folder::open(folder)?),
+        endpoint => {
+            let keys = given("MINIO_ACCESS_KEY").zip(given("MINIO_SECRET_KEY"));
+            let keys = keys.map(|(access_key, secret_key)| S3Keys { access_key, secret_key });
+            let region = given("MINIO_REGION").unwrap_or_else(|| "us-east-1".to_owned());
+            Box::new(
+                S3::open(S3Options { bucket: BUCKET.to_owned(), endpoint, region, keys }).await,
+            )
+        }
+    };
+    let (content, began) = (Bytes::from(text.to_owned()), Instant::now());
+    for _ in 0..PLAIN_PUTS {
+        store.put("plain", content.clone()).await?;
+    }
+    let rate = (PLAIN_PUTS * content.len()) as f64 / began.elapsed().as_secs_f64();
+    store.remove("plain").await?;
+    Ok(rate)
 }
 
 /// Publishes all messages, each to the next topic, and each with the next piece of text.

@@ -23,6 +23,9 @@ pub(super) struct Leaves {
     status: &'static str,
     /// The node.
     node_id: String,
+    /// Whether it stays until other nodes have what it holds. Only one that the cluster knew to be
+    /// down is given up without that: ask again when `down_since` of `/cluster/status` says so.
+    waits: bool,
 }
 
 /// What nodes have to do.
@@ -58,8 +61,8 @@ pub(super) async fn leave(State(face): State<Face>, query: Query) -> Result<Resp
     params(
         ("id" = inline(forms::Name), Path, description = "The node, by its name or its identity"),
         ("at_once" = Option<bool>, Query,
-            description = "`true` waits only until others have what it holds, too; and if it is \
-                           down for nothing: what it alone holds is lost"),
+            description = "`true` waits only until others have what it holds, too; one that is \
+                           known to be down goes now, and what it alone holds is lost"),
     ),
     responses(
         (status = 200, description = "It is agreed", body = Leaves),
@@ -129,5 +132,7 @@ fn find(view: &View, node: &Named) -> Result<DiskId, Problem> {
 async fn decide(face: &Face, disk: DiskId, how: Leaving) -> Result<Response, Problem> {
     let node_id = nodes::name(&face.0.node.view(), disk);
     face.change(ControlRequest::Decommission { disk, how }).await?;
-    Ok(json(StatusCode::OK, &Leaves { status: "leaving", node_id }))
+    let view = face.0.node.view();
+    let waits = view.nodes.get(&disk).is_some_and(|node| node.leaving != Some(Leaving::GivenUp));
+    Ok(json(StatusCode::OK, &Leaves { status: "leaving", node_id, waits }))
 }

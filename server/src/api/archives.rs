@@ -406,8 +406,9 @@ fn nothing_is_lost<'a>(
     if silent.is_empty() {
         let detail = format!(
             "of '{topic}' the newest is left, and waits for what is older to be copied. Only when \
-             the nodes that had that never come back, `sprawlctl cluster decommission --at-once \
-             NODE` all but one of those that `tail` names in its description, and ask again"
+             the nodes that had that never come back, give up all but one of those that `tail` \
+             names in its description: `sprawlctl cluster decommission NODE`, stop it when it \
+             holds nothing else, `sprawlctl cluster decommission --at-once NODE`, and ask again"
         );
         return Problem::new(Kind::Conflict, detail);
     }

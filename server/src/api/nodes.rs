@@ -34,8 +34,8 @@ pub(super) struct NodeShown {
     /// Since when the cluster has agreed that it is down; none when it is not.
     pub(super) down_since: Option<String>,
     /// How it is to leave the cluster for good: when it holds nothing any more (`draining`), when
-    /// others have what it holds (`at_once`), or the same, and when it is down without waiting for
-    /// that (`given_up`); none when it stays.
+    /// others have what it holds (`at_once`), or now, because it is down and was given up
+    /// (`given_up`); none when it stays.
     pub(super) leaving: Option<&'static str>,
     /// What it does for the metadata: `leader`, `voter`, `learner` or `none`.
     pub(super) role: &'static str,

@@ -231,8 +231,8 @@ fn a_lost_cluster_comes_back_from_the_object_store() {
     comes_back(folder.path(), &flags);
 }
 
-/// How many messages of the topic its cluster would have again from the object store alone: those of
-/// the newest state there, which follows the segments. None while there is none.
+/// How many messages of the topic its cluster would have again from the object store alone: those
+/// of the newest state there, which follows the segments. None while there is none.
 fn restorable(address: &str) -> Option<u64> {
     let archives = get(address, "/store/archives").json();
     let own = archives["archives"].as_array()?.iter().find(|one| one["is_own"] == true)?;

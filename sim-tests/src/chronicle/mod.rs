@@ -10,6 +10,8 @@ use sprawl_core::machine::Digest;
 
 pub(crate) use columns::{Columns, Stand};
 
+use crate::until::Until;
+
 /// How much of a run is printed while it happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Log {
@@ -42,19 +44,20 @@ pub(crate) struct Chronicle {
     chain: Digest,
     events: u64,
     log: Log,
+    until: Until,
     ticks: Option<Ticks>,
     /// What each machine is, where there are more than one.
     pub(crate) columns: Columns,
 }
 
 impl Chronicle {
-    pub(crate) fn new(log: Log, ticks: Option<Ticks>) -> Self {
-        Self { chain: Digest::default(), events: 0, log, ticks, columns: Columns::default() }
+    pub(crate) fn new(log: Log, until: Until, ticks: Option<Ticks>) -> Self {
+        Self { chain: Digest::default(), events: 0, log, until, ticks, columns: Columns::default() }
     }
 
     /// One that prints as much, and keeps events of its own.
     pub(crate) fn beside(&self) -> Self {
-        Self::new(self.log, None)
+        Self::new(self.log, self.until, None)
     }
 
     /// Something happens.
@@ -88,6 +91,9 @@ impl Chronicle {
 
     /// Prints a line.
     pub(crate) fn print(&self, who: &str, what: &str) {
+        if self.until.is_late() {
+            return;
+        }
         println!("{:>10.4} {}{who:<10} {what}", elapsed().as_secs_f64(), self.columns);
     }
 }

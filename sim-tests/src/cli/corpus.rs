@@ -29,7 +29,7 @@ impl Corpus {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let plant = self.bug.plant()?;
+        let plant = self.bug.plant();
         let plans = plans().map_err(|error| {
             eprintln!("{FOLDER}: {error}");
             exit::USAGE

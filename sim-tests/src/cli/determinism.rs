@@ -31,7 +31,7 @@ impl Determinism {
         match self.check() {
             Ok(code) => code,
             Err(error) => {
-                eprintln!("a run of its own could not be started: {error}");
+                eprintln!("the runs could not be compared: {error}");
                 exit::USAGE
             }
         }
@@ -40,7 +40,7 @@ impl Determinism {
     fn check(&self) -> std::io::Result<u8> {
         let bar = ProgressBar::new(self.seeds);
         let with = self.with.as_deref();
-        let (mut different, mut golden) = (0, Golden::default());
+        let (mut different, mut golden) = (0, Golden::read()?);
         for seed in self.from..self.from + self.seeds {
             let (number, before) = (seed.to_string(), (seed + 1).to_string());
             let node = pair(with, &["replay", &number], &["--after", &before])?;
@@ -117,7 +117,10 @@ pub(super) fn pair(
     let (first, second) = (run(&own, &[])?, run(with.unwrap_or(&own), more)?);
     let text = |child: std::process::Child| -> std::io::Result<String> {
         let output = child.wait_with_output()?;
-        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        let hash = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        // Two processes that died would agree on nothing.
+        let ended = || std::io::Error::other(format!("a run ended with {}", output.status));
+        output.status.success().then_some(hash).ok_or_else(ended)
     };
     Ok((text(first)?, text(second)?))
 }

@@ -32,7 +32,7 @@ impl Diff {
 
     /// A bug is planted in the second run alone.
     fn try_run(&self) -> Result<u8, u8> {
-        let plant = self.bug.plant()?;
+        let plant = self.bug.plant();
         let sides: [(&str, Case, bool); 2] = [
             (&self.one, self.expansion.case(&self.one)?, false),
             (&self.other, self.expansion.case(&self.other)?, true),

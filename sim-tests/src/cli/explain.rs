@@ -25,13 +25,13 @@ impl Explain {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let (case, plant) = (self.which.case()?, self.which.bug.plant()?);
+        let (case, plant) = (self.which.case()?, self.which.bug.plant());
         let story = Story::heard();
         let ran = case.run(Watch { story: story.clone(), ..Watch::none() }, plant);
         let violations = ran.violations().iter();
         let (chain, events) = ran.chain();
         let heading = Heading {
-            command: format!("cargo sim replay {}", self.which),
+            command: format!("{} replay {}", self.which.bug.tool(), self.which),
             commit: commit(),
             violations: violations.map(|(&name, text)| (name.to_owned(), text.clone())).collect(),
             plan: serde_json::to_value(&case).expect("a plan is data"),

@@ -14,19 +14,19 @@ pub(super) fn report(origin: Option<&str>, bug: &Bug, case: &Case, ran: &Ran) {
     if ran.violations().is_empty() && ran.vacuous().is_none() {
         return;
     }
-    let bug = bug.argument();
+    let (tool, bug) = (bug.tool(), bug.argument());
     let (kept, at) = (keep(&case.name(), case), commit());
     match (origin, kept) {
         (Some(origin), Ok(path)) => {
-            println!("cargo sim replay {origin}{bug}   # at commit {at}");
-            println!("  or, when the seeds have moved: cargo sim replay {}{bug}", path.display());
+            println!("{tool} replay {origin}{bug}   # at commit {at}");
+            println!("  or, when the seeds have moved: {tool} replay {}{bug}", path.display());
         }
         (Some(origin), Err(why)) => {
-            println!("cargo sim replay {origin}{bug}   # at commit {at}");
+            println!("{tool} replay {origin}{bug}   # at commit {at}");
             println!("  its plan could not be kept: {why}");
         }
         (None, Ok(path)) => {
-            println!("cargo sim replay {}{bug}   # at commit {at}", path.display());
+            println!("{tool} replay {}{bug}   # at commit {at}", path.display());
         }
         (None, Err(why)) => println!("a plan that was bred failed, and could not be kept: {why}"),
     }

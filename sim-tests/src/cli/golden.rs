@@ -3,20 +3,24 @@
 
 use std::path::Path;
 
-/// Where they are kept, and what was kept when this was compiled: of each run a line.
+/// Where they are kept: of each run a line.
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden.txt");
-const KEPT: &str = include_str!("../../golden.txt");
 /// The seeds of which they are, from 0 on.
 pub(super) const SEEDS: u64 = 8;
 
 /// The hashes of this build against those.
-#[derive(Default)]
 pub(super) struct Golden {
+    kept: String,
     lines: Vec<String>,
     different: Vec<String>,
 }
 
 impl Golden {
+    /// Those that are kept, and none of this build yet.
+    pub(super) fn read() -> std::io::Result<Self> {
+        Ok(Self { kept: std::fs::read_to_string(FILE)?, lines: Vec::new(), different: Vec::new() })
+    }
+
     /// A run has this hash.
     pub(super) fn ran(&mut self, world: &str, seed: u64, hash: &str) {
         if seed >= SEEDS {
@@ -24,7 +28,7 @@ impl Golden {
         }
         let run = format!("{world} {seed} ");
         let line = format!("{run}{hash}");
-        match KEPT.lines().find(|line| line.starts_with(&run)) {
+        match self.kept.lines().find(|line| line.starts_with(&run)) {
             Some(kept) if kept == line => {}
             kept => {
                 let kept = kept.map_or("not known", |kept| &kept[run.len()..]);

@@ -6,6 +6,7 @@ use clap::Args;
 use sprawl_core::cluster::gossip::MemberEventKind;
 
 use super::failures::commit;
+use super::which::Bug;
 use super::{exit, span};
 use crate::gossip::{Outcome, Profile, Settings, Spans, Tally, run};
 use crate::world::apart;
@@ -43,41 +44,39 @@ pub(super) struct Gossip {
     /// The short run of --seed alone
     #[arg(long, requires = "seed")]
     short: bool,
-    /// Plant this bug (see `cargo sim-zoo zoo --help`)
-    #[cfg(zoo)]
-    #[arg(long)]
-    bug: Option<String>,
+    #[command(flatten)]
+    bug: Bug,
 }
 
 impl Gossip {
     pub(super) fn run(self) -> u8 {
-        #[cfg(zoo)]
-        let planted = match super::zoo::planted(self.bug.as_deref()) {
-            Ok(planted) => planted,
-            Err(code) => return code,
-        };
+        let plant = self.bug.plant();
         let live = |settings: &Settings| {
             apart(|| {
-                #[cfg(zoo)]
-                sprawl_core::zoo::plant(planted);
+                plant();
                 run(settings)
             })
         };
         let seed = self.seed.unwrap_or(0);
         let began = Instant::now();
         let mut sum = Sum::default();
+        let command = format!("{} gossip{}", self.bug.tool(), self.bug.argument());
         if self.seeds.is_some() || self.short {
             for seed in seed..seed + self.seeds.unwrap_or(1) {
                 if self.budget.is_some_and(|budget| began.elapsed() > budget) {
                     break;
                 }
                 let settings = Settings::of_seed(seed);
-                sum.add(&format!("--short --seed {seed}"), settings.profile, &live(&settings));
+                sum.add(
+                    &format!("{command} --short --seed {seed}"),
+                    settings.profile,
+                    &live(&settings),
+                );
             }
         } else {
             let settings = self.settings(seed);
             let again = format!(
-                "--nodes {} --hours {} --profile {:?} --pause-ms {} --seed {seed}",
+                "{command} --nodes {} --hours {} --profile {:?} --pause-ms {} --seed {seed}",
                 self.nodes, self.hours, self.profile, self.pause_ms
             );
             sum.add(&again.to_lowercase(), settings.profile, &live(&settings));
@@ -130,7 +129,7 @@ impl Sum {
         self.traffic.1 += outcome.datagrams_a_second;
         self.converged.extend(outcome.converged_after);
         if !outcome.violations.is_empty() {
-            println!("cargo sim gossip {again}   # at commit {}", commit());
+            println!("{again}   # at commit {}", commit());
         }
         for (invariant, detail) in &outcome.violations {
             let short: String = detail.chars().take(2_000).collect();

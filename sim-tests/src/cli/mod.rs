@@ -15,6 +15,8 @@ mod shrink;
 mod soak;
 mod sums;
 mod sweep;
+#[cfg(zoo)]
+mod tables;
 mod which;
 #[cfg(zoo)]
 mod zoo;
@@ -90,6 +92,9 @@ enum Command {
     /// Plant each known bug, and see that the invariant that it breaks says so
     #[cfg(zoo)]
     Zoo(zoo::Zoo),
+    /// See that the tables of docs/simulation.md are what the code says
+    #[cfg(zoo)]
+    Tables(tables::Tables),
     /// Say how to get the build that has the planted bugs
     #[cfg(not(zoo))]
     Zoo,
@@ -112,6 +117,8 @@ pub(crate) fn main() -> ExitCode {
         Command::Gossip(command) => command.run(),
         #[cfg(zoo)]
         Command::Zoo(command) => command.run(),
+        #[cfg(zoo)]
+        Command::Tables(command) => command.run(),
         #[cfg(not(zoo))]
         Command::Zoo => {
             eprintln!("the planted bugs are in a build of their own: run `cargo sim-zoo zoo`");

@@ -1,11 +1,15 @@
 //! `replay`: one run again, byte for byte.
 
+use std::time::Duration;
+
 use clap::{Args, ValueEnum};
 
 use super::sums::Sums;
 use super::which::Which;
+use super::{exit, span};
 use crate::case::{Case, Kind, Origin};
 use crate::chronicle::{Columns, Log};
+use crate::until::Until;
 use crate::world::Watch;
 
 /// What is printed while a run goes on.
@@ -37,6 +41,9 @@ pub(super) struct Replay {
     /// What to print
     #[arg(long, value_enum, default_value = "short")]
     log: Shown,
+    /// Stop printing at this simulated time, as in 35s
+    #[arg(long, value_parser = span, conflicts_with = "hash")]
+    until: Option<Duration>,
     /// Print nothing but the chain hash over all events
     #[arg(long)]
     hash: bool,
@@ -54,7 +61,7 @@ impl Replay {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let (case, plant) = (self.which.case()?, self.which.bug.plant()?);
+        let (case, plant) = (self.which.case()?, self.which.bug.plant());
         if let Some(seed) = self.after {
             let before = Origin { seed, kind: Kind::Node, calm: false, nodes: None, chaos: None };
             before.case().run(Watch::none(), plant);
@@ -64,15 +71,19 @@ impl Replay {
         }
         let log = if self.hash { Log::None } else { self.log.into() };
         let mut sums = Sums::new();
-        let ran = case.run(Watch { log, tamper: self.tamper, ..Watch::none() }, plant);
+        let until = Until { time: self.until, violated: None };
+        let ran = case.run(Watch { log, until, tamper: self.tamper, ..Watch::none() }, plant);
         let (chain, events) = ran.chain();
         if self.hash {
             println!("{chain:016x} {events}");
             return Ok(0);
         }
-        sums.add(&ran);
-        let code = sums.conclude();
-        println!("chain: {chain:016x} over {events} events");
+        let mut code = exit::of_violations(ran.violations().keys().copied());
+        if self.until.is_none() {
+            sums.add(&ran);
+            code = sums.conclude();
+            println!("chain: {chain:016x} over {events} events");
+        }
         for (invariant, detail) in ran.violations() {
             println!("{invariant}: {detail}");
         }

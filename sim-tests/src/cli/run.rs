@@ -12,6 +12,7 @@ use super::which::Bug;
 use super::{exit, span};
 use crate::case::{Kind, Origin};
 use crate::cluster::Scenario;
+use crate::condition;
 use crate::world::Watch;
 
 /// Which plans the seeds are expanded to.
@@ -96,9 +97,9 @@ pub(super) struct Run {
     /// For how long faults befall a cluster, 40s at most; with --world cluster [default: 40s]
     #[arg(long, value_parser = span)]
     chaos: Option<Duration>,
-    /// Leave out the seeds without an object store, three of five
-    #[arg(long)]
-    archived: bool,
+    /// Leave out the seeds whose plans lack this, as in object-store or clock-jump
+    #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::named)]
+    with: Vec<String>,
     #[command(flatten)]
     bug: Bug,
     /// Whether the table of faults and phases is printed, and is to be full.
@@ -110,8 +111,8 @@ impl Run {
     /// The seeds of a sweep, as they are by default, to see what faults have met.
     pub(super) fn measured(sweep: Sweep, world: World, nodes: Option<Nodes>, bug: Bug) -> Self {
         let (profile, scenario) = (Profile::Swarm, Scenario::AtRandom);
-        let (archived, chaos) = (false, None);
-        Self { sweep, profile, world, scenario, nodes, chaos, archived, bug, is_measured: true }
+        let (with, chaos) = (Vec::new(), None);
+        Self { sweep, profile, world, scenario, nodes, chaos, with, bug, is_measured: true }
     }
 
     pub(super) fn run(self) -> u8 {
@@ -119,7 +120,7 @@ impl Run {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let plant = self.bug.plant()?;
+        let plant = self.bug.plant();
         for origin in self.origins(self.sweep.from) {
             origin.checked().map_err(|why| {
                 eprintln!("{why}");
@@ -130,7 +131,7 @@ impl Run {
         let live = |seed| {
             let run = |origin: Origin| {
                 let case = origin.case();
-                (case.has_object_store() || !self.archived).then(|| {
+                self.with.iter().all(|name| case.has(name)).then(|| {
                     let ran = case.run(Watch::none(), plant);
                     (origin, case, ran)
                 })

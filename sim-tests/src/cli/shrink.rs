@@ -39,7 +39,7 @@ impl Shrink {
     }
 
     fn try_run(&self) -> Result<u8, u8> {
-        let (case, plant) = (self.which.case()?, self.which.bug.plant()?);
+        let (case, plant) = (self.which.case()?, self.which.bug.plant());
         let ran = case.run(Watch::none(), plant);
         let Some(invariant) = self.sought(&ran) else {
             let broken: Vec<_> = ran.violations().keys().copied().collect();
@@ -77,7 +77,8 @@ impl Shrink {
             eprintln!("the plan could not be kept: {error}");
             exit::USAGE
         })?;
-        println!("cargo sim replay {}{}", path.display(), self.which.bug.argument());
+        let bug = &self.which.bug;
+        println!("{} replay {}{}", bug.tool(), path.display(), bug.argument());
         println!("  {invariant}: {}", after.violations()[invariant]);
         Ok(0)
     }
@@ -127,7 +128,7 @@ struct Trials<P> {
 impl<P: Fn() + Sync + Copy> Trials<P> {
     /// Whether the run of a plan breaks the invariant.
     fn breaks(&self, case: &Case) -> bool {
-        case.run(Watch::none(), self.plant).violations().contains_key(self.invariant)
+        case.breaks(self.invariant, self.plant)
     }
 
     /// The plan under other seeds, its own first.

@@ -47,11 +47,7 @@ struct Tally {
 
 impl Soak {
     pub(super) fn run(self) -> u8 {
-        self.try_run().unwrap_or_else(|code| code)
-    }
-
-    fn try_run(&self) -> Result<u8, u8> {
-        let plant = self.bug.plant()?;
+        let plant = self.bug.plant();
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let from = self.from.unwrap_or(now.as_secs() * STRIDE);
         println!("seeds from {from} on");
@@ -80,7 +76,7 @@ impl Soak {
         for (what, Tally { runs, new }) in [("from seeds", sown), ("bred from kept ones", bred)] {
             println!("plans {what}: {runs}, of which {new} reached something new and were kept");
         }
-        Ok(code)
+        code
     }
 }
 

@@ -121,23 +121,6 @@ pub(super) fn side_by_side<T: Send>(
     });
 }
 
-/// The seed among these at which `caught` first says so, counted from 1.
-#[cfg(zoo)]
-pub(super) fn first<T: Send>(
-    seeds: Range<u64>,
-    run: impl Fn(u64) -> T + Sync,
-    caught: impl Fn(&T) -> bool + Sync,
-) -> Option<u64> {
-    let (from, mut found) = (seeds.start, None);
-    side_by_side(seeds, None, None, run, |seed, outcome| {
-        if caught(&outcome) {
-            found = Some(found.map_or(seed, |before: u64| before.min(seed)));
-        }
-        found.is_none()
-    });
-    found.map(|seed| seed - from + 1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

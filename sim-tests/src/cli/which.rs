@@ -102,36 +102,40 @@ impl fmt::Display for Which {
 /// Which bug is planted, if one is.
 #[derive(Args, Clone)]
 pub(super) struct Bug {
-    /// Plant this bug (see `cargo sim-zoo zoo --help`)
+    /// Plant this bug (docs/simulation.md lists them)
     #[cfg(zoo)]
-    #[arg(long)]
-    bug: Option<String>,
+    #[arg(long, value_parser = crate::zoo::named)]
+    bug: Option<&'static crate::zoo::Planted>,
 }
 
 impl Bug {
-    /// What plants the bug, if there is one, on the thread of a run; the exit code where there is
-    /// none of its name.
-    pub(super) fn plant(&self) -> Result<impl Fn() + Sync + Copy + use<>, u8> {
+    /// What plants the bug, if there is one, on the thread of a run.
+    pub(super) fn plant(&self) -> impl Fn() + Sync + Copy + use<> {
         #[cfg(zoo)]
-        let planted = super::zoo::planted(self.bug.as_deref())?;
-        Ok(move || {
+        let planted = self.bug.map(|planted| planted.bug);
+        move || {
             #[cfg(zoo)]
             sprawl_core::zoo::plant(planted);
-        })
+        }
     }
 
     /// The invariant that it breaks.
     pub(super) fn invariant(&self) -> Option<&'static str> {
         #[cfg(zoo)]
-        return super::zoo::invariant(self.bug.as_deref()?);
+        return self.bug.map(|planted| planted.invariant);
         #[cfg(not(zoo))]
         None
+    }
+
+    /// The command that builds and runs a simulator which has it.
+    pub(super) fn tool(&self) -> &'static str {
+        if self.argument().is_empty() { "cargo sim" } else { "cargo sim-zoo" }
     }
 
     /// How the command line names it.
     pub(super) fn argument(&self) -> String {
         #[cfg(zoo)]
-        return self.bug.as_ref().map(|bug| format!(" --bug {bug}")).unwrap_or_default();
+        return self.bug.map(|bug| format!(" --bug {}", bug.id())).unwrap_or_default();
         #[cfg(not(zoo))]
         String::new()
     }

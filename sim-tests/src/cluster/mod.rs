@@ -28,6 +28,8 @@ use madsim::runtime::{Handle, Runtime};
 use sprawl_core::cluster::raft::RaftCounts;
 
 use mail::Counts;
+#[cfg(zoo)]
+pub(crate) use plan::CLASSES;
 pub(crate) use plan::{ClusterPlan, classes};
 pub(crate) use third::{Class, Scenario, Third, ThirdPlan};
 use watch::Watch;
@@ -105,9 +107,9 @@ async fn contained<T: Send + 'static>(world: impl Future<Output = T> + Send + 's
 
 /// Runs a plan on this thread, from its first event to its judgement.
 pub(crate) fn run(plan: &ClusterPlan, watch: Seen) -> Outcome {
-    let plan = plan.clone();
+    let (plan, until) = (plan.clone(), watch.until);
     simulate(plan.seed, watch, |findings, watch| async move {
-        (World::live(plan, findings, watch).await, ())
+        (World::live(plan, findings, watch, until).await, ())
     })
     .0
 }
@@ -122,7 +124,7 @@ pub(crate) fn run_third(plan: &ThirdPlan, watch: Seen) -> (Outcome, Third) {
 /// Runs a world from a seed; one that panics has seen nothing else.
 fn simulate<T, F>(
     seed: u64,
-    Seen { log, story, ticks, .. }: Seen,
+    Seen { log, story, ticks, until, .. }: Seen,
     live: impl FnOnce(Findings, Watch) -> F,
 ) -> (Outcome, T)
 where
@@ -130,7 +132,7 @@ where
     F: Future<Output = (Outcome, T)> + Send + 'static,
 {
     let findings = Findings::telling(story.clone());
-    let watch = Watch::new(findings.clone(), Chronicle::new(log, ticks), story);
+    let watch = Watch::new(findings.clone(), Chronicle::new(log, until, ticks), story);
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     let ran = catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(contained(live(findings.clone(), watch.clone())))

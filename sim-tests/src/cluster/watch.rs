@@ -420,6 +420,7 @@ impl Watched {
             let found = view.nodes.iter().filter(|(_, node)| node.down.is_some());
             let found: BTreeSet<DiskId> = found.map(|(disk, _)| *disk).collect();
             *verdicts += found.symmetric_difference(down).count() as u64;
+            self.findings.tiers(|tiers| tiers.shown(view));
             self.moves.note(newest, view);
             Phase::of_views(newest, view, |phase| self.coverage.passes(phase, elapsed()));
             let is_told = self.story.is_heard() || self.chronicle.is_short();
@@ -584,6 +585,6 @@ impl Trace<Shard> for NodeTrace {
             Phase::of_effect(effect, &newest.0, |phase| coverage.passes(phase, elapsed()));
         }
         story::shard_does(&watched.story, self.lane(), effects);
-        BoundsHold::stepped(shard, &watched.findings);
+        watched.findings.stepped(shard);
     }
 }

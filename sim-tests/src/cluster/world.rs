@@ -17,6 +17,7 @@ use crate::bucket::Bucket;
 use crate::invariants::Findings;
 use crate::net::{Knobs, Net};
 use crate::plan::Draw;
+use crate::until::Until;
 
 /// The purposes of the dice that a run uses beside its plan's.
 #[repr(u64)]
@@ -73,7 +74,8 @@ impl World {
         };
         let net = Net::new(knobs, Draw::new(plan.seed, Purpose::Net as u64));
         let dice = Draw::new(plan.seed, Purpose::Bucket as u64);
-        let bucket = plan.bucket.clone().map(|plan| Bucket::new(plan, dice, began));
+        let bucket =
+            plan.bucket.clone().map(|plan| Bucket::new(plan, dice, began, findings.clone()));
         let plan = Arc::new(plan);
         let crowd = Crowd::default();
         let book = Book::new(crowd.clone(), findings.clone(), watch.clone());
@@ -99,23 +101,33 @@ impl World {
         }
     }
 
-    pub(super) async fn live(plan: ClusterPlan, findings: Findings, watch: Watch) -> Outcome {
-        let mut world = Self::new(plan, findings, watch);
-        world.begin();
-        let age = Duration::from_millis(world.plan.age_ms);
-        if age > Duration::ZERO {
-            tokio::spawn(world.mail.clone().grow_old(age, world.plan.seed));
-            world.pass_until(age).await;
-        }
-        world.work();
-        for fault in world.plan.faults.clone() {
-            world.pass_until(age + Duration::from_millis(fault.at_ms)).await;
-            world.strike(&fault.what);
-        }
-        world.pass_until(age + Duration::from_millis(world.plan.chaos_ms)).await;
-        world.heal();
-        judgement::judge(&mut world).await;
+    pub(super) async fn live(
+        plan: ClusterPlan,
+        findings: Findings,
+        watch: Watch,
+        until: Until,
+    ) -> Outcome {
+        let mut world = Self::new(plan, findings.clone(), watch);
+        until.follow(&findings, world.unfold()).await;
         world.end().await
+    }
+
+    /// All that the plan says happens, heals, and is judged.
+    async fn unfold(&mut self) {
+        self.begin();
+        let age = Duration::from_millis(self.plan.age_ms);
+        if age > Duration::ZERO {
+            tokio::spawn(self.mail.clone().grow_old(age, self.plan.seed));
+            self.pass_until(age).await;
+        }
+        self.work();
+        for fault in self.plan.faults.clone() {
+            self.pass_until(age + Duration::from_millis(fault.at_ms)).await;
+            self.strike(&fault.what);
+        }
+        self.pass_until(age + Duration::from_millis(self.plan.chaos_ms)).await;
+        self.heal();
+        judgement::judge(self).await;
     }
 
     /// Another machine, not started yet.

@@ -110,23 +110,6 @@ impl Reached {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_docs_say_what_each_class_does() {
-        let docs = include_str!("../../../docs/simulation.md");
-        let section = |title: &str| docs.split("\n## ").find(|text| text.starts_with(title));
-        for (title, classes) in
-            [("Faults\n", crate::plan::classes()), ("Clusters\n", crate::cluster::classes())]
-        {
-            let rows = section(title).expect("a section").lines();
-            let names: Vec<&str> = rows.filter_map(|row| row.strip_prefix("| ")).collect();
-            let names = names.iter().filter_map(|row| row.split(" | ").next());
-            let names: Vec<&str> = names.collect();
-            for class in classes {
-                assert!(names.iter().any(|name| name.contains(class)), "{title}no row for {class}");
-            }
-        }
-    }
-
     fn at(ms: u64) -> Duration {
         Duration::from_millis(ms)
     }

@@ -1,6 +1,7 @@
 //! What happens to a disk that no program asked for, and what is noted about every write.
 
 use bytes::Bytes;
+use sprawl_core::broker::replica::{Header, Record};
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::storage::{Batch, Cell, MetadataWrite};
 
@@ -28,6 +29,21 @@ impl State {
         }
         for step in &batch.metadata {
             self.witness.iter().for_each(|tell| tell(Moment::Written, step));
+        }
+    }
+
+    /// A log loses what lies below an entry.
+    fn evict(&mut self, partition: PartitionId, below: EntryIndex) {
+        let gone = (partition, EntryIndex(0))..(partition, below);
+        let gone: Vec<_> = self.platters.log.extract_if(gone, |_, _| true).collect();
+        self.platters.cut.insert(partition);
+        let intact = |((_, index), bytes)| {
+            let header = *Record::open(partition, bytes).ok()?.header();
+            (header.index == index).then_some(header)
+        };
+        if let Some(Header { offset, is_message, .. }) = gone.into_iter().rev().find_map(intact) {
+            let end = if is_message { offset.next() } else { offset };
+            self.findings.tiers(|tiers| tiers.evicted(partition, end));
         }
     }
 
@@ -59,10 +75,7 @@ impl State {
             let gives_way = store.cut_after == Some(EntryIndex(0));
             self.platters.installed += u64::from(gives_way && store.checkpoint.is_some());
             if let Some(cut) = store.cut {
-                let kept = self.platters.log.split_off(&(store.partition, cut));
-                self.platters.log.retain(|&(partition, _), _| partition != store.partition);
-                self.platters.log.extend(kept);
-                self.platters.cut.insert(store.partition);
+                self.evict(store.partition, cut);
             }
         }
         for erased in &batch.erased {

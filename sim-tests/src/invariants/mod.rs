@@ -19,10 +19,14 @@ mod nothing_unexpired_deleted;
 mod number_stands_once;
 mod only_wanted;
 mod polls;
+mod tiers;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sprawl_core::broker::Shard;
+use sprawl_core::machine::Broken;
 
 pub(crate) use at_least_once::check_subscriptions;
 pub(crate) use bounds_hold::BoundsHold;
@@ -40,6 +44,7 @@ pub(crate) use nothing_unexpired_deleted::check_removals;
 pub(crate) use number_stands_once::check_numbers;
 pub(crate) use only_wanted::check_wanted;
 pub(crate) use polls::{Page, check_page, check_skipped, check_sought};
+pub(crate) use tiers::{Object, Tiers};
 
 use crate::story::{Kind, Lane, Story};
 
@@ -60,21 +65,24 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "ServesAgainWithin",
         "CopiesAreMade",
         "CopiesAreSpread",
+        "RoomReturns",
     ]
     .contains(&name)
 }
 
 /// What was found, and what checkers remember; shared by all that observe.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Findings {
     inner: Arc<Mutex<Noted>>,
 }
 
 /// What was found, and what checkers remember.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Noted {
     pub(crate) violations: BTreeMap<&'static str, String>,
     pub(crate) log: Log,
+    /// Where there is an object store.
+    pub(crate) tiers: Option<Tiers>,
     story: Story,
 }
 
@@ -96,6 +104,29 @@ impl Findings {
     pub(crate) fn violated(&self, invariant: &'static str, detail: String) {
         let Noted { violations, story, .. } = &mut *self.lock();
         note(violations, story, invariant, detail);
+    }
+
+    /// Tells something to the checker of the tiers, where there is an object store.
+    pub(crate) fn tiers(&self, tell: impl FnOnce(&mut Tiers)) {
+        let Noted { violations, story, tiers: Some(tiers), .. } = &mut *self.lock() else { return };
+        tell(tiers);
+        for Broken { invariant, detail } in tiers.take_broken() {
+            note(violations, story, invariant, detail);
+        }
+    }
+
+    /// A shard has handled an input, in either world.
+    pub(crate) fn stepped(&self, shard: &Shard) {
+        BoundsHold::stepped(shard, self);
+        for replica in shard.touched() {
+            self.tiers(|tiers| tiers.stepped(replica.manifest(), replica.segments()));
+        }
+    }
+
+    /// Whether an invariant is violated.
+    pub(crate) fn has(&self, invariant: &str) -> bool {
+        let noted = self.lock();
+        noted.violations.contains_key(invariant) || noted.log.violations().contains_key(invariant)
     }
 
     /// The violations, those of the log among them.

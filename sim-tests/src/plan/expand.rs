@@ -24,7 +24,7 @@ enum Purpose {
     Faults = 16,
 }
 
-const CLASSES: [Class<What>; 13] = [
+pub(crate) const CLASSES: [Class<What>; 13] = [
     Class { most: 8, draw: |dice| What::Crash { down_ms: dice.log_range(10, 4_000) } },
     Class { most: 8, draw: |dice| What::PowerFailure { down_ms: dice.log_range(50, 6_000) } },
     Class { most: 5, draw: |dice| What::Pause { for_ms: dice.log_range(20, 8_000) } },

@@ -14,6 +14,8 @@ use crate::shrink::Parts;
 
 pub(crate) use classes::{Class, schedule};
 pub(crate) use draw::Draw;
+#[cfg(zoo)]
+pub(crate) use expand::CLASSES;
 pub(crate) use expand::classes;
 
 /// The format of plans; a plan of another one is refused.
@@ -254,6 +256,12 @@ pub(crate) enum What {
 }
 
 impl What {
+    /// Whether it harms what is stored: of such a partition little is expected.
+    pub(crate) fn is_damage(&self) -> bool {
+        use What::{BadSector, BitFlip, LostWrite, Misdirect};
+        matches!(self, BitFlip { .. } | Misdirect { .. } | LostWrite { .. } | BadSector { .. })
+    }
+
     /// The class that the swarm turns on and off, and that the summary counts.
     pub(crate) fn class(&self) -> &'static str {
         match self {

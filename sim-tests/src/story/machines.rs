@@ -3,7 +3,7 @@
 use sprawl_core::broker::replica::message::ReplicaMessage;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, PartitionId};
-use sprawl_core::machine::{ArchiveDone, Request, Response, ShardEffect, ShardInput};
+use sprawl_core::machine::{ArchiveDone, Request, Response, ShardEffect, ShardInput, Store};
 
 use super::{Kind, Lane, Story, machine_at};
 
@@ -28,7 +28,7 @@ pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
         }
         ShardInput::Stored(all) => {
             for (partition, number) in all {
-                let text = || format!("write {number} is durable");
+                let text = || format!("write {} is durable", *number as u32);
                 story.happens(at, Kind::Disk, Some(*partition), text);
             }
         }
@@ -99,22 +99,7 @@ pub(crate) fn shard_does(story: &Story, at: Lane, effects: &[ShardEffect]) {
                 story.happens(at, Kind::Client, None, || format!("answers {}: {response:?}", id.0));
             }
             ShardEffect::Store(store) => {
-                let text = || {
-                    let records = store.records.iter().map(|record| record.header().index.0);
-                    let (first, last) = (records.clone().next(), records.last());
-                    let (number, cut) = (store.number, store.cut_after);
-                    match (first, last, cut) {
-                        (Some(first), Some(last), None) => {
-                            format!("write {number}: entries {first} to {last}")
-                        }
-                        (first, last, cut) => format!(
-                            "write {number}: entries {first:?} to {last:?}, cut after {cut:?}, \
-                             epoch {:?}",
-                            store.accepted
-                        ),
-                    }
-                };
-                story.happens(at, Kind::Disk, Some(store.partition), text);
+                story.happens(at, Kind::Disk, Some(store.partition), || written(store));
             }
             ShardEffect::Archive { partition, number, work, .. } => {
                 let text = || format!("wants of the object store {number}: {work:?}");
@@ -229,4 +214,19 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
         }
     }
     changes
+}
+
+/// What a disk is handed. Of its number the lower half is told: the rest tells partitions apart.
+fn written(store: &Store) -> String {
+    let ends = store.records.first().zip(store.records.last());
+    let ends = ends.map(|(first, last)| (first.header().index, last.header().index));
+    let parts = [
+        store.accepted.map(|epoch| format!("epoch {epoch} accepted")),
+        store.cut_after.map(|last| format!("cut after {last}")),
+        ends.map(|(first, last)| format!("entries {first} to {last}")),
+        store.checkpoint.as_ref().map(|state| format!("the state at {}", state.applied)),
+        store.cut.map(|first| format!("cut below {first}")),
+    ];
+    let parts: Vec<_> = parts.into_iter().flatten().collect();
+    format!("write {} begins: {}", store.number as u32, parts.join(", "))
 }

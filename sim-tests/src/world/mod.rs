@@ -22,6 +22,7 @@ use crate::net::{self, Net};
 use crate::plan::{Draw, Keeping, Plan, What};
 use crate::story::Story;
 use crate::trace::SimTrace;
+use crate::until::Until;
 use process::Process;
 
 /// The purposes of the dice that a run uses beside its plan's.
@@ -58,12 +59,19 @@ pub(crate) struct Watch {
     pub(crate) ticks: Option<Ticks>,
     /// Change one payload byte on purpose.
     pub(crate) tamper: bool,
+    pub(crate) until: Until,
 }
 
 impl Watch {
     /// Nobody looks at what happens, only at what came of it.
     pub(crate) fn none() -> Self {
-        Self { log: Log::None, story: Story::default(), ticks: None, tamper: false }
+        Self {
+            log: Log::None,
+            story: Story::default(),
+            ticks: None,
+            tamper: false,
+            until: Until::default(),
+        }
     }
 }
 
@@ -102,10 +110,10 @@ pub(crate) fn apart<T: Send>(run: impl FnOnce() -> T + Send) -> T {
 /// Runs a plan on this thread, from its first event to its judgement.
 pub(crate) fn run(plan: &Plan, watch: Watch) -> Outcome {
     let findings = Findings::telling(watch.story.clone());
-    let trace = SimTrace::new(findings.clone(), watch);
+    let (until, trace) = (watch.until, SimTrace::new(findings.clone(), watch));
     let runtime = Runtime::with_seed_and_config(plan.seed, madsim::Config::default());
     let ran = catch_unwind(AssertUnwindSafe(|| {
-        runtime.block_on(World::live(plan.clone(), findings.clone(), trace.clone()))
+        runtime.block_on(World::live(plan.clone(), findings.clone(), trace.clone(), until))
     }));
     let mut outcome = ran.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
@@ -140,7 +148,7 @@ struct World {
 }
 
 impl World {
-    async fn live(plan: Plan, findings: Findings, trace: SimTrace) -> Outcome {
+    async fn live(plan: Plan, findings: Findings, trace: SimTrace, until: Until) -> Outcome {
         let began = tokio::time::Instant::now();
         let dice = Draw::new(plan.seed, Purpose::Disk as u64);
         let disk = SimDisk::new(plan.disk.clone(), dice, findings.clone());
@@ -148,7 +156,10 @@ impl World {
         let quiet = net::Knobs::calm(LATENCY_US);
         let net = Net::new(quiet, Draw::new(plan.seed, Purpose::Net as u64));
         let dice_of_bucket = Draw::new(plan.seed, Purpose::Bucket as u64);
-        let bucket = plan.bucket.clone().map(|plan| Bucket::new(plan, dice_of_bucket, began));
+        let bucket = plan
+            .bucket
+            .clone()
+            .map(|plan| Bucket::new(plan, dice_of_bucket, began, findings.clone()));
         let hands = (disk.clone(), net.clone(), bucket.clone());
         let process = Process::new(hands, trace.clone(), plan.knobs.clone(), dice, began);
         let running = process.clone();
@@ -162,7 +173,7 @@ impl World {
         let judge = Handle::current().create_node().name("judge").ip(address).build();
         let (tolerance_ms, keeping) = (plan.tolerance_ms(), plan.keeping.clone());
         let history = History { tolerance_ms, keeping, ..History::default() };
-        let shared = Shared::new(history, findings, trace, process.starts());
+        let shared = Shared::new(history, findings.clone(), trace, process.starts());
         let mut world = Self {
             plan,
             disk,
@@ -179,10 +190,13 @@ impl World {
             letters: BTreeMap::new(),
         };
         world.start_clients();
-        world.chaos().await;
-        world.heal().await;
-        world.judge().await;
-        world.tidy().await;
+        let life = async {
+            world.chaos().await;
+            world.heal().await;
+            world.judge().await;
+            world.tidy().await;
+        };
+        until.follow(&findings, life).await;
         world.end().await
     }
 

@@ -22,6 +22,7 @@ use super::replica::{Attempt, CURSOR_RUNS_MAX, Cursor, Note, Record, Runs};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, Offset, Priority, SubscriptionId};
 use crate::machine::{Backlog, Time, Verdict, WallTime};
+use crate::zoo::{Bug, planted};
 
 /// How long acknowledgements wait before they are written, so that many share one entry.
 pub const PROGRESS_DELAY: Duration = Duration::from_millis(50);
@@ -139,6 +140,7 @@ impl Deliveries {
     fn schedule(&mut self, id: &SubscriptionId, offset: Offset, next: Next) {
         match next {
             Next::Ready => {}
+            Next::Wait(_) if planted(Bug::PausesForgotten) => {}
             Next::Wait(due) => {
                 self.parked.insert((due, id.clone(), offset));
             }
@@ -272,7 +274,8 @@ impl Deliveries {
         };
         match verdict {
             Verdict::Ack => {
-                if subscriber.cursor().contains(offset) {
+                let is_late = !subscriber.is_leased(offset, attempt);
+                if subscriber.cursor().contains(offset) || is_late && planted(Bug::LateAckDropped) {
                     return (true, None);
                 }
                 // One that joins what is acknowledged beside it makes no more runs.

@@ -225,7 +225,8 @@ impl Subscriber {
                 return self.choose_ready(offset);
             }
         }
-        if let Some(offset) = normal {
+        let is_last = planted(Bug::ReadyBehindTheLog) && stream.is_some();
+        if let Some(offset) = normal.filter(|_| !is_last) {
             return self.choose_ready(offset);
         }
         let offset = stream?;
@@ -247,7 +248,11 @@ impl Subscriber {
         }
         match record.body() {
             Ok(Body::Message(draft)) => {
-                filter.passes(draft.envelope.key.as_deref(), &draft.envelope.headers)
+                let headers = match planted(Bug::HeadersUnread) {
+                    true => &[][..],
+                    false => &draft.envelope.headers,
+                };
+                filter.passes(draft.envelope.key.as_deref(), headers)
             }
             // What does not read is for the reader to say.
             Ok(Body::Note(_)) | Err(_) => true,
@@ -301,7 +306,7 @@ impl Subscriber {
         let lease = self.end_lease(offset)?;
         let delivery = &self.subscription.delivery;
         let rejected = rejected && self.buries;
-        let number = lease.attempt.saturating_add(1);
+        let number = lease.attempt.saturating_add(u32::from(!planted(Bug::AttemptsNotCounted)));
         let pause = pause.unwrap_or_else(|| delivery.pause(number));
         let after = WallTime(now.0.saturating_add(pause.as_millis() as u64));
         let due = if pause.is_zero() { WallTime(0) } else { after };

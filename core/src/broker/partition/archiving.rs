@@ -401,6 +401,8 @@ impl Partition {
                 return Some((UnderWay::Sweep, ArchiveWork::Sweep { epoch, named }));
             }
             let (first, below) = (self.replica.next_archived(), self.replica.commit().next());
+            let older = archive.segments().next_back().filter(|_| planted(Bug::OlderEpochNamed));
+            let epoch = older.map_or(epoch, |segment| segment.epoch);
             let put = ArchiveWork::Put { epoch, first, below, bytes_max: options.segment_bytes };
             return Some((UnderWay::Put, put));
         }

@@ -7,6 +7,7 @@ use crate::broker::desk::{Desk, Grave, Reading};
 use crate::broker::replica::{Body, Draft, Envelope, Found, Record, Submission, Terms};
 use crate::cluster::topic::dead_letters;
 use crate::ids::{IdHash, MessageId, Source, SubscriptionId, TopicName};
+use crate::zoo::{Bug, planted};
 
 /// How many dead letters of a shard are being stored at most; the others wait.
 pub(in crate::broker) const BURIALS_MAX: usize = 256;
@@ -54,7 +55,7 @@ impl Partition {
             return self.deliveries.buried(&burial, false, now);
         };
         let draft = self.dead_letter(&burial, draft);
-        if crate::zoo::planted(crate::zoo::Bug::BuriedAfterDone) {
+        if planted(Bug::BuriedAfterDone) {
             self.deliveries.buried(&burial, true, now);
         }
         let grave = Grave { partition: self.view.id, burial };
@@ -88,7 +89,10 @@ impl Partition {
     }
 
     fn dead_id(&self, subscription: &SubscriptionId, burial: &Burial) -> MessageId {
-        let place = format!("{subscription} {} {}", self.view.id, burial.offset);
+        let mut place = format!("{subscription} {} {}", self.view.id, burial.offset);
+        if planted(Bug::DeadLettersRenamed) {
+            place += &self.replica.last().to_string();
+        }
         let hash = IdHash::of(place.as_bytes());
         format!("dead-{:032x}", hash.0).parse().expect("hexadecimal digits are an id")
     }

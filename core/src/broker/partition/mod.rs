@@ -32,7 +32,7 @@ use crate::zoo::{Bug, planted};
 #[derive(Debug)]
 pub(crate) struct Partition {
     view: Arc<metadata::Partition>,
-    replica: Replica,
+    pub(super) replica: Replica,
     deliveries: Deliveries,
     publishes: Publishes,
     /// Readers, by the time when to answer them with nothing.

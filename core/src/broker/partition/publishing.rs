@@ -139,14 +139,18 @@ impl Partition {
         {
             return Err(Refused::PayloadTooLarge(self.view.topic.clone(), max));
         }
+        let end = match planted(Bug::ExpectedByCommit) {
+            true => self.replica.state.end,
+            false => self.replica.log_end(),
+        };
         let life = [terms.ttl.or(self.view.config.ttl), self.view.config.retention];
         if life.into_iter().flatten().any(|life| life <= terms.delay) && !terms.delay.is_zero() {
             return Err(Refused::ExpiresBeforeDue);
         }
         if let Some(expected) = terms.expected
-            && expected != self.replica.log_end()
+            && expected != end
         {
-            return Err(Refused::OffsetMoved { expected, end: self.replica.log_end() });
+            return Err(Refused::OffsetMoved { expected, end });
         }
         if self.view.frozen {
             // It could not be committed, and its client would not know what became of it.
@@ -198,6 +202,17 @@ impl Partition {
                     desk.answer(first.reply, Response::Unknown);
                 }
             }
+        }
+    }
+
+    /// Publishes of earlier reigns whose places lie behind what a later one has committed. Epochs
+    /// do not fall along a log: none has these entries from now on, and nobody need wait until
+    /// another one stands in their place.
+    pub(super) fn refuse_overtaken(&mut self, desk: &mut Desk<'_>) {
+        let epoch = self.replica.state.epoch;
+        let is_overtaken = |(place, _): &mut (Place, Publish)| place.epoch < epoch;
+        while let Some((_, first)) = self.publishes.firsts.pop_front_if(is_overtaken) {
+            desk.refuse(first.reply, Refused::NotReady);
         }
     }
 

@@ -10,6 +10,7 @@ use crate::broker::replica::{Found, Record, Segment};
 use crate::cluster::origin::Home;
 use crate::ids::{MessageId, Offset, ReadId, SubscriptionId};
 use crate::machine::{FetchFrom, Recalled, Refused, Response, ShardEffect, Time, Unreadable};
+use crate::zoo::{Bug, planted};
 
 /// How often one pull asks the disk at most.
 const PULL_READS_MAX: usize = 16;
@@ -97,7 +98,9 @@ impl Partition {
                     self.fetch_now(fetch(at, 1, Some(id)), desk);
                 }
                 // What its log still holds is not known yet.
-                None if !self.replica.serving() => desk.refuse(reply, self.not_serving()),
+                None if !self.replica.serving() && !planted(Bug::UnservedKnowsNone) => {
+                    desk.refuse(reply, self.not_serving());
+                }
                 Some(_) | None => desk.refuse(reply, Refused::NoMessage(id)),
             },
             FetchFrom::Time(at) => {
@@ -169,7 +172,10 @@ impl Partition {
         let before = records.len();
         records.retain(|record| !record.header().timing.is_over(now));
         desk.counters().expired += (before - records.len()) as u64;
-        fetch.from = next;
+        fetch.from = match before > 1 && planted(Bug::LastReadAgain) {
+            true => Offset(next.0 - 1),
+            false => next,
+        };
         if !records.is_empty() || fetch.only.is_some() {
             self.answer_fetch(fetch, records, desk);
             return true;

@@ -214,6 +214,7 @@ impl Partition {
             // What was appended here in an earlier reign, and the leader has committed.
             self.answer_firsts(self.replica.commit(), desk);
         }
+        self.refuse_overtaken(desk);
         let commit = self.replica.commit();
         while let Some((_, bytes)) = self.uncommitted.pop_front_if(|(at, _)| *at <= commit) {
             self.uncommitted_bytes -= bytes;

@@ -139,7 +139,8 @@ impl Partition {
         if self.retention.waiting.len() >= TRIMS_MAX {
             return desk.refuse(reply, Refused::Overloaded("too many removals wait"));
         }
-        let below = below.min(self.replica.state.end);
+        let rest = if planted(Bug::PurgedByBlocks) { below.0 % 8 } else { 0 };
+        let below = Offset(below.0 - rest).min(self.replica.state.end);
         if below <= self.replica.state.start {
             let start = self.replica.state.start;
             return desk.answer(reply, Response::Trimmed { start });

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use super::Segment;
 use crate::cluster::origin::Home;
-use crate::ids::{ClusterId, EntryIndex, Epoch, Offset, PartitionId};
+use crate::ids::{EntryIndex, Epoch, Offset};
 use crate::machine::{Held, WallTime};
 use crate::zoo::{Bug, planted};
 
@@ -28,78 +29,15 @@ const RELEASED_MAX: (usize, u64) = (64, 256 << 20);
 /// How many places are left to compaction.
 const SPARE: usize = SEGMENTS_MAX / 16;
 
-/// Consecutive committed entries of a partition that stand together in one object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Segment {
-    /// The reign that put it there.
-    pub epoch: Epoch,
-    /// Its first entry.
-    pub first: EntryIndex,
-    /// Its last entry.
-    pub last: EntryIndex,
-    /// The offset of its first message, or of the next one where it has none.
-    pub start: Offset,
-    /// The offset of the message that follows.
-    pub end: Offset,
-    /// The time of its first entry.
-    pub from: WallTime,
-    /// The time of its last entry.
-    pub to: WallTime,
-    /// How many bytes its entries have.
-    pub log_bytes: u64,
-    /// How many bytes the object has.
-    pub object_bytes: u64,
-    /// How many messages it has: not one for each offset, where some gave way to newer ones of
-    /// their keys.
-    pub messages: u64,
-    /// Which compaction of its reign made it of others; 0 where it is as the log was.
-    pub compaction: u64,
-}
-
-impl Segment {
-    /// Whether some of its messages gave way to newer ones.
-    pub(crate) fn is_sparse(&self) -> bool {
-        self.messages < self.end.0 - self.start.0
-    }
-
-    /// What the names of a cluster's segments begin with; behind it stands the partition.
-    #[must_use]
-    pub fn folder(cluster: ClusterId) -> String {
-        format!("{cluster}/log/")
-    }
-
-    /// What the names of a partition's objects begin with.
-    #[must_use]
-    pub fn prefix(cluster: ClusterId, partition: PartitionId) -> String {
-        format!("{}{:016x}/", Self::folder(cluster), partition.0)
-    }
-
-    /// What its object is called: no two reigns use one name, and none names other entries, nor
-    /// the same without others of them.
-    #[must_use]
-    pub fn name(&self, cluster: ClusterId, partition: PartitionId) -> String {
-        let Self { epoch, first, last, compaction, .. } = self;
-        let prefix = Self::prefix(cluster, partition);
-        let name = format!("{prefix}{:016x}-{:016x}-{:016x}", epoch.0, first.0, last.0);
-        if *compaction == 0 { name } else { format!("{name}-{compaction:x}") }
-    }
-
-    /// The reign that an object of this name is of; `None` where it is none of a partition's.
-    #[must_use]
-    pub fn epoch_of(name: &str) -> Option<Epoch> {
-        let (_, name) = name.rsplit_once('/')?;
-        let (epoch, _) = name.split_once('-')?;
-        u64::from_str_radix(epoch, 16).ok().map(Epoch)
-    }
-}
-
 /// Where the log begins on the disks, when its beginning is in the object store alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Seam {
-    pub(crate) first: EntryIndex,
-    pub(crate) offset: Offset,
+pub struct Seam {
+    /// The first entry there.
+    pub first: EntryIndex,
+    /// The offset of the first message there.
+    pub offset: Offset,
     /// The time of the entry before it.
-    pub(crate) time: WallTime,
+    pub time: WallTime,
 }
 
 /// The archived part of a partition's log.
@@ -154,7 +92,8 @@ impl Archive {
         let Segment { first, last, .. } = *segment;
         let goes_on = first == self.last.next() || self.segments.is_empty() && first > self.last;
         let is_next = goes_on && first <= self.next(retained) && last >= first;
-        if segment.epoch == epoch && is_next && self.has_room_for(1) {
+        let is_own = segment.epoch == epoch || planted(Bug::OlderEpochNamed);
+        if is_own && is_next && self.has_room_for(1) {
             self.segments.push_back(*segment);
             self.last = segment.last;
             self.version += 1;
@@ -368,7 +307,7 @@ impl Archive {
     }
 
     /// The segments that are retained, from the oldest on.
-    pub(crate) fn segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
+    pub(crate) fn segments(&self) -> impl DoubleEndedIterator<Item = &Segment> + Clone {
         self.segments.iter()
     }
 
@@ -419,6 +358,7 @@ impl Archive {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::{ClusterId, PartitionId};
 
     /// Three segments of ten entries, each with as many messages.
     fn archive() -> Archive {

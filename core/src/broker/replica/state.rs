@@ -430,7 +430,11 @@ impl State {
             lately: stored.lately,
             ranked: stored.ranked,
             blocks: stored.blocks,
-            archive: stored.archive,
+            archive: if planted(Bug::ManifestNotRebuilt) {
+                Archive::default()
+            } else {
+                stored.archive
+            },
             is_hollow,
         };
         Ok((state, from))

@@ -80,7 +80,7 @@ impl Hops {
     /// After one more; `None` when there was none left.
     #[must_use]
     pub fn next(self) -> Option<Self> {
-        let counted = self.taken == 0 || !planted(Bug::HopsCountedAtTheOriginOnly);
+        let counted = self.taken == 0 || !planted(Bug::HopsCountedOnce);
         let left = self.left.checked_sub(1)?;
         let left = if counted { left } else { self.left };
         Some(Self { left, taken: self.taken.saturating_add(1) })

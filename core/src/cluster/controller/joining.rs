@@ -8,6 +8,7 @@ use crate::cluster::message::{JoinRefused, Joined, MemberAddress};
 use crate::cluster::metadata::{Change, Registration, Unfit, View};
 use crate::ids::{Boot, ClusterId, DiskId};
 use crate::machine::{ControlEffect, Now, Time};
+use crate::zoo::{Bug, planted};
 
 /// How many registrations are under way at most.
 pub const JOINS_MAX: usize = 1_000;
@@ -91,6 +92,7 @@ impl Controller {
             return Some(Outcome::Later);
         }
         let unfit = view.unfit(said);
+        let is_known = view.nodes.contains_key(&said.disk);
         let mut replaced = None;
         match unfit {
             None => {}
@@ -100,6 +102,9 @@ impl Controller {
                 if alone > 0 {
                     let refused = JoinRefused::HoldsAlone(said.name.clone(), alone);
                     return Some(Outcome::Refused(refused));
+                }
+                if is_known && !view.can_spare(other) {
+                    return Some(Outcome::Refused(JoinRefused::NameNeeded(said.name.clone())));
                 }
                 replaced = view.nodes.get(&other).map(|node| (other, node.boot));
             }
@@ -112,11 +117,10 @@ impl Controller {
             return Some(Outcome::Later);
         }
         let by = said.clone();
-        let is_known = view.nodes.contains_key(&said.disk);
         let changes = match replaced {
             // It takes another one's name, and there is one node less.
             Some((disk, boot)) if is_known => {
-                vec![Change::Retire { disk, boot, loses: false }, Change::Register(by)]
+                vec![Change::Retire { disk, boot }, Change::Register(by)]
             }
             Some((disk, boot)) => vec![Change::Replace { disk, boot, by }],
             None => vec![Change::Register(by)],
@@ -156,7 +160,8 @@ impl Controller {
     fn copied(&self, view: &View, said: &Registration, now: Now) -> Option<JoinRefused> {
         let node = view.nodes.get(&said.disk)?;
         let lives = said.disk != self.me && self.lives(said.disk, now);
-        (lives && node.address != said.address).then_some(JoinRefused::Copied(node.address))
+        let is_copied = lives && node.address != said.address && !planted(Bug::CopiesTakenIn);
+        is_copied.then_some(JoinRefused::Copied(node.address))
     }
 
     fn lives(&self, disk: DiskId, now: Now) -> bool {

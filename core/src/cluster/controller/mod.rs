@@ -302,14 +302,13 @@ impl Controller {
                 Leaving::Empty => view.partitions_held(disk) == 0,
                 Leaving::AtOnce | Leaving::GivenUp => true,
             });
-            let loses = node.leaving == Some(Leaving::GivenUp) && node.down.is_some();
             let (boot, votes) = (node.boot, self.status.voters.contains(&node.id));
             if may_go
                 && !votes
                 && self.once(Decision::Retire(disk, boot), now)
-                && (loses || view.can_spare(disk))
+                && view.can_spare(disk)
             {
-                effects.push(ControlEffect::Decide(Change::Retire { disk, boot, loses }));
+                effects.push(ControlEffect::Decide(Change::Retire { disk, boot }));
             }
         }
     }

@@ -61,7 +61,7 @@ pub enum Leaving {
     Empty,
     /// As soon as another node that runs has each partition that it holds.
     AtOnce,
-    /// The same; and if it is down it goes with what it alone holds.
+    /// Now, with what it alone holds: it is down. One that runs leaves like [`Leaving::AtOnce`].
     GivenUp,
 }
 
@@ -159,8 +159,8 @@ pub enum Change {
     /// A node has started under a name whose former owner is gone for ever: that is retired and
     /// this registered in one step, so that the cluster has never fewer nodes, and no partition
     /// asks for fewer copies, than before. Nothing happens where another run of the former owner
-    /// has registered meanwhile, where that alone holds a partition, where the newcomer is known, or
-    /// where [`View::unfit`](super::View::unfit) says why not without the former owner.
+    /// has registered meanwhile, where that alone holds a partition, where the newcomer is known,
+    /// or where [`View::unfit`](super::View::unfit) says why not without the former owner.
     Replace {
         /// The former owner of the name.
         disk: DiskId,
@@ -170,15 +170,12 @@ pub enum Change {
         by: Registration,
     },
     /// An identity leaves the cluster and never comes back; nothing happens when another run of it
-    /// has registered meanwhile.
+    /// has registered meanwhile, or where [`View::can_spare`](super::View::can_spare) says no.
     Retire {
         /// The identity.
         disk: DiskId,
         /// Its run.
         boot: Boot,
-        /// Whether what it alone holds may be lost; without it nothing happens where
-        /// [`View::can_spare`](super::View::can_spare) says no.
-        loses: bool,
     },
     /// A node is to leave the cluster; the controller retires it when the rest can do without it.
     Decommission {
@@ -294,7 +291,10 @@ pub enum Change {
     },
     /// A node goes on without a majority of the others, who may have agreed on more than it knows.
     /// Nobody agrees to this.
-    Succeed,
+    Succeed {
+        /// Who is retired, with what they alone hold.
+        lost: Vec<DiskId>,
+    },
     /// Partitions that no disk holds any more begin anew; nothing happens to others.
     Regain {
         /// Their topic.

@@ -100,7 +100,7 @@ impl View {
             Change::Found { cluster } => self.cluster = self.cluster.or(Some(*cluster)),
             Change::Register(said) => self.register(said),
             Change::Replace { disk, boot, by } => self.replace((*disk, *boot), by),
-            Change::Retire { disk, boot, loses } => self.retire((*disk, *boot), *loses),
+            Change::Retire { disk, boot } => self.retire(*disk, *boot),
             Change::Decommission { disk, how } => self.decommission(*disk, *how),
             Change::Fail { nodes, at, rulings } => {
                 self.fail(nodes, *at);
@@ -124,7 +124,7 @@ impl View {
             Change::Rule { rulings } => self.rule(rulings),
             Change::Adjust { by, adjustments } => self.adjust(*by, adjustments),
             Change::Fill { nodes, is_full } => self.fill(nodes, *is_full),
-            Change::Succeed => self.succeed(),
+            Change::Succeed { lost } => self.succeed(lost),
             Change::Regain { topic, partitions } => self.regain(topic, partitions),
             Change::Archive { store, instead_of } => {
                 if self.store == *instead_of {

@@ -168,7 +168,8 @@ impl View {
         };
         let Registration { name, zone, address, http, .. } = said.clone();
         let Registration { boot, run, capacity, level, .. } = *said;
-        let (leaving, down) = (known.and_then(|node| node.leaving), None);
+        let leaving = known.and_then(|node| node.leaving).map(|how| how.min(Leaving::AtOnce));
+        let down = None;
         let is_full = known.is_some_and(|node| node.is_full);
         let node = Node {
             id,
@@ -196,18 +197,24 @@ impl View {
         }
     }
 
-    /// The identity leaves for ever; the node that would be left alone by it stays.
-    pub(super) fn retire(&mut self, (disk, boot): (DiskId, Boot), loses: bool) {
-        if !self.has_registered(disk, boot)
-            || self.nodes.len() == 1
-            || self.retired.len() >= RETIRED_MAX
-            || !loses && !self.can_spare(disk)
-        {
-            return;
+    /// The identity leaves for ever, if it can be spared.
+    pub(super) fn retire(&mut self, disk: DiskId, boot: Boot) {
+        if self.has_registered(disk, boot) && self.can_spare(disk) {
+            self.dismiss(disk);
         }
-        self.remove(disk);
-        self.bereave(disk);
-        self.recount_all();
+    }
+
+    /// The identity leaves for ever, with all that it holds; the node that would be left alone by
+    /// it stays.
+    pub(super) fn dismiss(&mut self, disk: DiskId) {
+        if self.nodes.contains_key(&disk)
+            && self.nodes.len() > 1
+            && self.retired.len() < RETIRED_MAX
+        {
+            self.remove(disk);
+            self.bereave(disk);
+            self.recount_all();
+        }
     }
 
     /// An identity leaves for ever, and another one is there in its place.
@@ -239,8 +246,9 @@ impl View {
         self.retired.insert(disk, Arc::new(retired));
     }
 
-    /// A node is to leave; the last one that stays does not.
+    /// A node is to leave; the last one that stays does not. Who runs is not given up.
     pub(super) fn decommission(&mut self, disk: DiskId, how: Leaving) {
+        let how = if self.is_up(disk) { how.min(Leaving::AtOnce) } else { how };
         let stays = |(other, node): (&DiskId, &Arc<Node>)| *other != disk && node.leaving.is_none();
         if self.nodes.iter().any(stays) {
             self.amend_node(disk, |node| node.leaving = node.leaving.max(Some(how)));
@@ -262,7 +270,10 @@ impl View {
     pub(super) fn revive(&mut self, nodes: &[(DiskId, Boot)]) {
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {
-                self.amend_node(disk, |node| node.down = None);
+                self.amend_node(disk, |node| {
+                    node.down = None;
+                    node.leaving = node.leaving.map(|how| how.min(Leaving::AtOnce));
+                });
                 self.thaw(disk);
             }
         }

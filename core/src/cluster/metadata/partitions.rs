@@ -334,7 +334,7 @@ impl View {
         if wanted < next.min_in_sync || live >= wanted as usize {
             next.min_in_sync = wanted;
         }
-        next.frozen = live < next.in_sync.len();
+        next.frozen = live < next.in_sync.len() || next.frozen && planted(Bug::FrozenForGood);
     }
 
     /// The number of nodes, or how a topic is kept, has changed: what follows for these partitions.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Member, Partition, View};
+use super::{Leaving, Member, Partition, View};
 use crate::cluster::origin::Origin;
 use crate::cluster::topic::Topic;
 use crate::ids::{DiskId, PartitionId, TopicName};
@@ -33,22 +33,21 @@ impl View {
         self.held_by(disk).filter(is_lost).count()
     }
 
-    /// Whether no partition is lost without a node. One that runs is spared only where another one
-    /// may lead each partition that it holds: what was decided when there was one may come late.
+    /// Whether a node may be retired: another one that runs may lead each partition that it holds,
+    /// or it was given up. What was decided when there was another one may come late.
     #[must_use]
     pub fn can_spare(&self, disk: DiskId) -> bool {
         let may_lead = |one: &Member| one.disk != disk && one.is_electable() && self.is_live(one);
         let has_heir = |held: &Partition| held.in_sync.iter().any(may_lead);
-        match self.is_up(disk) {
-            true => self.held_by(disk).all(|held| has_heir(held) || self.is_lost(held)),
-            false => self.alone_on(disk) == 0,
-        }
+        let node = self.nodes.get(&disk);
+        node.is_some_and(|node| node.leaving == Some(Leaving::GivenUp))
+            || self.held_by(disk).all(|held| has_heir(held) || self.is_lost(held))
     }
 
     /// One node goes on without a majority of the others. These may have made partitions and begun
     /// reigns of which it knows nothing: no partition and no reign from now on is called like one
-    /// of them, on no disk and not in the object store.
-    pub(super) fn succeed(&mut self) {
+    /// of them, on no disk and not in the object store. Those that are lost leave for ever.
+    pub(super) fn succeed(&mut self, lost: &[DiskId]) {
         let beyond = PartitionId(self.last_partition.0 + PARTITIONS_PASSED);
         Arc::make_mut(&mut self.passed).push((self.last_partition.next(), beyond));
         self.last_partition = beyond;
@@ -57,6 +56,7 @@ impl View {
             next.epoch = next.epoch.next_line();
             self.put(next);
         }
+        lost.iter().for_each(|disk| self.dismiss(*disk));
     }
 
     /// Lost partitions begin anew, under new names, with what the object store has of them; others

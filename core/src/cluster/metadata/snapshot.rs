@@ -356,7 +356,7 @@ mod tests {
             Change::CreateTopic { name: name("orders.us"), config: TopicConfig::default() },
             Change::DeleteTopic { name: name("plain"), first: PartitionId(5), asked: None },
             Change::Decommission { disk: DiskId(8), how: Leaving::AtOnce },
-            Change::Retire { disk: DiskId(8), boot: Boot(2), loses: true },
+            Change::Retire { disk: DiskId(8), boot: Boot(2) },
         ];
         let mut view = View::default();
         for (index, change) in (1..).zip(&changes) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Candidate, Candidates, Fill, rank};
 use crate::ids::{DiskId, PartitionId};
+use crate::zoo::{Bug, planted};
 
 /// One copy of a partition changes its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +52,9 @@ pub fn moves(
     let mut plan = Plan { nodes, held, owners, moves: Vec::new(), may, most };
     if !plan.nodes.is_empty() {
         plan.rescue();
-        plan.spread();
+        if !planted(Bug::CrowdedZonesStay) {
+            plan.spread();
+        }
         plan.even_out();
     }
     plan.moves

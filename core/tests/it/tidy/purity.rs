@@ -17,7 +17,7 @@ const WORLD: [(&str, &str); 8] = [
 
 /// Where core may derive serde: what leaves the process, as it is stored or agreed on, and of the
 /// machines' time the wall's alone.
-const SERDE: [(&str, Option<&str>); 32] = [
+const SERDE: [(&str, Option<&str>); 33] = [
     ("core/src/wire.rs", None),
     ("core/src/ids.rs", None),
     ("core/src/machine/time.rs", Some("WallTime")),
@@ -47,6 +47,7 @@ const SERDE: [(&str, Option<&str>); 32] = [
     ("core/src/broker/replica/message.rs", None),
     ("core/src/broker/replica/state.rs", None),
     ("core/src/broker/replica/archive.rs", None),
+    ("core/src/broker/replica/segment.rs", None),
     ("core/src/broker/replica/blocks.rs", None),
     ("core/src/broker/replica/cursor.rs", None),
     ("core/src/broker/replica/producers.rs", None),

@@ -27,8 +27,8 @@ pub(crate) enum Command {
     Decommission {
         /// The node, by its name or its identity
         node: String,
-        /// Wait only until others have what it holds, too; and if it is down for nothing: what it
-        /// alone holds is lost
+        /// Wait only until others have what it holds, too; one that is known to be down goes now,
+        /// and what it alone holds is lost
         #[arg(long)]
         at_once: bool,
     },
@@ -44,6 +44,7 @@ pub(crate) async fn administer(
     command: Command,
     format: Format,
 ) -> anyhow::Result<bool> {
+    let gives_up = matches!(command, Command::Decommission { at_once: true, .. });
     let (path, at_once) = match command {
         Command::Leave { at_once } => {
             // Asked again, another one would leave too.
@@ -68,6 +69,11 @@ pub(crate) async fn administer(
     let answer = client.patient(PATIENCE).ask(Method::POST, &path, None, Duration::ZERO).await?;
     output::line(&match format {
         Format::Json => answer.to_string(),
+        Format::Text if gives_up && answer["waits"] == true => format!(
+            "{} is not known to be down: it leaves when others have what it holds. To give that \
+             up, ask again when it has been off for a few seconds",
+            plain(&answer["node_id"])
+        ),
         Format::Text => {
             let node = plain(&answer["node_id"]);
             format!("{node} leaves; `sprawlctl nodes` lists it until it has gone")

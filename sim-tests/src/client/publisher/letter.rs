@@ -84,7 +84,11 @@ fn terms(shared: &Shared, plan: &Publisher, dice: &mut Draw) -> Terms {
     let delay_ms = if dice.share(mix.delay) { dice.log_range(10, 15_000) } else { 0 };
     let expected = dice.share(mix.expected).then(|| expected(shared, plan.topic));
     Terms {
-        key: keyed.then(|| format!("k{}", dice.range(0, 9))),
+        // Some keys never come again: compaction must keep their only messages.
+        key: keyed.then(|| match dice.range(0, 10) {
+            10 => format!("rare-{}", dice.range(0, 1 << 32)),
+            digit => format!("k{digit}"),
+        }),
         kind: dice.share(mix.kind).then(|| dice.pick(&["a", "b", "c"]).to_owned()),
         // What would expire before it is due is refused.
         ttl_ms: dice.share(mix.ttl).then(|| delay_ms + dice.log_range(100, 60_000)),

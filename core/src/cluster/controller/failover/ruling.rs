@@ -8,6 +8,7 @@ use crate::cluster::metadata::{Member, Partition, REPLICAS_MAX, Ruling, Standing
 use crate::cluster::placement::Candidates;
 use crate::ids::{DiskId, PartitionId};
 use crate::machine::WallTime;
+use crate::zoo::{Bug, planted};
 
 /// What is wanted of a partition beyond what its state asks for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -313,6 +314,7 @@ impl Judge<'_> {
             None => true,
         };
         let gone = partition.replicas.iter().filter(|disk| gone(disk)).count();
+        let gone = if planted(Bug::LostCopiesStayLost) { 0 } else { gone };
         let never_made = wanted.saturating_sub(partition.replicas.len());
         wanted.saturating_sub(staying).min(gone + never_made)
     }

@@ -1,0 +1,147 @@
+//! `tables`: those of faults, invariants and planted bugs in docs/simulation.md are made of the
+//! code and its comments.
+
+use std::fmt::Debug;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use super::exit;
+use crate::invariants::is_liveness;
+use crate::plan::{Class, Draw};
+use crate::zoo::{Planted, Record, ZOO};
+use crate::{cluster, plan};
+
+const DOCUMENT: &str = "docs/simulation.md";
+
+#[derive(Args)]
+pub(super) struct Tables {
+    /// Write them anew
+    #[arg(long)]
+    bless: bool,
+}
+
+impl Tables {
+    pub(super) fn run(self) -> u8 {
+        self.try_run().unwrap_or_else(|error| {
+            eprintln!("the tables could not be made: {error}");
+            exit::USAGE
+        })
+    }
+
+    fn try_run(&self) -> io::Result<u8> {
+        let of_a_node = faults("plan/mod.rs", &plan::CLASSES, plan::classes())?;
+        let of_a_cluster = faults("cluster/plan.rs", &cluster::CLASSES, cluster::classes())?;
+        let before = read(DOCUMENT)?;
+        let mut text = before.clone();
+        for (name, table) in [
+            ("faults of a node", of_a_node),
+            ("faults of a cluster", of_a_cluster),
+            ("invariants", invariants()?),
+            ("planted bugs", bugs()?),
+        ] {
+            let lacks = || io::Error::other(format!("{DOCUMENT} has no place for the {name}"));
+            text = replaced(&text, name, &table).ok_or_else(lacks)?;
+        }
+        if self.bless {
+            std::fs::write(path(DOCUMENT), text)?;
+        } else if text != before {
+            println!("{DOCUMENT} is behind the code: run `cargo sim-zoo tables --bless`");
+            return Ok(exit::COVERAGE);
+        }
+        println!("the tables of {DOCUMENT} are what the code says");
+        Ok(0)
+    }
+}
+
+fn path(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
+}
+
+fn read(file: &str) -> io::Result<String> {
+    std::fs::read_to_string(path(file))
+}
+
+/// A document with another table between the marks of a name.
+fn replaced(text: &str, name: &str, table: &str) -> Option<String> {
+    let mark = format!("<!-- generated: {name} -->\n");
+    let (head, rest) = text.split_once(&mark)?;
+    Some(format!("{head}{mark}\n{table}\n{}", &rest[rest.find("<!-- end -->")?..]))
+}
+
+/// The comment on a value's variant in the source of its enum, in one line.
+fn comment(source: &str, value: impl Debug) -> io::Result<String> {
+    let word = |text: &str| text.trim().split([' ', ',']).next().map(str::to_owned);
+    let (variant, mut lines) = (word(&format!("{value:?}")), Vec::new());
+    for line in source.lines() {
+        match line.trim().strip_prefix("/// ") {
+            Some(text) => lines.push(text),
+            None if !lines.is_empty() && word(line) == variant => return Ok(lines.join(" ")),
+            None => lines.clear(),
+        }
+    }
+    Err(io::Error::other(format!("no comment says what {value:?} is")))
+}
+
+fn faults<T: Debug>(file: &str, classes: &[Class<T>], names: Vec<&str>) -> io::Result<String> {
+    let source = read(&format!("sim-tests/src/{file}"))?;
+    let mut table = "| class | most in a run | what happens |\n|---|---|---|\n".to_owned();
+    for (class, name) in classes.iter().zip(names) {
+        let what = comment(&source, (class.draw)(&mut Draw::new(0, 0)))?;
+        table += &format!("| {name} | {} | {what} |\n", class.most);
+    }
+    Ok(table)
+}
+
+/// Their names are those in docs/ARCHITECTURE.md, which a test holds to those that are reported.
+fn invariants() -> io::Result<String> {
+    let document = read("docs/ARCHITECTURE.md")?;
+    let section = document.split("\n## ").filter(|section| section.starts_with("Invariants"));
+    let rows = section.flat_map(str::lines).filter_map(|line| line.strip_prefix("| **"));
+    let mut table = "| invariant | of | planted bugs that it must catch |\n".to_owned();
+    table += "|---|---|---|\n";
+    for name in rows.filter_map(|row| row.split('*').next()) {
+        let kind = if is_liveness(name) { "liveness" } else { "safety" };
+        let bugs = ZOO.iter().filter(|bug| bug.invariant == name);
+        let bugs: Vec<_> = bugs.map(|bug| format!("`{}`", bug.id())).collect();
+        table += &format!("| {name} | {kind} | {} |\n", bugs.join(", "));
+    }
+    Ok(table)
+}
+
+fn bugs() -> io::Result<String> {
+    let (source, record) = (read("core/src/zoo.rs")?, Record::read()?);
+    let mut table = "| bug | what it does | rule | invariant | sought in ".to_owned();
+    table += "| seeds, median | runs, median | runs, most |\n|---|---|---|---|---|---|---|---|\n";
+    for planted @ Planted { bug, rule, invariant, world, needs } in ZOO {
+        let (id, what) = (planted.id(), comment(&source, bug)?);
+        let world = format!("{world:?}").to_lowercase();
+        let place = [&[world.as_str()], *needs].concat().join(", ");
+        table += &format!("| `{id}` | {what} | {rule} | {invariant} | {place} ");
+        table += &match record.0.get(&id) {
+            Some(took) => format!("| {} | {} | {} |\n", took.seeds, took.runs, took.runs_max),
+            None => "| not measured | | |\n".to_owned(),
+        };
+    }
+    Ok(table)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variant_has_its_own_comment_or_none() {
+        let source = "/// Other.\nSome,\n/// Nothing\n/// at all.\nNone,\ntrue,";
+        assert_eq!(comment(source, None::<u8>).ok().as_deref(), Some("Nothing at all."));
+        assert!(comment(source, true).is_err());
+    }
+
+    #[test]
+    fn only_what_is_between_the_marks_is_replaced() {
+        let text = |table| format!("a\n<!-- generated: b -->\n\n{table}\n<!-- end -->\nc");
+        assert_eq!(replaced(&text("old\n"), "b", "new\n"), Some(text("new\n")));
+        assert_eq!(replaced(&text("old\n"), "d", "new\n"), None);
+    }
+}

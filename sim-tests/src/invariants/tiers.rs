@@ -1,0 +1,285 @@
+//! ManifestLinear, SeamExact, StaleUploaderRefused, EvictedMeansUploaded and
+//! NoReferencedObjectDeleted: the manifest of every replica after each step, against the newest one
+//! and against what the object store and the disks really do.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use sprawl_core::broker::replica::{Manifest, Segment};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::origin::Home;
+use sprawl_core::ids::{EntryIndex, Offset, PartitionId};
+use sprawl_core::machine::Broken;
+
+/// What has become of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Object {
+    /// It is in the cluster's store.
+    Stored,
+    /// A node has removed it.
+    Removed,
+    /// A fault has.
+    Lost,
+}
+
+/// The newest manifest of a partition that any replica has applied.
+#[derive(Debug)]
+struct Newest {
+    manifest: Manifest,
+    /// Its segments, each with the name of its object.
+    segments: Vec<(Segment, String)>,
+    /// By which entry each version was there at the latest.
+    versions: BTreeMap<EntryIndex, u64>,
+}
+
+impl Newest {
+    /// Whether a manifest is of the same history, before this one or after it.
+    fn agrees(&self, other: &Manifest, segments: impl Iterator<Item = Segment>) -> bool {
+        let own = &self.manifest;
+        let rises = |from: &Manifest, to: &Manifest| {
+            let seam = |of: &Manifest| of.seam.map(|seam| seam.first);
+            from.version <= to.version && from.start <= to.start && seam(from) <= seam(to)
+        };
+        let known = self.versions.range(..=other.applied).next_back();
+        known.is_none_or(|(_, known)| other.version >= *known)
+            && (other.applied < own.applied || rises(own, other))
+            && (other.applied > own.applied || rises(other, own))
+            && (other.version != own.version || segments.eq(self.segments.iter().map(|one| one.0)))
+    }
+}
+
+/// What is known of the tiers of a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Tiers {
+    view: Arc<View>,
+    objects: BTreeMap<String, Object>,
+    newest: BTreeMap<PartitionId, Newest>,
+    broken: Vec<Broken>,
+}
+
+impl Tiers {
+    /// What was found since the last time.
+    pub(super) fn take_broken(&mut self) -> Vec<Broken> {
+        std::mem::take(&mut self.broken)
+    }
+
+    fn violated(&mut self, invariant: &'static str, partition: PartitionId, detail: &str) {
+        self.broken.push(Broken { invariant, detail: format!("partition {partition}: {detail}") });
+    }
+
+    /// The newest metadata: a deleted topic keeps nothing.
+    pub(crate) fn shown(&mut self, view: &Arc<View>) {
+        if view.version >= self.view.version {
+            self.newest.retain(|id, _| !view.has_deleted(*id));
+            self.view = view.clone();
+        }
+    }
+
+    /// Something becomes of an object.
+    pub(crate) fn object(&mut self, name: &str, fate: Object) {
+        self.objects.insert(name.to_owned(), fate);
+        let names = |newest: &&Newest| newest.segments.iter().any(|(_, named)| named == name);
+        if fate == Object::Removed
+            && let Some(newest) = self.newest.values().find(names)
+        {
+            let Manifest { partition, applied, .. } = newest.manifest;
+            let detail = format!("{name} is removed, and the manifest at {applied} names it");
+            self.violated("NoReferencedObjectDeleted", partition, &detail);
+        }
+    }
+
+    /// A disk has given up the messages below `end`.
+    pub(crate) fn evicted(&mut self, partition: PartitionId, end: Offset) {
+        let Some(Newest { manifest, segments, .. }) = self.newest.get(&partition) else { return };
+        let mut safe = manifest.start;
+        for (segment, name) in segments {
+            if segment.start <= safe && self.objects.get(name) == Some(&Object::Stored) {
+                safe = segment.end;
+            }
+        }
+        if safe < end {
+            let detail = format!(
+                "the disks give up what lies below offset {end}, and {safe} is in no object that \
+                 is named and there"
+            );
+            self.violated("EvictedMeansUploaded", partition, &detail);
+        }
+    }
+
+    /// A replica has this manifest after a step.
+    pub(crate) fn stepped(
+        &mut self,
+        manifest: Manifest,
+        segments: impl Iterator<Item = (Segment, Option<Home>)> + Clone,
+    ) {
+        let Manifest { partition, applied, version, .. } = manifest;
+        let cluster = self.view.cluster.filter(|_| !self.view.has_deleted(partition));
+        let Some(cluster) = cluster else { return };
+        let named = |(segment, home): (Segment, Option<Home>)| {
+            let home = home.unwrap_or(Home { cluster, partition });
+            (segment, segment.name(home.cluster, home.partition))
+        };
+        let newest = self.newest.entry(partition).or_insert_with(|| Newest {
+            manifest: Manifest { applied: EntryIndex(0), version: 0, seam: None, ..manifest },
+            segments: Vec::new(),
+            versions: BTreeMap::new(),
+        });
+        let before = newest.manifest;
+        if !newest.agrees(&manifest, segments.clone().map(|(segment, _)| segment)) {
+            let detail = format!("partition {partition}: {manifest:?} beside {before:?}");
+            self.broken.push(Broken { invariant: "ManifestLinear", detail });
+        }
+        if applied < before.applied {
+            return;
+        }
+        newest.manifest = manifest;
+        if version > before.version {
+            newest.versions.insert(applied, version);
+            let old = std::mem::replace(&mut newest.segments, segments.map(named).collect());
+            self.check_segments(&before, &old);
+        }
+        if (version, manifest.seam) != (before.version, before.seam) {
+            self.check_seam(&manifest);
+        }
+    }
+
+    /// The newest segments follow one another, and those that were not there `before` may be named.
+    fn check_segments(&mut self, before: &Manifest, old: &[(Segment, String)]) {
+        let partition = before.partition;
+        let segments = self.newest[&partition].segments.clone();
+        for ((one, _), (next, _)) in segments.iter().zip(segments.iter().skip(1)) {
+            if (next.first, next.start) != (one.last.next(), one.end) {
+                self.violated("ManifestLinear", partition, &format!("{next:?} follows {one:?}"));
+            }
+        }
+        let old: BTreeSet<&String> = old.iter().map(|(_, name)| name).collect();
+        for (segment, name) in segments.iter().filter(|(_, name)| !old.contains(name)) {
+            if before.applied > EntryIndex(0) && segment.epoch < before.epoch {
+                let detail = format!("{name} is named after an entry of epoch {}", before.epoch);
+                self.violated("StaleUploaderRefused", partition, &detail);
+            }
+            if self.objects.get(name) == Some(&Object::Removed) {
+                let detail = format!("{name} was removed, and an entry that names it is committed");
+                self.violated("NoReferencedObjectDeleted", partition, &detail);
+            }
+        }
+    }
+
+    /// The disks go on exactly where a segment ends, and all before it is in the object store.
+    fn check_seam(&mut self, &Manifest { partition, start, seam, .. }: &Manifest) {
+        let Some(seam) = seam.filter(|seam| seam.offset > start) else { return };
+        let mut ends = self.newest[&partition].segments.iter().map(|(one, _)| (one.last, one.end));
+        if !ends.any(|(last, end)| (last.next(), end) == (seam.first, seam.offset)) {
+            self.violated("SeamExact", partition, &format!("no segment ends before {seam:?}"));
+        }
+        self.evicted(partition, seam.offset);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::broker::replica::Seam;
+    use sprawl_core::ids::{ClusterId, Epoch};
+    use sprawl_core::machine::WallTime;
+
+    use super::*;
+
+    const P: PartitionId = PartitionId(1);
+    const CLUSTER: ClusterId = ClusterId(7);
+
+    /// The `nth` ten entries, all of them messages.
+    fn segment(epoch: u64, nth: u64) -> Segment {
+        Segment {
+            epoch: Epoch(epoch),
+            first: EntryIndex(10 * nth + 1),
+            last: EntryIndex(10 * nth + 10),
+            start: Offset(10 * nth),
+            end: Offset(10 * nth + 10),
+            from: WallTime(0),
+            to: WallTime(0),
+            log_bytes: 100,
+            object_bytes: 50,
+            messages: 10,
+            compaction: 0,
+        }
+    }
+
+    /// A step in epoch 2, with the entry and the offset at which the disks go on.
+    fn step(tiers: &mut Tiers, applied: u64, segments: &[Segment], seam: Option<(u64, u64)>) {
+        let seam = seam.map(|(first, offset)| Seam {
+            first: EntryIndex(first),
+            offset: Offset(offset),
+            time: WallTime(0),
+        });
+        let (applied, version) = (EntryIndex(applied), segments.len() as u64);
+        let manifest =
+            Manifest { partition: P, applied, epoch: Epoch(2), version, start: Offset(0), seam };
+        tiers.stepped(manifest, segments.iter().map(|one| (*one, None)));
+    }
+
+    /// What breaks where the first segment is stored and named by entry 30, and this follows.
+    fn broken(then: impl FnOnce(&mut Tiers, Segment)) -> Vec<&'static str> {
+        let (mut tiers, mut view, first) = (Tiers::default(), View::default(), segment(2, 0));
+        view.cluster = Some(CLUSTER);
+        tiers.shown(&Arc::new(view));
+        tiers.object(&first.name(CLUSTER, P), Object::Stored);
+        step(&mut tiers, 30, &[first], None);
+        then(&mut tiers, first);
+        tiers.take_broken().iter().map(|broken| broken.invariant).collect()
+    }
+
+    #[test]
+    fn replicas_may_lag_and_orphans_may_go() {
+        let found = broken(|tiers, first| {
+            step(tiers, 29, &[], None);
+            step(tiers, 31, &[first, segment(2, 1)], Some((11, 10)));
+            tiers.object(&segment(1, 0).name(CLUSTER, P), Object::Removed);
+            tiers.evicted(P, Offset(10));
+        });
+        assert_eq!(found, [""; 0]);
+    }
+
+    #[test]
+    fn a_manifest_neither_goes_back_nor_forks_nor_has_a_gap() {
+        assert_eq!(broken(|tiers, _| step(tiers, 31, &[], None)), ["ManifestLinear"]);
+        assert_eq!(broken(|tiers, _| step(tiers, 30, &[segment(1, 0)], None)), ["ManifestLinear"]);
+        let gap = broken(|tiers, first| step(tiers, 31, &[first, segment(2, 2)], None));
+        assert_eq!(gap, ["ManifestLinear"]);
+        let seamless = broken(|tiers, first| {
+            step(tiers, 31, &[first], Some((11, 10)));
+            step(tiers, 32, &[first], None);
+        });
+        assert_eq!(seamless, ["ManifestLinear"]);
+    }
+
+    #[test]
+    fn the_seam_is_where_a_segment_ends() {
+        assert_eq!(broken(|tiers, first| step(tiers, 31, &[first], Some((12, 10)))), ["SeamExact"]);
+    }
+
+    #[test]
+    fn an_object_of_an_earlier_reign_is_not_named() {
+        let found = broken(|tiers, first| step(tiers, 31, &[first, segment(1, 1)], None));
+        assert_eq!(found, ["StaleUploaderRefused"]);
+    }
+
+    #[test]
+    fn only_what_is_named_and_there_leaves_the_disks() {
+        assert_eq!(broken(|tiers, _| tiers.evicted(P, Offset(11))), ["EvictedMeansUploaded"]);
+        let lost = broken(|tiers, first| {
+            tiers.object(&first.name(CLUSTER, P), Object::Lost);
+            step(tiers, 31, &[first], Some((11, 10)));
+        });
+        assert_eq!(lost, ["EvictedMeansUploaded"]);
+    }
+
+    #[test]
+    fn what_is_named_is_removed_neither_after_nor_before() {
+        let after = broken(|tiers, first| tiers.object(&first.name(CLUSTER, P), Object::Removed));
+        let before = broken(|tiers, first| {
+            tiers.object(&segment(2, 1).name(CLUSTER, P), Object::Removed);
+            step(tiers, 31, &[first, segment(2, 1)], None);
+        });
+        assert_eq!([after, before], [["NoReferencedObjectDeleted"]; 2]);
+    }
+}

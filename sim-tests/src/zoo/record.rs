@@ -1,0 +1,78 @@
+//! How soon each planted bug was caught when that was last measured: `sim-tests/zoo.txt`.
+
+use std::collections::BTreeMap;
+use std::io;
+
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/zoo.txt");
+const HEAD: &str = "# bug, median seeds, median runs, most runs, a seed that shows it\n";
+/// How many times longer than was measured a bug may take to be caught.
+const WORSE_MAX: u64 = 3;
+
+/// What all searches for one bug came to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Measured {
+    /// The median of the seeds until it was caught, run or left out.
+    pub(crate) seeds: u64,
+    /// The median and the most of those that were run.
+    pub(crate) runs: u64,
+    pub(crate) runs_max: u64,
+    pub(crate) shown_by: u64,
+}
+
+impl Measured {
+    /// Whether the simulator has lost its edge since `before`.
+    pub(crate) fn is_worse_than(&self, before: &Self) -> bool {
+        self.seeds > WORSE_MAX * before.seeds
+    }
+}
+
+/// The measurements, by the names of the bugs.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Record(pub(crate) BTreeMap<String, Measured>);
+
+impl Record {
+    pub(crate) fn read() -> io::Result<Self> {
+        let wrong = || io::Error::other(format!("{FILE}: each line is a name and four numbers"));
+        Self::parse(&std::fs::read_to_string(FILE)?).ok_or_else(wrong)
+    }
+
+    pub(crate) fn keep(&self) -> io::Result<()> {
+        std::fs::write(FILE, self.text())
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let row = |line: &str| {
+            let (id, rest) = line.split_once(' ')?;
+            let numbers: Option<Vec<u64>> = rest.split(' ').map(|word| word.parse().ok()).collect();
+            let [seeds, runs, runs_max, shown_by] = numbers?.try_into().ok()?;
+            Some((id.to_owned(), Measured { seeds, runs, runs_max, shown_by }))
+        };
+        text.lines().filter(|line| !line.starts_with('#')).map(row).collect::<Option<_>>().map(Self)
+    }
+
+    fn text(&self) -> String {
+        self.0.iter().fold(HEAD.to_owned(), |text, (id, one)| {
+            format!("{text}{id} {} {} {} {}\n", one.seeds, one.runs, one.runs_max, one.shown_by)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KNOWN: Measured = Measured { seeds: 4, runs: 2, runs_max: 9, shown_by: 17 };
+
+    #[test]
+    fn a_record_survives_its_text() {
+        let record = Record([("no-sync".to_owned(), KNOWN)].into());
+        assert_eq!(Record::parse(&record.text()), Some(record));
+        assert_eq!(Record::parse("no-sync 4 2 9"), None);
+    }
+
+    #[test]
+    fn more_than_three_times_as_many_seeds_are_too_many() {
+        let worse = [12, 13].map(|seeds| Measured { seeds, ..KNOWN }.is_worse_than(&KNOWN));
+        assert_eq!(worse, [false, true]);
+    }
+}
