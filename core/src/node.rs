@@ -11,8 +11,11 @@ pub const SHARDS_MAX: u16 = 256;
 /// The shard of a node of `shards` shards in which a partition lives.
 #[must_use]
 pub fn shard_of(partition: PartitionId, shards: u16) -> ShardId {
+    if shards <= 1 {
+        return ShardId(0);
+    }
     let hash = IdHash::of(&partition.0.to_le_bytes()).slot();
-    ShardId((hash % u64::from(shards.max(1))) as u16)
+    ShardId((hash % u64::from(shards)) as u16)
 }
 
 /// The shard to hand a request to. Any shard may take any request; this one spares a forward.

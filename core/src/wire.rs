@@ -18,6 +18,8 @@ pub const FRAME_BYTES_MAX: usize = 64 << 20;
 /// The largest one of what grows with what clients keep open, and is nothing's part: the state of a
 /// partition.
 pub const STATE_BYTES_MAX: usize = 1 << 30;
+/// Most frames are no longer than this, and are written without growing.
+const USUAL_BYTES: usize = 64;
 
 type Config<const BYTES_MAX: usize> = Configuration<LittleEndian, Varint, Limit<BYTES_MAX>>;
 const fn config<const BYTES_MAX: usize>() -> Config<BYTES_MAX> {
@@ -47,7 +49,7 @@ pub enum BadFrame {
 ///
 /// When the value exceeds [`FRAME_BYTES_MAX`]: whatever is stored or sent has bounds below it.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut frame = Vec::new();
+    let mut frame = Vec::with_capacity(USUAL_BYTES);
     encode_behind(value, &mut frame);
     frame
 }

@@ -190,6 +190,28 @@ pub enum Bug {
     VoteForgotten,
     /// The last entry of the group's log is taken for a torn one at a start.
     LastEntryDropped,
+    /// A message that comes again is answered with the offset of the newest one.
+    RepeatAnsweredWithLast,
+    /// A message gets the offset after the last committed one, whatever is under way.
+    OffsetsByCommit,
+    /// A log from which all was removed counts its entries from the beginning again.
+    EmptiedLogBeginsAnew,
+    /// A start panics at an entry that cannot be read.
+    DamageIsFatal,
+    /// A member has the incarnation that was heard of last, even an older one.
+    OlderIncarnationTaken,
+    /// Each time that a suspect is asked once more, its time to object begins anew.
+    PleaPutsVerdictOff,
+    /// Owners are chosen by their ranks, however much they hold.
+    LoadIgnored,
+    /// The hash of what was applied is not read back with a stored state.
+    ChainNotRebuilt,
+    /// A silent node is declared failed only when its copies are to be replaced.
+    FailsWhenReplaced,
+    /// A voter that is not reached counts as one that grants its vote.
+    SilenceGrantsVote,
+    /// A voter that is not reached counts as one that has stored the entries.
+    SilenceTakesEntries,
 }
 
 #[cfg(zoo)]

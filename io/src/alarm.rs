@@ -1,7 +1,7 @@
 //! A timer whose time may be put off at no cost.
 
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
 use tokio::time::{Instant, Sleep};
@@ -26,6 +26,14 @@ struct Timer {
     waker: Option<Waker>,
 }
 
+impl Timer {
+    /// Whether it is going to wake this task, at this time or before.
+    fn wakes(&self, task: &Waker, by: Instant) -> bool {
+        let is_its = self.waker.as_ref().is_some_and(|waker| waker.will_wake(task));
+        is_its && self.sleep.deadline() <= by && !self.sleep.is_elapsed()
+    }
+}
+
 impl Alarm {
     /// An alarm for this time.
     pub(crate) fn at(at: Instant) -> Self {
@@ -43,24 +51,24 @@ impl Future for Alarm {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Some(at) = self.at else { return Poll::Pending };
-        let now = Instant::now();
-        if at <= now {
+        // A loop polls it after each input, and mostly this is all: no clock is read.
+        if self.timer.as_ref().is_some_and(|timer| timer.wakes(context.waker(), at)) {
+            return Poll::Pending;
+        }
+        if at <= Instant::now() {
             return Poll::Ready(());
         }
         let timer = self.timer.get_or_insert_with(|| Timer {
             sleep: Box::pin(tokio::time::sleep_until(at)),
             waker: None,
         });
-        let set = timer.sleep.deadline();
-        let wakes_in_time = set > now && set <= at;
-        if wakes_in_time && timer.waker.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
-            return Poll::Pending;
-        }
-        if !wakes_in_time {
-            timer.sleep.as_mut().reset(at);
-        }
+        timer.sleep.as_mut().reset(at);
         timer.waker = Some(context.waker().clone());
-        timer.sleep.as_mut().poll(context)
+        let sleep = timer.sleep.as_mut();
+        // Polled by a task that has used up its turn, tokio's timer would not note whom to wake.
+        #[cfg(not(madsim))]
+        let sleep = tokio::task::unconstrained(sleep);
+        pin!(sleep).poll(context)
     }
 }
 
@@ -103,6 +111,17 @@ mod tests {
         let mut alarm = goes_off(alarm, near).await;
         alarm.set(None);
         touch(&mut alarm).await;
+    }
+
+    #[tokio::test]
+    async fn it_wakes_a_task_that_had_used_up_its_turn() {
+        let busy = tokio::spawn(async {
+            while tokio::task::coop::has_budget_remaining() {
+                tokio::task::coop::consume_budget().await;
+            }
+            Alarm::at(after(200)).await;
+        });
+        timeout(Duration::from_secs(60), busy).await.expect("it goes off").expect("it ends");
     }
 
     #[tokio::test]

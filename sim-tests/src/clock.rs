@@ -46,16 +46,17 @@ impl SimClock {
 
     /// What they show to have passed, in microseconds, when so many have.
     fn shown(&self, passed: Duration) -> u64 {
-        let pace = (MILLION + self.drift_ppm) as u128;
-        (passed.as_micros() * pace / MILLION as u128) as u64
+        let pace = (MILLION + self.drift_ppm) as u64;
+        passed.as_micros() as u64 * pace / MILLION as u64
     }
 }
 
 impl Clock for SimClock {
     fn now(&self) -> Now {
-        let passed = (self.shown(self.world.elapsed()) / 1_000) as i64;
+        let now = Instant::now();
+        let passed = (self.shown(now - self.world) / 1_000) as i64;
         let wall = EPOCH_MS + passed + self.error.load(Ordering::Relaxed);
-        let since_start = Time(self.shown(self.process.elapsed()));
+        let since_start = Time(self.shown(now - self.process));
         Now { since_start, wall: WallTime(wall.max(0) as u64) }
     }
 

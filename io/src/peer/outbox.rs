@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::task::{Poll, Waker};
 
 use sprawl_core::ids::DiskId;
-use tokio::sync::Notify;
 
 use super::frame::{Frame, Kind};
 use super::lock;
@@ -31,19 +31,20 @@ struct Queue {
     items: VecDeque<Item>,
     bytes: usize,
     closed: bool,
+    /// Who waits for a frame.
+    writer: Option<Waker>,
 }
 
 /// Frames for one connection.
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
     bytes_max: usize,
-    filled: Notify,
 }
 
 impl Outbox {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let queue = Queue { items: VecDeque::new(), bytes: 0, closed: false };
-        Self { queue: Mutex::new(queue), bytes_max, filled: Notify::new() }
+        let queue = Queue { items: VecDeque::new(), bytes: 0, closed: false, writer: None };
+        Self { queue: Mutex::new(queue), bytes_max }
     }
 
     pub(super) fn push(&self, item: Item) -> Result<(), NotTaken> {
@@ -57,8 +58,9 @@ impl Outbox {
         }
         queue.bytes = bytes;
         queue.items.push_back(item);
+        let writer = queue.writer.take();
         drop(queue);
-        self.filled.notify_one();
+        writer.into_iter().for_each(Waker::wake);
         Ok(())
     }
 
@@ -107,15 +109,19 @@ impl Outbox {
         self.drain()
     }
 
-    fn is_empty(&self) -> bool {
-        lock(&self.queue).items.is_empty()
-    }
-
     /// Returns when something waits. One task waits at a time.
     pub(super) async fn filled(&self) {
-        while self.is_empty() {
-            self.filled.notified().await;
-        }
+        let filled = std::future::poll_fn(|context| {
+            let mut queue = lock(&self.queue);
+            if !queue.items.is_empty() {
+                return Poll::Ready(());
+            }
+            if !queue.writer.as_ref().is_some_and(|writer| writer.will_wake(context.waker())) {
+                queue.writer = Some(context.waker().clone());
+            }
+            Poll::Pending
+        });
+        filled.await;
     }
 }
 

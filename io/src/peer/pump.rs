@@ -129,15 +129,10 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
     let (mut alive, mut packer) = (Alarm::default(), packs.then(Packer::default));
     loop {
         alive.set(Some(Instant::now() + pace.alive_every));
-        outbox.take(WRITE_BYTES_MAX, &mut batch);
-        if batch.is_empty() {
-            tokio::select! {
-                biased;
-                () = outbox.filled() => continue,
-                () = &mut alive => {
-                    batch.push(Item { frame: Frame::alive(), only: None });
-                }
-            }
+        tokio::select! {
+            biased;
+            () = outbox.filled() => outbox.take(WRITE_BYTES_MAX, &mut batch),
+            () = &mut alive => batch.push(Item { frame: Frame::alive(), only: None }),
         }
         batch.retain(&mut wanted);
         if let Err(error) =

@@ -14,7 +14,7 @@ use super::runtime::Runtime;
 use crate::peer::Peer;
 
 /// The shortest time without a leader after which a voter stands for election, in milliseconds.
-const ELECTION_MS_MIN: u64 = 300;
+pub(super) const ELECTION_MS_MIN: u64 = 300;
 /// The longest. It is drawn anew for each election, so that two voters do not collide for ever.
 const ELECTION_MS_MAX: u64 = 600;
 /// How often a leader says that it is there, in milliseconds.

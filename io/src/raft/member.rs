@@ -29,6 +29,7 @@ use super::observed::Observed;
 use super::proposals::Proposals;
 use super::serving::Serving;
 use super::stored::{self, Membership};
+use super::ticks::Ticks;
 use super::watch::Watcher;
 use super::{
     Applied, BadMetadata, CHANGES_MAX, Group, PROPOSALS_MAX, Raft, Search, Stored, VISITORS_MAX,
@@ -181,7 +182,7 @@ impl<N: Network, C: Clock> Member<N, C> {
         let mut shown = Shown { group: raft.server_metrics(), log: raft.data_metrics() };
         let mut serving = Serving::new(raft.clone(), self.observed.clone());
         let (mut changing, mut resigned): (Option<JoinHandle<()>>, _) = (None, 0);
-        let mut outcome = Ok(());
+        let (mut outcome, mut ticks) = (Ok(()), Ticks::default());
         loop {
             let status = self.seen(&shown, membership);
             let is_changing = changing.as_ref().is_some_and(|change| !change.is_finished());
@@ -193,16 +194,16 @@ impl<N: Network, C: Clock> Member<N, C> {
                 resigned = status.term;
                 tokio::spawn(hand_over(raft.clone()));
             }
-            // Time means nothing to a leader that has nobody: it sends no heartbeats, and none are
-            // missing.
-            let has_nobody = status.voters.len() == 1 && status.learners.is_empty();
-            raft.runtime_config().tick(!(status.is_leader_ready && has_nobody));
+            raft.runtime_config().tick(ticks.are_needed(&status));
             let leader = shown.leader();
             self.status.set(status);
             tokio::select! {
                 biased;
                 _ = self.stopped.until(Option::is_some) => break,
-                Some(incoming) = self.reached.requests.recv() => serving.request(incoming),
+                () = ticks.miss() => {}
+                Some(incoming) = self.reached.requests.recv() => {
+                    serving.request(incoming).into_iter().for_each(|leader| ticks.hear(leader));
+                }
                 Some(incoming) = self.reached.pieces.recv() => serving.piece(incoming),
                 Some(incoming) = self.reached.door.recv() => self.open(incoming, membership),
                 Some(proposal) = self.proposals.next(), if leader.is_some() => {

@@ -17,6 +17,7 @@ pub mod recover;
 mod runtime;
 mod serving;
 mod stored;
+mod ticks;
 mod watch;
 
 use std::collections::BTreeSet;

@@ -21,6 +21,7 @@ use openraft::raft::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sprawl_core::wire;
+use sprawl_core::zoo::{Bug, planted};
 
 use super::kinds::{Agreed, Entry, Kinds, LogId, Place, Snapshot, SnapshotMeta, Vote};
 use crate::peer::{CallError, Lane, Network, Peer};
@@ -107,6 +108,19 @@ impl<N: Network> Route<N> {
         told.map_err(broken)
     }
 
+    /// Asks for a vote, or whether one would be granted.
+    async fn canvass(
+        &self,
+        vote: Vote,
+        ask: &Ask,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
+        match self.ask(Lane::Raft, ask, option.hard_ttl(), RPCTypes::Vote).await {
+            Err(_) if planted(Bug::SilenceGrantsVote) => Ok(VoteResponse::new(vote, None, true)),
+            answer => answer,
+        }
+    }
+
     /// What openraft does next depends on whether the peer may be there.
     fn failed(&self, error: &CallError, timeout: Duration, action: RPCTypes) -> RPCError<Kinds> {
         match error {
@@ -128,11 +142,12 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
     ) -> Result<AppendEntriesResponse<Kinds>, RPCError<Kinds>> {
         let last = leave_out(&mut request.entries);
         let (ask, wait) = (Ask::Append(request), option.hard_ttl());
-        match self.ask(Lane::Raft, &ask, wait, RPCTypes::AppendEntries).await? {
-            AppendEntriesResponse::Success if last.is_some() => {
+        match self.ask(Lane::Raft, &ask, wait, RPCTypes::AppendEntries).await {
+            Ok(AppendEntriesResponse::Success) if last.is_some() => {
                 Ok(AppendEntriesResponse::PartialSuccess(last))
             }
-            answer => Ok(answer),
+            Err(_) if planted(Bug::SilenceTakesEntries) => Ok(AppendEntriesResponse::Success),
+            answer => answer,
         }
     }
 
@@ -141,7 +156,7 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
         request: VoteRequest<Kinds>,
         option: RPCOption,
     ) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
-        self.ask(Lane::Raft, &Ask::Vote(request), option.hard_ttl(), RPCTypes::Vote).await
+        self.canvass(request.vote, &Ask::Vote(request), option).await
     }
 
     /// A peer that is not reached grants nothing: openraft's own default would.
@@ -150,7 +165,7 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
         request: VoteRequest<Kinds>,
         option: RPCOption,
     ) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
-        self.ask(Lane::Raft, &Ask::PreVote(request), option.hard_ttl(), RPCTypes::Vote).await
+        self.canvass(request.vote, &Ask::PreVote(request), option).await
     }
 
     async fn full_snapshot(

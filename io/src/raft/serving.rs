@@ -26,11 +26,13 @@ impl Serving {
         Self { raft, observed, arriving: Arriving::default() }
     }
 
-    /// Answers a request, when openraft has.
-    pub(super) fn request(&self, incoming: Incoming) {
+    /// Answers a request, when openraft has. Gives the vote of a leader that was heard by it.
+    pub(super) fn request(&self, incoming: Incoming) -> Option<Vote> {
         let (Ok(ask), Some(answer)) = (wire::decode::<Ask>(&incoming.body), incoming.answer) else {
-            return tracing::debug!("a member asks what nobody understands");
+            tracing::debug!("a member asks what nobody understands");
+            return None;
         };
+        let heard = if let Ask::Append(request) = &ask { Some(request.vote) } else { None };
         let (raft, observed) = (self.raft.clone(), self.observed.clone());
         tokio::spawn(async move {
             let told = match ask {
@@ -61,6 +63,7 @@ impl Serving {
             };
             answer.answer(told);
         });
+        heard
     }
 
     /// Takes a piece of a snapshot.

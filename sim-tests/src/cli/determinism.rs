@@ -18,11 +18,11 @@ pub(super) struct Determinism {
     /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Run each the second time with another build of this program, as of another profile
+    /// Run each once with another build of this program, as of another profile
     #[arg(long, value_name = "PROGRAM")]
     with: Option<PathBuf>,
     /// Keep what the first seeds give now in sim-tests/golden.txt, because it is meant to be new
-    #[arg(long)]
+    #[arg(long, conflicts_with = "with")]
     bless: bool,
 }
 
@@ -101,8 +101,8 @@ impl Determinism {
     }
 }
 
-/// The chain hashes of a run in two processes, the second of another build if one is given, and
-/// with more arguments.
+/// The chain hashes of a run in two processes, the first of another build if one is given, the
+/// second with more arguments.
 pub(super) fn pair(
     with: Option<&Path>,
     run: &[&str],
@@ -114,7 +114,7 @@ pub(super) fn pair(
         let command = command.args(run).arg("--hash").args(more);
         command.stdout(std::process::Stdio::piped()).spawn()
     };
-    let (first, second) = (run(&own, &[])?, run(with.unwrap_or(&own), more)?);
+    let (first, second) = (run(with.unwrap_or(&own), &[])?, run(&own, more)?);
     let text = |child: std::process::Child| -> std::io::Result<String> {
         let output = child.wait_with_output()?;
         let hash = String::from_utf8_lossy(&output.stdout).trim().to_owned();

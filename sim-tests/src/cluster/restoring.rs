@@ -152,9 +152,15 @@ async fn compare(
             let lost = found
                 .iter()
                 .find(|(id, at)| (first..*end).contains(at) && back.get(*id) != Some(at));
-            let other = back.iter().find(|(id, at)| found.get(*id) != Some(at));
             let may_begin_later = world.mail.may_remove(&topic.name);
             let begins = found.values().min().copied().unwrap_or(first);
+            // The object store hears of a removal after readers do.
+            let was_removed = |id: &str, at: Offset| {
+                let place = (topic.name.clone(), number, at);
+                may_begin_later && at < begins && world.mail.may_have_stood(id, &place)
+            };
+            let other =
+                back.iter().find(|(id, at)| found.get(*id) != Some(at) && !was_removed(id, **at));
             if lost.is_some() || other.is_some() || first > begins && !may_begin_later {
                 return Some(format!(
                     "'{}' was archived up to {end}, and begins at {first}: lost {lost:?}, new \

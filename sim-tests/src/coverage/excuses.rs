@@ -3,9 +3,10 @@
 use super::Phase;
 
 /// A class of faults, a phase, and why the one seldom meets the other.
-const EXCUSES: [(&str, Phase, &str); 6] = [
+const EXCUSES: [(&str, Phase, &str); 7] = [
     ("rolled back", Phase::Damage, NOT_BESIDE),
     ("wipe", Phase::Damage, NOT_BESIDE),
+    ("first wiped and alone", Phase::Damage, NOT_BESIDE),
     ("leave at once", Phase::Damage, NOT_BESIDE),
     ("damaged metadata", Phase::Damage, NOT_BESIDE),
     ("file gone", Phase::Damage, NOT_BESIDE),

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use sprawl_core::broker::replica::message::ReplicaMessage;
+use sprawl_core::cluster::message::Complaint;
 use sprawl_core::cluster::metadata::{Partition, Standing, View};
 use sprawl_core::cluster::raft::RaftEvent;
 use sprawl_core::ids::EntryIndex;
-use sprawl_core::machine::{Response, ShardEffect, ShardInput};
+use sprawl_core::machine::{Report, Response, ShardEffect, ShardInput};
 
 /// Something that goes on in nodes for a moment, and that a fault may meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +52,7 @@ pub(crate) enum Phase {
     Trim,
     /// The state of a partition is stored.
     Checkpoint,
-    /// Damage is found in an entry that is read.
+    /// Damage is found in an entry that is read, or the controller is told of a damaged copy.
     Damage,
     /// A message comes under an id that is known.
     Repeat,
@@ -293,6 +294,7 @@ impl Phase {
                     tell(Self::Repeat);
                 }
             }
+            ShardEffect::Report(Report::Complaint(Complaint::Damaged { .. })) => tell(Self::Damage),
             ShardEffect::Recall { .. } => tell(Self::Recall),
             ShardEffect::Reply { .. }
             | ShardEffect::Archive { .. }

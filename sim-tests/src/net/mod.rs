@@ -10,6 +10,7 @@
 //! It is no part of madsim's network, which has one rate of loss for all and ends the connections
 //! of a killed node at once, even through a partition. What is under way here outlives its sender.
 
+mod agenda;
 mod flow;
 mod knobs;
 mod sockets;
@@ -19,9 +20,7 @@ mod tests;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-use tokio::sync::Notify;
-use tokio::time::Instant;
+use std::task::Poll;
 
 #[cfg(test)]
 pub(crate) use knobs::Counts;
@@ -35,16 +34,13 @@ use crate::plan::Draw;
 #[derive(Clone)]
 pub(crate) struct Net {
     state: Arc<Mutex<State>>,
-    /// Something is due before what the wire waits for.
-    sooner: Arc<Notify>,
 }
 
 impl Net {
     /// A network on which every link is as `knobs` say. It must be made by the world itself: what
     /// carries it is a task of the machine that makes it.
     pub(crate) fn new(knobs: Knobs, dice: Draw) -> Self {
-        let state = Arc::new(Mutex::new(State::new(knobs, dice)));
-        let net = Self { state, sooner: Arc::default() };
+        let net = Self { state: Arc::new(Mutex::new(State::new(knobs, dice))) };
         tokio::spawn(net.clone().carry());
         net
     }
@@ -82,7 +78,7 @@ impl Net {
 
     /// All links are as at first, and what they delay comes within a second or so.
     pub(crate) fn heal(&self) {
-        self.act(State::heal);
+        self.lock().heal();
     }
 
     /// A machine loses power: none of its connections says goodbye, and it is silent until a
@@ -101,35 +97,11 @@ impl Net {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does something at the network, and sees to it that what follows happens in time.
-    fn act<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.lock();
-        let before = state.next_due();
-        let result = act(&mut state);
-        let after = state.next_due();
-        drop(state);
-        if after.is_some_and(|after| before.is_none_or(|before| after < before)) {
-            self.sooner.notify_one();
-        }
-        result
-    }
-
     /// Lets everything happen when it is due.
-    async fn carry(self) {
-        loop {
-            let next = {
-                let mut state = self.lock();
-                state.pass(Instant::now());
-                state.next_due()
-            };
-            match next {
-                None => self.sooner.notified().await,
-                Some(due) => tokio::select! {
-                    biased;
-                    () = self.sooner.notified() => {}
-                    () = tokio::time::sleep_until(due) => {}
-                },
-            }
-        }
+    fn carry(self) -> impl Future<Output = ()> {
+        std::future::poll_fn(move |context| {
+            self.lock().pass(context.waker());
+            Poll::Pending
+        })
     }
 }

@@ -31,14 +31,13 @@ struct Bound {
 
 impl Drop for Bound {
     fn drop(&mut self) {
-        self.net.act(|state| {
-            if state.hosts.get(&self.at).is_some_and(|host| host.serial == self.serial)
-                && let Some(host) = state.hosts.remove(&self.at)
-            {
-                // Nobody will accept them any more.
-                host.connected.iter().for_each(|&number| state.let_go((number, Side::Listener)));
-            }
-        });
+        let mut state = self.net.lock();
+        if state.hosts.get(&self.at).is_some_and(|host| host.serial == self.serial)
+            && let Some(host) = state.hosts.remove(&self.at)
+        {
+            // Nobody will accept them any more.
+            host.connected.iter().for_each(|&number| state.let_go((number, Side::Listener)));
+        }
     }
 }
 
@@ -79,7 +78,7 @@ impl Sockets for SimSockets {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<Halves<Self>> {
-        let number = self.bound.net.act(|state| state.connect(self.bound.at, to));
+        let number = self.bound.net.lock().connect(self.bound.at, to);
         let place = (number, Side::Dialer);
         // From here on somebody lets go of the connection, whoever gives up waiting for it.
         let halves = self.halves(place);
@@ -115,7 +114,7 @@ impl Sockets for SimSockets {
     }
 
     fn send_datagram(&self, to: SocketAddr, message: &[u8]) -> io::Result<()> {
-        self.bound.net.act(|state| state.send_datagram(self.bound.at, to, message));
+        self.bound.net.lock().send_datagram(self.bound.at, to, message);
         Ok(())
     }
 
@@ -146,19 +145,18 @@ impl Half {
         &self,
         act: impl FnOnce(&mut State, Place) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        self.net.act(|state| {
-            let end = state.end(self.place).expect("a half of it is held");
-            match end.broken {
-                Some(kind) => Poll::Ready(Err(kind.into())),
-                None => act(state, self.place),
-            }
-        })
+        let mut state = self.net.lock();
+        let end = state.end(self.place).expect("a half of it is held");
+        match end.broken {
+            Some(kind) => Poll::Ready(Err(kind.into())),
+            None => act(&mut state, self.place),
+        }
     }
 }
 
 impl Drop for Half {
     fn drop(&mut self) {
-        self.net.act(|state| state.let_go(self.place));
+        self.net.lock().let_go(self.place);
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::agenda::Agenda;
 use super::flow::{End, Segment, lost};
 use super::knobs::{Counts, Knobs};
 use crate::plan::Draw;
@@ -37,7 +38,7 @@ impl Side {
 }
 
 /// A connection by its number, and an end of it.
-pub(super) type Place = (u64, Side);
+pub(super) type Place = (usize, Side);
 
 /// The two ends: the one that dialed, and the one that was dialed.
 pub(super) struct Flow([End; 2]);
@@ -53,7 +54,7 @@ pub(super) struct Host {
     /// Which process.
     pub(super) serial: u64,
     pub(super) datagrams: VecDeque<(SocketAddr, Bytes)>,
-    pub(super) connected: VecDeque<u64>,
+    pub(super) connected: VecDeque<usize>,
     pub(super) receiver: Option<Waker>,
     pub(super) acceptor: Option<Waker>,
 }
@@ -82,9 +83,10 @@ pub(super) struct State {
     busy: BTreeMap<(IpAddr, IpAddr), Instant>,
     /// Machines without power.
     dark: BTreeSet<IpAddr>,
-    flows: BTreeMap<u64, Flow>,
-    events: BTreeMap<(Instant, u64), Event>,
-    /// Numbers connections, processes and events.
+    /// Every connection that there was, by its number; nothing of those that are forgotten.
+    flows: Vec<Option<Box<Flow>>>,
+    agenda: Agenda<Event>,
+    /// Numbers processes.
     last: u64,
 }
 
@@ -98,8 +100,8 @@ impl State {
             busy: BTreeMap::new(),
             hosts: BTreeMap::new(),
             dark: BTreeSet::new(),
-            flows: BTreeMap::new(),
-            events: BTreeMap::new(),
+            flows: Vec::new(),
+            agenda: Agenda::new(),
             last: 0,
         }
     }
@@ -127,7 +129,8 @@ impl State {
         }
         let soon = Instant::now() + QUEUE_MAX;
         let mut late = Vec::new();
-        for (&number, flow) in &mut self.flows {
+        for (number, flow) in self.flows.iter_mut().enumerate() {
+            let Some(flow) = flow else { continue };
             for side in [Side::Dialer, Side::Listener] {
                 let under_way = &mut flow.end(side).under_way;
                 if under_way.back().is_some_and(|(due, _)| *due > soon) {
@@ -136,7 +139,7 @@ impl State {
                 }
             }
         }
-        late.into_iter().for_each(|place| self.schedule(soon, Event::Arrive(place)));
+        late.into_iter().for_each(|place| self.agenda.add(soon, Event::Arrive(place)));
     }
 
     /// How long so many bytes take over a link, behind what was sent before; nothing where they
@@ -144,10 +147,10 @@ impl State {
     fn crossing(
         &mut self,
         (from, to): (SocketAddr, SocketAddr),
+        Knobs { bytes_per_ms, .. }: Knobs,
         bytes: usize,
         wait_max: Duration,
     ) -> Option<Duration> {
-        let bytes_per_ms = self.knobs(from, to).bytes_per_ms;
         if bytes_per_ms == 0 {
             return Some(Duration::ZERO);
         }
@@ -167,7 +170,7 @@ impl State {
     pub(super) fn lose_power(&mut self, machine: IpAddr) {
         self.dark.insert(machine);
         self.hosts.retain(|at, _| at.ip() != machine);
-        for flow in self.flows.values_mut() {
+        for flow in self.flows.iter_mut().flatten() {
             for end in flow.0.iter_mut().filter(|end| end.at.ip() == machine) {
                 // What has left the machine arrives; what it would have sent again does not.
                 if end.stall.take().is_some() {
@@ -176,22 +179,14 @@ impl State {
                 (end.gone, end.finished) = (true, true);
             }
         }
-        self.flows.retain(|_, flow| flow.0.iter().any(|end| !end.gone));
+        (0..self.flows.len()).for_each(|number| self.forget(number));
     }
 
-    pub(super) fn next_due(&self) -> Option<Instant> {
-        self.events.first_key_value().map(|((due, _), _)| *due)
-    }
-
-    fn schedule(&mut self, due: Instant, event: Event) {
-        let number = self.number();
-        self.events.insert((due, number), event);
-    }
-
-    /// Lets happen what is due.
-    pub(super) fn pass(&mut self, now: Instant) {
-        while let Some(first) = self.events.first_entry().filter(|first| first.key().0 <= now) {
-            match first.remove() {
+    /// Lets happen what is due, and has this task woken when more is.
+    pub(super) fn pass(&mut self, task: &Waker) {
+        let now = Instant::now();
+        while let Some(event) = self.agenda.take(now, task) {
+            match event {
                 Event::Datagram { from, to, body } => self.datagram_arrives(from, to, body),
                 Event::Arrive(place) => self.arrive(place, now, false),
                 Event::Retry(place) => self.arrive(place, now, true),
@@ -207,7 +202,7 @@ impl State {
     pub(super) fn send_datagram(&mut self, from: SocketAddr, to: SocketAddr, body: &[u8]) {
         self.counts.datagrams += 1;
         let knobs = self.knobs(from, to);
-        let crossing = self.crossing((from, to), body.len(), QUEUE_MAX);
+        let crossing = self.crossing((from, to), knobs, body.len(), QUEUE_MAX);
         let crossing = crossing.filter(|_| !knobs.cut && !knobs.loses(&mut self.dice));
         let Some(crossing) = crossing else {
             self.counts.lost += 1;
@@ -218,7 +213,7 @@ impl State {
         for _ in 0..=u8::from(twice) {
             let due = Instant::now() + crossing + knobs.delay(&mut self.dice);
             let body = Bytes::copy_from_slice(body);
-            self.schedule(due, Event::Datagram { from, to, body });
+            self.agenda.add(due, Event::Datagram { from, to, body });
         }
     }
 
@@ -235,25 +230,25 @@ impl State {
     }
 
     pub(super) fn end(&mut self, (flow, side): Place) -> Option<&mut End> {
-        self.flows.get_mut(&flow).map(|flow| flow.end(side))
+        self.flows[flow].as_mut().map(|flow| flow.end(side))
     }
 
     /// Begins to connect.
-    pub(super) fn connect(&mut self, from: SocketAddr, to: SocketAddr) -> u64 {
+    pub(super) fn connect(&mut self, from: SocketAddr, to: SocketAddr) -> usize {
         self.counts.connections += 1;
-        let number = self.number();
-        self.flows.insert(number, Flow([End::new(from), End::new(to)]));
+        let number = self.flows.len();
+        self.flows.push(Some(Box::new(Flow([End::new(from), End::new(to)]))));
         self.send((number, Side::Dialer), Segment::Open);
         number
     }
 
     /// Puts a segment on its way, behind all that its end has sent before.
     pub(super) fn send(&mut self, place: Place, segment: Segment) {
-        let Some(flow) = self.flows.get_mut(&place.0) else { return };
+        let Some(flow) = &mut self.flows[place.0] else { return };
         let (from, to) = (flow.end(place.1).at, flow.end(place.1.other()).at);
         let knobs = self.knobs(from, to);
         let bytes = if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
-        let crossing = self.crossing((from, to), bytes, Duration::MAX).unwrap_or_default();
+        let crossing = self.crossing((from, to), knobs, bytes, Duration::MAX).unwrap_or_default();
         let mut due = Instant::now() + crossing + knobs.delay(&mut self.dice);
         if knobs.loses(&mut self.dice) {
             due += lost();
@@ -265,14 +260,14 @@ impl State {
         let due = end.under_way.back().map_or(due, |(before, _)| due.max(*before));
         end.under_way.push_back((due, segment));
         if end.stall.is_none() {
-            self.schedule(due, Event::Arrive(place));
+            self.agenda.add(due, Event::Arrive(place));
         }
     }
 
     /// What an end has sent arrives, as far as it is due, unless there is silence.
     fn arrive(&mut self, place: Place, now: Instant, retry: bool) {
         let (number, side) = place;
-        let Some(flow) = self.flows.get_mut(&number) else { return };
+        let Some(flow) = &mut self.flows[number] else { return };
         let (from, to) = (flow.end(side).at, flow.end(side.other()).at);
         let end = flow.end(side);
         if end.under_way.is_empty() || end.stall.is_some() != retry {
@@ -290,7 +285,7 @@ impl State {
                     let first = end.under_way.pop_front();
                     first.into_iter().for_each(|(_, segment)| self.take(place, segment));
                 }
-                Some(due) if retry => return self.schedule(due, Event::Arrive(place)),
+                Some(due) if retry => return self.agenda.add(due, Event::Arrive(place)),
                 Some(_) | None => return,
             }
         }
@@ -299,7 +294,7 @@ impl State {
     fn stall(&mut self, place: Place, now: Instant) {
         let Some(end) = self.end(place) else { return };
         match end.stall(now) {
-            Some(again) => self.schedule(again, Event::Retry(place)),
+            Some(again) => self.agenda.add(again, Event::Retry(place)),
             None => {
                 end.fail(ErrorKind::TimedOut);
                 self.counts.given_up += 1;
@@ -312,7 +307,7 @@ impl State {
     fn take(&mut self, sender: Place, segment: Segment) {
         let place = (sender.0, sender.1.other());
         let Some(at) = self.end(place).map(|end| end.at) else { return };
-        let listens = self.hosts.contains_key(&at);
+        let listens = matches!(segment, Segment::Open) && self.hosts.contains_key(&at);
         let Some(end) = self.end(place) else { return };
         match segment {
             Segment::Open if listens => self.send(place, Segment::Opened),
@@ -356,12 +351,12 @@ impl State {
 
     /// Tells an end that there is nobody at the other, unless that is lost on the way.
     fn reset(&mut self, to: Place, kind: ErrorKind) {
-        let Some(flow) = self.flows.get_mut(&to.0) else { return };
+        let Some(flow) = &mut self.flows[to.0] else { return };
         let (from, at) = (flow.end(to.1.other()).at, flow.end(to.1).at);
         let knobs = self.knobs(from, at);
         if !knobs.cut {
             let due = Instant::now() + knobs.delay(&mut self.dice);
-            self.schedule(due, Event::Reset(to, kind));
+            self.agenda.add(due, Event::Reset(to, kind));
         }
     }
 
@@ -377,9 +372,7 @@ impl State {
     }
 
     /// Forgets a connection of which no process has an end.
-    fn forget(&mut self, number: u64) {
-        if self.flows.get(&number).is_some_and(|flow| flow.0.iter().all(|end| end.gone)) {
-            self.flows.remove(&number);
-        }
+    fn forget(&mut self, number: usize) {
+        self.flows[number].take_if(|flow| flow.0.iter().all(|end| end.gone));
     }
 }

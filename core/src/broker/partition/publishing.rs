@@ -89,6 +89,10 @@ impl Partition {
         let id = draft.envelope.id.hash();
         let deadline = desk.now.since_start + PUBLISH_WAIT;
         match self.known(id, &draft)? {
+            Known::Committed(_) if planted(Bug::RepeatAnsweredWithLast) => {
+                desk.answer(reply, self.published(Offset(self.replica.state.end.0 - 1), true));
+                Ok(None)
+            }
             Known::Committed(offset) if self.replica.serving() => {
                 desk.counters().duplicates += 1;
                 desk.answer(reply, self.published(offset, true));

@@ -320,6 +320,9 @@ impl Replica {
         now: WallTime,
         room: &mut BytesMut,
     ) -> Record {
+        if planted(Bug::OffsetsByCommit) {
+            self.next.1 = self.state.end;
+        }
         let offset = self.log_end();
         let timing = Timing::of(terms, topic_ttl, self.next.2.max(now));
         let sequence = draft.envelope.sequence.clone();

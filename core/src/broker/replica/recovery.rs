@@ -81,6 +81,7 @@ impl Recovery {
         match step {
             Ok(step) => self.take(step),
             Err(error) => {
+                assert!(!planted(Bug::DamageIsFatal), "{error}");
                 let reason = error.to_string();
                 let (partition, index) = (self.partition, self.next);
                 self.damaged = Some(Unreadable { partition, index, reason });

@@ -292,6 +292,9 @@ impl State {
                     attempts.iter().for_each(|attempt| cursor.attempt(attempt));
                 }
             }
+            Note::Trim { below } if *below >= self.end && planted(Bug::EmptiedLogBeginsAnew) => {
+                self.applied = EntryIndex(0);
+            }
             Note::Trim { below } => self.trim(*below),
             // What a new segment holds may have been removed while it was put there.
             Note::Archived { segment } => {
@@ -422,7 +425,7 @@ impl State {
             time: stored.time,
             start: stored.start,
             end: stored.end,
-            chain: stored.chain,
+            chain: if planted(Bug::ChainNotRebuilt) { 0 } else { stored.chain },
             cursors: stored.cursors,
             window: Window::after(stored.time),
             producers: Producers::from_stored(stored.producers),

@@ -236,6 +236,9 @@ impl Controller {
         if due.is_empty() || due.len() < silent.len() && oldest < SILENCE_MAX + GATHER {
             return;
         }
+        if planted(Bug::FailsWhenReplaced) && oldest < REPLACE_AFTER {
+            return;
+        }
         for &(disk, boot) in &due {
             self.once(Decision::Fail(disk, boot), now);
         }

@@ -12,6 +12,7 @@ use super::probe::PLEA;
 use super::spread::Spread;
 use crate::ids::DiskId;
 use crate::machine::{Broken, GossipEffect, Time};
+use crate::zoo::{Bug, planted};
 
 /// A suspicion that waits.
 #[derive(Debug)]
@@ -163,6 +164,10 @@ impl Gossip {
             let incarnation = open.incarnation;
             if open.plea_at.is_some_and(|plea| plea < open.verdict_at) {
                 open.plea_at = None;
+                if planted(Bug::PleaPutsVerdictOff) {
+                    open.plea_at = Some(open.verdict_at);
+                    open.verdict_at = open.verdict_at + open.verdict_at.since(open.since);
+                }
                 let next = open.due();
                 self.suspicions.due.remove(&(at, disk));
                 self.suspicions.due.insert((next, disk));

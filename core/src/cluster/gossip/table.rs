@@ -155,6 +155,10 @@ impl Table {
         let newer = (news.incarnation, state) > known;
         let overridden =
             planted(Bug::OldFailedOverrides) && state == MemberState::Failed && known.1.is_live();
+        if planted(Bug::OlderIncarnationTaken) && news.incarnation < known.0 {
+            self.set(news.disk, known.1, news.incarnation, now);
+            return Taken::Changed(MemberEventKind::Refuted);
+        }
         if !newer && !overridden {
             return Taken::Known;
         }

@@ -18,6 +18,7 @@ pub use watch::PlacementWatch;
 
 use super::metadata::{Node, View};
 use crate::ids::DiskId;
+use crate::zoo::{Bug, planted};
 
 /// How much more than its share a node holds at most, in hundredths.
 pub const LOAD_PERCENT_MAX: u64 = 105;
@@ -195,29 +196,27 @@ impl Candidates {
         let count = count.min(OWNERS_MAX).min(self.nodes.len());
         let total = self.held + count as u64;
         let ranks: Vec<_> = self.nodes.iter().map(|node| rank::rank(key, node)).collect();
+        let owning: Vec<_> = self.nodes.iter().filter(|node| owners.contains(&node.disk)).collect();
+        // Of each node: how many owners its zone has, and how far it would be above its bound.
+        let burden = |node: &Candidate| {
+            let crowd = owning.iter().filter(|owner| owner.zone == node.zone).count();
+            let excess = (node.held + 1).saturating_sub(self.load_max(node.weight, total));
+            (crowd, if planted(Bug::LoadIgnored) { 0 } else { excess })
+        };
+        let mut burdens: Vec<_> = self.nodes.iter().map(burden).collect();
         let mut chosen: Vec<usize> = Vec::new();
-        let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
-        for owner in self.nodes.iter().filter(|node| owners.contains(&node.disk)) {
-            *zones.entry(&owner.zone).or_default() += 1;
-        }
         while chosen.len() < count {
             let is_free =
                 |at: &usize| !chosen.contains(at) && !owners.contains(&self.nodes[*at].disk);
-            let left = (0..self.nodes.len()).filter(is_free);
-            let best = left.min_by(|&a, &b| {
-                let order = |at: usize| {
-                    let node = &self.nodes[at];
-                    let crowd = zones.get(&*node.zone).copied().unwrap_or(0);
-                    let excess = (node.held + 1).saturating_sub(self.load_max(node.weight, total));
-                    (crowd, excess)
-                };
-                let ranked = ranks[a].compare(&ranks[b]);
-                order(a).cmp(&order(b)).then(ranked)
+            let best = (0..self.nodes.len()).filter(is_free).min_by(|&a, &b| {
+                burdens[a].cmp(&burdens[b]).then_with(|| ranks[a].compare(&ranks[b]))
             });
             let Some(best) = best else { break };
             chosen.push(best);
-            if !crate::zoo::planted(crate::zoo::Bug::ZoneIgnored) {
-                *zones.entry(&self.nodes[best].zone).or_default() += 1;
+            for (node, (crowd, _)) in self.nodes.iter().zip(&mut burdens) {
+                if node.zone == self.nodes[best].zone && !planted(Bug::ZoneIgnored) {
+                    *crowd += 1;
+                }
             }
         }
         for &at in &chosen {

@@ -24,7 +24,7 @@ const LED_P99_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Clusters {
     seeds: u64,
     nodes: u64,
-    simulated: Duration,
+    lived: Vec<Duration>,
     events: u64,
     counts: BTreeMap<&'static str, u64>,
     faults: BTreeMap<&'static str, u64>,
@@ -43,7 +43,7 @@ impl Clusters {
     pub(super) fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
         self.nodes += outcome.nodes;
-        self.simulated += outcome.simulated;
+        self.lived.push(outcome.simulated);
         self.events += outcome.events;
         self.forbidden += outcome.forbidden;
         self.led_after.push(outcome.led_after);
@@ -119,7 +119,10 @@ impl Clusters {
             if all.is_empty() { "none".to_owned() } else { all.join(", ") }
         };
         println!("{}", summary(self.seeds, elapsed));
-        println!("{}", pace(self.simulated, elapsed));
+        self.lived.sort();
+        let [least, median] = [0, 50].map(|part| quantile(&self.lived, part));
+        let pace = pace(self.lived.iter().sum(), elapsed);
+        println!("{pace}; a run {median:.1?} at the median, {least:.1?} at least");
         println!("events: {}, nodes: {}", self.events, self.nodes);
         println!("a seed holds: {}", self.each());
         println!("of all: {}", list(&self.counts));

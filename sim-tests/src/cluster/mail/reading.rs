@@ -11,7 +11,7 @@ use sprawl_core::machine::{FetchFrom, PartitionStatus, Refused, Request, Respons
 use sprawl_io::handle::NodeHandle;
 use tokio::time::Instant;
 
-use super::{ANSWER_WAIT, Mail, TOPICS, topic};
+use super::{ANSWER_WAIT, Mail, Place, TOPICS, topic};
 use crate::cluster::machine::Machine;
 use crate::plan::Draw;
 
@@ -119,6 +119,12 @@ impl Mail {
     /// Whether a topic removes what is not among its newest.
     pub(in crate::cluster) fn may_remove(&self, topic: &TopicName) -> bool {
         self.lock().keeps_little(topic)
+    }
+
+    /// Whether a message was acknowledged at a place, or nobody was told what became of it.
+    pub(in crate::cluster) fn may_have_stood(&self, id: &str, place: &Place) -> bool {
+        let sent = self.lock();
+        sent.stored.get(id).map_or(sent.unknown.contains(id), |(stored, _)| stored == place)
     }
 
     /// The history against what was read. What was acknowledged early, and asked for before a copy
