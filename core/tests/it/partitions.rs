@@ -313,6 +313,19 @@ fn a_disk_that_is_replaced_leaves_the_number_as_it_is() {
 }
 
 #[test]
+fn the_replacement_of_a_disk_that_was_to_leave_is_one_change_to_its_partitions() {
+    let mut view = cluster(3, 3);
+    let disk = set(&view)[1];
+    apply(&mut view, Change::Decommission { disk, how: Leaving::AtOnce });
+    let (before, name) = (one(&view), view.nodes[&disk].name.clone());
+    let by = Registration { level: REPLICATION_LEVEL, name, ..registration(DiskId(9), Boot(1)) };
+    apply(&mut view, Change::Replace { disk, boot: Boot(1), by });
+    let after = one(&view);
+    assert_eq!((before.min_in_sync, after.min_in_sync), (1, 2));
+    assert_eq!((after.version, after.member(disk)), (before.version + 1, None));
+}
+
+#[test]
 fn less_replication_keeps_fewer() {
     let mut view = cluster(3, 3);
     let patch = ConfigPatch { replication: Some(1), ..ConfigPatch::default() };

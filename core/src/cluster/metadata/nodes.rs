@@ -153,7 +153,11 @@ impl View {
 
     pub(super) fn register(&mut self, said: &Registration) {
         if self.unfit(said).is_none() {
+            let is_new = !self.nodes.contains_key(&said.disk);
             self.enter(said);
+            if is_new {
+                self.recount_all();
+            }
         }
     }
 
@@ -186,14 +190,11 @@ impl View {
             is_full,
         };
         self.nodes.insert(disk, Arc::new(node));
-        let is_new = self.by_id.insert(id, disk).is_none();
+        self.by_id.insert(id, disk);
         if planted(Bug::EpochResumed) {
             self.thaw(disk);
         } else {
             self.begin_run(disk, said.clean);
-        }
-        if is_new {
-            self.recount_all();
         }
     }
 
