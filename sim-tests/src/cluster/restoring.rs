@@ -16,6 +16,7 @@ use super::judgement::live;
 use super::machine::{Machine, Standing};
 use super::mail::Found;
 use super::world::World;
+use crate::invariants::Original;
 
 /// How long it may take until the object store has the states of what it has, where it answers:
 /// after a failure it is asked again within a minute.
@@ -147,26 +148,12 @@ async fn compare(
             let Some(back) = back else {
                 return Some(format!("'{}' is not read in the new cluster", topic.name));
             };
-            // What is too old or too much may have gone since.
-            let first = back.values().min().copied().unwrap_or(*end);
-            let lost = found
-                .iter()
-                .find(|(id, at)| (first..*end).contains(at) && back.get(*id) != Some(at));
-            let may_begin_later = world.mail.may_remove(&topic.name);
-            let begins = found.values().min().copied().unwrap_or(first);
-            // The object store hears of a removal after readers do.
-            let was_removed = |id: &str, at: Offset| {
-                let place = (topic.name.clone(), number, at);
-                may_begin_later && at < begins && world.mail.may_have_stood(id, &place)
-            };
-            let other =
-                back.iter().find(|(id, at)| found.get(*id) != Some(at) && !was_removed(id, **at));
-            if lost.is_some() || other.is_some() || first > begins && !may_begin_later {
-                return Some(format!(
-                    "'{}' was archived up to {end}, and begins at {first}: lost {lost:?}, new \
-                     {other:?}",
-                    topic.name
-                ));
+            let is_trimmed = world.mail.may_remove(&topic.name);
+            let original = Original { found, end: *end, is_trimmed };
+            let stood =
+                |id: &str, at| world.mail.may_have_stood(id, &(topic.name.clone(), number, at));
+            if let Some(how) = original.differs(&back, stood) {
+                return Some(format!("'{}' {how}", topic.name));
             }
         }
     }

@@ -19,6 +19,7 @@ mod nothing_unexpired_deleted;
 mod number_stands_once;
 mod only_wanted;
 mod polls;
+mod restore_is_a_prefix;
 mod tiers;
 
 use std::collections::BTreeMap;
@@ -44,6 +45,7 @@ pub(crate) use nothing_unexpired_deleted::check_removals;
 pub(crate) use number_stands_once::check_numbers;
 pub(crate) use only_wanted::check_wanted;
 pub(crate) use polls::{Page, check_page, check_skipped, check_sought};
+pub(crate) use restore_is_a_prefix::Original;
 pub(crate) use tiers::{Object, Tiers};
 
 use crate::story::{Kind, Lane, Story};
