@@ -25,10 +25,9 @@ use crate::signal::Signal;
 
 /// How often the seeds are asked.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long one may take to answer.
+/// How long one may take to answer, to a registration too: what it has handed on to a dead leader
+/// is never answered, and one that only takes longer is found done when it is asked for again.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// How long the leader may take to register a newcomer.
-const JOIN_WAIT: Duration = Duration::from_secs(5);
 /// For how long a refusal that may pass is borne: whoever is in the way may have died just now.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 /// The Raft id of whoever founds a cluster.
@@ -154,7 +153,7 @@ async fn knock<N: Network>(
     said: &Registration,
 ) -> Option<JoinAnswer> {
     let ask = Bytes::from(wire::encode(&DoorAsk::Join(said.clone())));
-    let told = network.call(seed, Lane::Join, ask, JOIN_WAIT).await;
+    let told = network.call(seed, Lane::Join, ask, ANSWER_WAIT).await;
     wire::decode(&told.ok()?).ok()
 }
 

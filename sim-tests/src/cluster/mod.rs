@@ -149,3 +149,27 @@ where
     outcome.violations = findings.violations();
     (outcome, seen)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::plan::{ClusterFault, Event};
+    use super::*;
+    use crate::world::apart;
+
+    /// Where it led the metadata, its seeds hand its first registration on to its dead self.
+    #[test]
+    fn a_node_with_a_new_disk_is_back_soon_though_it_led() {
+        let outcomes = [0, 1, 2].map(|node| {
+            let calm = ClusterPlan::of_seed(1, Some(3), true);
+            let mut plan = calm.healed_after(Duration::from_secs(10));
+            let what = Event::Wipe { node, down_ms: 10 };
+            plan.faults.push(ClusterFault { at_ms: 9_990, what });
+            apart(|| run(&plan, Seen::none()))
+        });
+        assert!(outcomes.iter().any(|outcome| !outcome.led_after.is_zero()), "one of them led");
+        for Outcome { violations, settled_after, .. } in outcomes {
+            assert_eq!(violations, BTreeMap::new());
+            assert!(settled_after < Duration::from_secs(4), "back after {settled_after:?}");
+        }
+    }
+}

@@ -18,6 +18,8 @@ const EXCUSED: &str = "deliveries excused";
 const MEAGRE: &str = "runs with few deliveries";
 /// Within what time somebody leads again, in 99 of 100 seeds.
 const LED_P99_MAX: Duration = Duration::from_secs(2);
+/// Within what time every topic takes a message after healing, in 99 of 100 seeds.
+const WRITABLE_P99_MAX: Duration = Duration::from_secs(5);
 
 /// The sum of the runs so far.
 #[derive(Default)]
@@ -140,8 +142,8 @@ impl Clusters {
             let (p50, p99, max) = (quantile(all, 50), quantile(all, 99), quantile(all, 100));
             println!("{what}: p50 {p50:.2?}, p99 {p99:.2?}, max {max:.2?}");
         }
-        if self.is_led_late() {
-            println!("LeaderWithin: in one of 100 seeds it takes more than {LED_P99_MAX:?}");
+        for (claim, limit) in self.late() {
+            println!("{claim}: in one of 100 seeds it takes more than {limit:?}");
         }
         for what in self.missing() {
             println!("vacuous: in no seed was there any of: {what}");
@@ -167,19 +169,43 @@ impl Clusters {
         all.map(each).join(", ")
     }
 
-    /// Whether, over enough seeds, it takes too long until somebody leads.
-    fn is_led_late(&self) -> bool {
-        let late = |all: &Vec<Duration>| {
-            all.len() as u64 >= SEEDS_FOR_ALL && quantile(all, 99) > LED_P99_MAX
-        };
-        late(&self.led_after) || late(&self.led_again_after)
+    /// The claims whose times are too long in more than one of 100 seeds, with their limits.
+    fn late(&self) -> BTreeMap<&'static str, Duration> {
+        let claims = [
+            ("LeaderWithin", LED_P99_MAX, &self.led_after),
+            ("LeaderWithin", LED_P99_MAX, &self.led_again_after),
+            ("WritableWithin", WRITABLE_P99_MAX, &self.writable_after),
+        ];
+        let late = claims.into_iter().filter(|(_, limit, sorted)| {
+            sorted.len() as u64 >= SEEDS_FOR_ALL && quantile(sorted, 99) > *limit
+        });
+        late.map(|(claim, limit, _)| (claim, limit)).collect()
     }
 
     pub(super) fn code(&self) -> u8 {
         match exit::of_violations(self.violations.keys().copied()) {
-            0 if self.is_led_late() => exit::of_violations(["LeaderWithin"].into_iter()),
+            0 if !self.late().is_empty() => exit::LIVENESS,
             0 if !self.missing().is_empty() => exit::COVERAGE,
             code => code,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_of_100_clusters_may_take_messages_late_and_two_may_not() {
+        let code = |late| {
+            let mut sums = Clusters::default();
+            for seed in 0..100 {
+                let writable_after = Duration::from_millis(5_000 + u64::from(seed < late));
+                sums.add(&Outcome { writable_after, ..Outcome::default() });
+            }
+            sums.print(Duration::from_secs(1));
+            sums.code()
+        };
+        assert_eq!([1, 2].map(code), [0, exit::LIVENESS]);
     }
 }
