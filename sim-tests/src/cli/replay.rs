@@ -70,7 +70,7 @@ impl Replay {
             println!("{}", Columns::legend());
         }
         let log = if self.hash { Log::None } else { self.log.into() };
-        let mut sums = Sums::new();
+        let mut sums = Sums::untimed();
         let until = Until { time: self.until, violated: None };
         let ran = case.run(Watch { log, until, tamper: self.tamper, ..Watch::none() }, plant);
         let (chain, events) = ran.chain();

@@ -115,7 +115,7 @@ impl Clusters {
         self.seeds
     }
 
-    pub(super) fn print(&mut self, elapsed: Duration) {
+    pub(super) fn print(&mut self, elapsed: Option<Duration>) {
         let list = |of: &BTreeMap<&'static str, u64>| {
             let all: Vec<_> = of.iter().map(|(what, count)| format!("{what} {count}")).collect();
             if all.is_empty() { "none".to_owned() } else { all.join(", ") }
@@ -203,7 +203,7 @@ mod tests {
                 let writable_after = Duration::from_millis(5_000 + u64::from(seed < late));
                 sums.add(&Outcome { writable_after, ..Outcome::default() });
             }
-            sums.print(Duration::from_secs(1));
+            sums.print(None);
             sums.code()
         };
         assert_eq!([1, 2].map(code), [0, exit::LIVENESS]);

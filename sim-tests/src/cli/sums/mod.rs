@@ -17,7 +17,7 @@ use crate::plan;
 
 /// The sums of the runs so far.
 pub(super) struct Sums {
-    began: Instant,
+    began: Option<Instant>,
     nodes: node::Nodes,
     clusters: cluster::Clusters,
     thirds: third::Thirds,
@@ -28,8 +28,13 @@ pub(super) struct Sums {
 impl Sums {
     /// Of runs that begin now.
     pub(super) fn new() -> Self {
+        Self { began: Some(Instant::now()), ..Self::untimed() }
+    }
+
+    /// Sums that say nothing of real time, so that the same runs print the same bytes.
+    pub(super) fn untimed() -> Self {
         Self {
-            began: Instant::now(),
+            began: None,
             nodes: Default::default(),
             clusters: Default::default(),
             thirds: Default::default(),
@@ -54,7 +59,7 @@ impl Sums {
 
     /// Prints those of which there are runs; gives the exit code of the worst.
     pub(super) fn conclude(&mut self) -> u8 {
-        let (mut codes, elapsed) = (Vec::new(), self.began.elapsed());
+        let (mut codes, elapsed) = (Vec::new(), self.began.map(|began| began.elapsed()));
         if self.nodes.seeds() > 0 {
             self.nodes.print(elapsed);
             codes.push(self.nodes.code());
@@ -92,14 +97,15 @@ impl Sums {
 }
 
 /// How many runs took how long: CI reads it.
-fn summary(seeds: u64, elapsed: Duration) -> String {
-    format!("summary: {seeds} seeds in {:.1} s", elapsed.as_secs_f64())
+fn summary(seeds: u64, elapsed: Option<Duration>) -> String {
+    let took = elapsed.map(|elapsed| format!(" in {:.1} s", elapsed.as_secs_f64()));
+    format!("summary: {seeds} seeds{}", took.unwrap_or_default())
 }
 
 /// How much time passed in them, and how much faster than it does.
-fn pace(simulated: Duration, elapsed: Duration) -> String {
-    let (simulated, elapsed) = (simulated.as_secs_f64(), elapsed.as_secs_f64());
-    let (hours, speed) = (simulated / 3_600.0, simulated / elapsed);
+fn pace(simulated: Duration, elapsed: Option<Duration>) -> String {
+    let Some(elapsed) = elapsed else { return format!("simulated: {simulated:.1?}") };
+    let (hours, speed) = (simulated.as_secs_f64() / 3_600.0, simulated.div_duration_f64(elapsed));
     format!("simulated: {hours:.1} h, {speed:.0} times as fast as real time")
 }
 

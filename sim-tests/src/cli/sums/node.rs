@@ -69,7 +69,7 @@ impl Nodes {
         KINDS.into_iter().filter(|_| enough).filter(never).collect()
     }
 
-    pub(super) fn print(&mut self, elapsed: Duration) {
+    pub(super) fn print(&mut self, elapsed: Option<Duration>) {
         println!("{}", summary(self.seeds, elapsed));
         println!("{}", pace(self.simulated, elapsed));
         println!("events: {}, node starts: {}", self.events, self.starts);

@@ -44,7 +44,7 @@ impl Thirds {
         self.seeds
     }
 
-    pub(super) fn print(&mut self, elapsed: Duration) {
+    pub(super) fn print(&mut self, elapsed: Option<Duration>) {
         println!("{}", summary(self.seeds, elapsed));
         println!("{}", pace(self.simulated, elapsed));
         let Self { acknowledged, read, lost, .. } = self;
