@@ -331,6 +331,27 @@ fn a_member_does_not_take_the_name_of_one_that_cannot_be_spared() {
 }
 
 #[test]
+fn a_node_does_not_leave_at_once_while_its_heir_is_silent() {
+    let mut world = World::cluster(7, 11, 0);
+    let config = TopicConfig { replication: 2, partitions: 14, ..TopicConfig::default() };
+    world.append(Change::CreateTopic { name: "a".parse().expect("a name"), config });
+    world.pass(1_000);
+    let view = world.view();
+    let disk = world.learners.iter().find_map(|id| view.disk_of(*id)).expect("two do not vote");
+    let mut heirs = view.held_by(disk).flat_map(|held| held.members());
+    let heir = heirs.find(|one| ![disk, DiskId(1)].contains(one)).expect("one beside the leader");
+    let heir = heir.0 as usize - 1;
+    world.kill(heir);
+    world.pass(700);
+    world.ask(0, ControlRequest::Decommission { disk, how: Leaving::AtOnce });
+    world.pass(3_000);
+    assert!(world.view().nodes.contains_key(&disk), "it may have the last copy");
+    world.processes[heir].is_paused = false;
+    world.pass(4_000);
+    assert!(world.view().retired.contains_key(&disk), "the other one is back");
+}
+
+#[test]
 fn a_node_that_leaves_gives_up_its_vote_first() {
     let mut world = World::cluster(4, 12, 1);
     let disk = DiskId(1);

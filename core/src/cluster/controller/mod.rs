@@ -308,12 +308,21 @@ impl Controller {
             let (boot, votes) = (node.boot, self.status.voters.contains(&node.id));
             if may_go
                 && !votes
+                && self.hears_heirs(view, disk, now)
                 && self.once(Decision::Retire(disk, boot), now)
                 && view.can_spare(disk)
             {
                 effects.push(ControlEffect::Decide(Change::Retire { disk, boot }));
             }
         }
+    }
+
+    /// Whether all who share a set with a node, and seem to live, were heard just now: one that is
+    /// silent may have lost its disk, and is soon heard or declared failed.
+    fn hears_heirs(&self, view: &View, disk: DiskId, now: Now) -> bool {
+        let members = view.held_by(disk).flat_map(|held| held.members());
+        let mut heirs = members.filter(|heir| *heir != disk && view.is_up(*heir));
+        heirs.all(|heir| heir == self.me || self.sessions.is_fresh(heir, now))
     }
 
     fn raise(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
