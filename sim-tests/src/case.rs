@@ -39,6 +39,8 @@ pub(crate) struct Origin {
 
 /// How many nodes lose a third, where nobody says otherwise.
 const NODES: u16 = 9;
+/// For how long faults befall a cluster at most.
+const CHAOS_MAX: Duration = Duration::from_millis(cluster::CHAOS_MS);
 
 impl Origin {
     /// Itself, where there is such a run; why not.
@@ -50,6 +52,11 @@ impl Origin {
             (Kind::Third(_) | Kind::Node, _) if self.chaos.is_some() => {
                 Err("--chaos is for --world cluster".to_owned())
             }
+            (Kind::Cluster, _) if self.chaos.is_some_and(|span| span > CHAOS_MAX) => {
+                Err(format!("--chaos is {CHAOS_MAX:?} at most"))
+            }
+            (Kind::Third(_), _) if self.calm => Err("no third dies in --profile calm".to_owned()),
+            (Kind::Node, Some(_)) => Err("--nodes is for --world cluster or third".to_owned()),
             (Kind::Third(_) | Kind::Cluster | Kind::Node, _) => Ok(self),
         }
     }
@@ -216,7 +223,7 @@ impl Ran {
     pub(crate) fn vacuous(&self) -> Option<&str> {
         match self {
             Self::Node(outcome) => outcome.vacuous.as_deref(),
-            Self::Cluster(_) => None,
+            Self::Cluster(outcome) => outcome.is_vacuous().then_some("too little was read back"),
             Self::Third(_, seen) => seen.is_vacuous().then_some("too little was acknowledged"),
         }
     }

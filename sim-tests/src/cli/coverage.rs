@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use super::exit;
 use super::run::{Nodes, Run, World, nodes};
 use super::sweep::Sweep;
 use super::which::Bug;
@@ -23,6 +24,12 @@ pub(super) struct Coverage {
 
 impl Coverage {
     pub(super) fn run(self) -> u8 {
+        if self.world == World::Third {
+            eprintln!(
+                "a third's death has no classes of faults: name --world node, cluster or both"
+            );
+            return exit::USAGE;
+        }
         Run::measured(self.sweep, self.world, self.nodes, self.bug).run()
     }
 }

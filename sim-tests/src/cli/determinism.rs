@@ -3,6 +3,7 @@
 //! seeds give those that they are known to give.
 
 use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
 
 use clap::Args;
 use indicatif::ProgressBar;
@@ -10,10 +11,13 @@ use indicatif::ProgressBar;
 use super::exit;
 use super::golden::{Golden, SEEDS};
 
+/// How many characters of a line are shown.
+const SHOWN_MAX: usize = 70;
+
 #[derive(Args)]
 pub(super) struct Determinism {
     /// How many seeds
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// The first seed
     #[arg(long, default_value_t = 0)]
@@ -43,36 +47,31 @@ impl Determinism {
         let (mut different, mut golden) = (0, Golden::read()?);
         for seed in self.from..self.from + self.seeds {
             let (number, before) = (seed.to_string(), (seed + 1).to_string());
-            let node = pair(with, &["replay", &number], &["--after", &before])?;
-            let cluster = pair(with, &["replay", &number, "--world", "cluster"], &[])?;
-            let mut runs = vec![("node", node), ("cluster", cluster)];
-            if seed == self.from {
-                let third = pair(with, &["replay", &number, "--world", "third"], &[])?;
-                runs.push(("third", third));
-            }
-            for (world, (first, second)) in runs {
+            let after = ["--after", &before];
+            let worlds = [("node", &after[..]), ("cluster", &[]), ("third", &[])];
+            for (world, more) in worlds.into_iter().take(if seed == self.from { 3 } else { 2 }) {
+                let run = ["replay", &number, "--world", world];
+                let (first, second) = pair(with, &run, more)?;
                 golden.ran(world, seed, &first);
                 if first != second {
                     different += 1;
+                    let parting = parting(with, &run, more)?;
                     bar.suspend(|| {
-                        println!("cargo sim replay {seed} --world {world} --log full   # twice");
-                        println!("  seed {seed}: {first} and {second}");
+                        println!("cargo sim {} --log full   # twice", run.join(" "));
+                        println!("  seed {seed}: {first} and {second}\n{parting}");
                     });
                 }
             }
             bar.inc(1);
         }
         bar.finish_and_clear();
-        let (plain, tampered) = pair(with, &["replay", &self.from.to_string()], &["--tamper"])?;
-        let noticed = plain != tampered;
         println!("seeds: {}, different: {different}", self.seeds);
-        println!(
-            "one payload byte changed on purpose: {}",
-            match noticed {
-                true => "noticed",
-                false => "NOT NOTICED",
-            }
-        );
+        let run = ["replay", &self.from.to_string()];
+        let (plain, tampered) = pair(with, &run, &["--tamper"])?;
+        let noticed = plain != tampered;
+        let said = if noticed { "noticed" } else { "NOT NOTICED" };
+        println!("one payload byte changed on purpose: {said}");
+        println!("{}", parting(with, &run, &["--tamper"])?);
         let known = self.conclude(&golden)?;
         Ok(if different == 0 && noticed && known { 0 } else { exit::NONDETERMINISM })
     }
@@ -108,19 +107,53 @@ pub(super) fn pair(
     run: &[&str],
     more: &[&str],
 ) -> std::io::Result<(String, String)> {
-    let own = std::env::current_exe()?;
-    let run = |program: &Path, more: &[&str]| {
-        let mut command = std::process::Command::new(program);
-        let command = command.args(run).arg("--hash").args(more);
-        command.stdout(std::process::Stdio::piped()).spawn()
-    };
-    let (first, second) = (run(with.unwrap_or(&own), &[])?, run(&own, more)?);
-    let text = |child: std::process::Child| -> std::io::Result<String> {
-        let output = child.wait_with_output()?;
+    let hash = |output: Output| {
         let hash = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         // Two processes that died would agree on nothing.
         let ended = || std::io::Error::other(format!("a run ended with {}", output.status));
         output.status.success().then_some(hash).ok_or_else(ended)
     };
-    Ok((text(first)?, text(second)?))
+    let [first, second] = twice(with, &[run, &["--hash"]].concat(), more)?;
+    Ok((hash(first)?, hash(second)?))
+}
+
+/// Runs such a pair again with all events printed, and says where the two part.
+fn parting(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<String> {
+    let logs = twice(with, &[run, &["--log", "full"]].concat(), more)?;
+    let [first, second] = logs.each_ref().map(|log| String::from_utf8_lossy(&log.stdout));
+    Ok(first_difference(&first, &second)
+        .unwrap_or_else(|| "  run again, they are alike".to_owned()))
+}
+
+/// The first line that is not the same in two logs: how it begins, and how it goes on in each.
+fn first_difference(first: &str, second: &str) -> Option<String> {
+    let mut lines = (1..).zip(first.lines().zip(second.lines()));
+    let (number, (one, other)) = lines.find(|(_, (one, other))| one != other)?;
+    let alike = one.chars().zip(other.chars()).take_while(|(one, other)| one == other).count();
+    let shown = |line: &str, from| line.chars().skip(from).take(SHOWN_MAX).collect::<String>();
+    let (head, from) = (shown(one, 0), alike.saturating_sub(SHOWN_MAX / 2));
+    let (one, other) = (shown(one, from), shown(other, from));
+    Some(format!("  they part at line {number}: {}\n  < {one}\n  > {other}", head.trim()))
+}
+
+fn twice(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<[Output; 2]> {
+    let own = std::env::current_exe()?;
+    let start = |program: &Path, more: &[&str]| {
+        Command::new(program).args(run).args(more).stdout(Stdio::piped()).spawn()
+    };
+    let (first, second) = (start(with.unwrap_or(&own), &[])?, start(&own, more)?);
+    Ok([first.wait_with_output()?, second.wait_with_output()?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_line_that_differs_is_shown_where_it_does() {
+        let log = |end| format!("same\n{}{end}\nlast {end}", "x".repeat(500));
+        assert_eq!(first_difference(&log('a'), &log('a')), None);
+        let said = first_difference(&log('a'), &log('b')).expect("they differ");
+        assert!(said.contains("line 2") && said.contains("xa\n") && said.ends_with("xb"), "{said}");
+    }
 }

@@ -18,13 +18,24 @@ const DETECTED_P50: Duration = Duration::from_secs(3);
 /// So many changes make a quantile that can be held against its bound.
 const ENOUGH: usize = 200;
 
+/// What a short run draws from its seed.
+const DRAWN: [&str; 4] = ["nodes", "hours", "profile", "pause_ms"];
+/// How long a run lasts at most.
+const HOURS_MAX: f64 = 100_000.0;
+
+/// Reads how long a run lasts.
+fn hours(text: &str) -> Result<f64, String> {
+    let hours = text.parse().ok().filter(|hours| *hours > 0.0 && *hours <= HOURS_MAX);
+    hours.ok_or_else(|| format!("write a number above 0, {HOURS_MAX} at most"))
+}
+
 #[derive(Args)]
 pub(super) struct Gossip {
     /// How many nodes
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..=2000))]
     nodes: u16,
     /// How much time passes, in hours
-    #[arg(long, default_value_t = 1.0)]
+    #[arg(long, default_value_t = 1.0, value_parser = hours)]
     hours: f64,
     /// What happens
     #[arg(long, value_enum, default_value = "calm")]
@@ -32,17 +43,17 @@ pub(super) struct Gossip {
     /// For how long a process stands still now and then, at most, in milliseconds
     #[arg(long, default_value_t = 0)]
     pause_ms: u64,
-    /// The seed; without any other option, that of a short run, as --seeds has them
+    /// The seed [default: 0]
     #[arg(long)]
     seed: Option<u64>,
     /// Many short runs instead, everything about them drawn from their seeds, from --seed on
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = DRAWN)]
     seeds: Option<u64>,
     /// Begin no short run after this long
     #[arg(long, value_parser = span)]
     budget: Option<Duration>,
     /// The short run of --seed alone
-    #[arg(long, requires = "seed")]
+    #[arg(long, requires = "seed", conflicts_with_all = DRAWN)]
     short: bool,
     #[command(flatten)]
     bug: Bug,

@@ -158,7 +158,10 @@ impl Run {
         let kinds = self.world.kinds(self.scenario);
         let nodes = self.nodes.map(|nodes| nodes.of(seed));
         let (calm, chaos) = (self.profile == Profile::Calm, self.chaos);
-        kinds.into_iter().map(|kind| Origin { seed, kind, calm, nodes, chaos }).collect()
+        // Of both worlds it is meant for the clusters.
+        let nodes = |kind| nodes.filter(|_| kind != Kind::Node || self.world == World::Node);
+        let origin = |kind| Origin { seed, kind, calm, nodes: nodes(kind), chaos };
+        kinds.into_iter().map(origin).collect()
     }
 }
 

@@ -32,7 +32,7 @@ impl Tables {
 
     fn try_run(&self) -> io::Result<u8> {
         let of_a_node = faults("plan/mod.rs", &plan::CLASSES, plan::classes())?;
-        let of_a_cluster = faults("cluster/plan.rs", &cluster::CLASSES, cluster::classes())?;
+        let of_a_cluster = faults("cluster/event.rs", &cluster::CLASSES, cluster::classes())?;
         let before = read(DOCUMENT)?;
         let mut text = before.clone();
         for (name, table) in [

@@ -1,6 +1,5 @@
 //! Who changes the metadata, through any node, and remembers what was acknowledged.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use sprawl_io::handle::NodeHandle;
 use super::crowd::Crowd;
 use super::machine::Machine;
 use super::watch::Watch;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, MetadataLinearizable};
 use crate::plan::Draw;
 
 /// A request at a node that nothing happens to is answered in this time.
@@ -29,10 +28,7 @@ pub(super) struct Book {
 
 #[derive(Default)]
 struct Written {
-    /// Topics whose making was acknowledged and whose removal nobody has asked for.
-    made: BTreeSet<TopicName>,
-    /// Topics whose removal was acknowledged.
-    removed: BTreeSet<TopicName>,
+    changes: MetadataLinearizable,
     agreed: u64,
     unknown: u64,
 }
@@ -59,18 +55,11 @@ impl Book {
         (written.agreed, written.unknown)
     }
 
-    /// MetadataLinearizable: what was acknowledged is in the view, and what was removed is not.
+    /// Holds the view of a node against all that was acknowledged.
     pub(super) fn check(&self, machine: usize, node: &NodeHandle) {
-        let (view, written) = (node.view(), self.lock());
-        let missing = written.made.iter().find(|name| !view.topics.contains_key(*name));
-        let left = written.removed.iter().find(|name| view.topics.contains_key(*name));
-        if let Some(name) = missing.or(left) {
-            let detail = format!(
-                "machine {machine} at {}: an acknowledged change of '{name}' is not there",
-                view.version
-            );
-            self.findings.violated("MetadataLinearizable", detail);
-        }
+        let (view, Written { changes, .. }) = (node.view(), &*self.lock());
+        let has = |name: &TopicName| view.topics.contains_key(name);
+        changes.check(machine, changes.names(), has, &self.findings);
     }
 
     /// Asks a machine for a change, and notes what became of it.
@@ -82,9 +71,7 @@ impl Book {
             true => ControlRequest::ConfigureTopic { name: topic, patch, reset: false },
             false => ControlRequest::DeleteTopic { name: topic },
         };
-        if !make {
-            self.lock().made.remove(name);
-        }
+        self.lock().changes.asked(name);
         let answered = tokio::time::timeout(ANSWER_WAIT, node.control(request)).await;
         let undisturbed = machine.touched() == touched;
         let mut written = self.lock();
@@ -108,14 +95,11 @@ impl Book {
         written.unknown += u64::from(fate == Fate::Unknown);
         if fate == Fate::Agreed {
             written.agreed += 1;
-            let _ = match make {
-                true => written.made.insert(name.clone()),
-                false => written.removed.insert(name.clone()),
-            };
+            written.changes.agreed(name, make);
             // Whoever acknowledges it shows it.
-            if undisturbed && node.view().topics.contains_key(name) != make {
-                let detail = format!("machine {} acknowledged '{name}' early", machine.number);
-                self.findings.violated("MetadataLinearizable", detail);
+            if undisturbed {
+                let has = |name: &TopicName| node.view().topics.contains_key(name);
+                written.changes.check(machine.number, [name].into_iter(), has, &self.findings);
             }
         }
         fate

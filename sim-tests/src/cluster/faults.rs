@@ -6,20 +6,18 @@
 //! told to leave at once, with which the last copy of a partition would go that may lead.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use sprawl_core::cluster::metadata::{Leaving, Partition, REPLICATION_LEVEL};
 use sprawl_core::ids::{DiskId, NodeId, PartitionId};
 use sprawl_core::machine::ControlRequest;
 use sprawl_io::handle::NodeHandle;
+use tokio::sync::oneshot;
 
-use super::crowd::Crowd;
+use super::event::Event;
 use super::machine::{Machine, Standing, ip};
-use super::plan::{Event, Point};
 use super::world::World;
 use crate::disk::Harm;
-use crate::net::{Knobs, Net};
 
 /// A cluster does not shrink below so many nodes by leaving.
 const NODES_MIN: usize = 3;
@@ -37,10 +35,10 @@ impl World {
         self.watch.world(&format!("{what:?}"));
         if self.allowed_and_done(what).is_some() {
             // A trap is counted when it springs.
-            let count = u64::from(!matches!(what, Event::PowerAt { .. }));
-            *self.outcome.faults.entry(what.class()).or_insert(0) += count;
+            let is_trap = matches!(what, Event::PowerAt { .. } | Event::PowerIn { .. });
+            *self.outcome.faults.entry(what.class()).or_insert(0) += u64::from(!is_trap);
             // What waits for its moment strikes then.
-            if !matches!(what, Event::PowerAt { .. } | Event::PowerAnswered { .. }) {
+            if !is_trap && !matches!(what, Event::PowerAnswered { .. }) {
                 self.watch.strikes(what.class());
             }
         } else {
@@ -73,8 +71,10 @@ impl World {
                 self.power_answered(what.class(), draw, down_ms);
             }
             Event::PowerAt { node, point, passes, down_ms } => {
-                let at = (what.class(), point, passes);
-                power_at(&self.crowd, self.pick(node)?, at, ms(down_ms));
+                self.power_when(what, self.pick(node)?.trap.arm(point, passes), ms(down_ms));
+            }
+            Event::PowerIn { phase, passes, down_ms } => {
+                self.power_when(what, self.watch.ambush(phase, passes), ms(down_ms));
             }
             Event::PowerAgain { times, each_ms } => self.power_again(times, ms(each_ms)),
             Event::PowerMeanwhile { draw, node, for_ms } => {
@@ -94,6 +94,7 @@ impl World {
             Event::WipeFirst { for_ms } => self.wipe_first(ms(for_ms))?,
             Event::Flip { node, .. }
             | Event::LostWrite { node, .. }
+            | Event::Misdirect { node, .. }
             | Event::BadSector { node, .. } => self.harm(&self.pick(node)?, what.harm()?)?,
             Event::FileGone { node, down_ms } => self.forget(&self.pick(node)?, ms(down_ms))?,
             Event::SyncError { node } => self.pick(node)?.disk().lock().fail_next_sync = true,
@@ -105,6 +106,8 @@ impl World {
             | Event::Isolate { .. }
             | Event::OneWay { .. }
             | Event::Ragged { .. }
+            | Event::Ring { .. }
+            | Event::Swizzle { .. }
             | Event::Flap { .. }
             | Event::Lossy { .. }
             | Event::Narrow { .. } => self.links_go_wrong(what)?,
@@ -117,40 +120,17 @@ impl World {
         Some(())
     }
 
-    /// What happens to links; nothing else does here.
-    fn links_go_wrong(&mut self, what: &Event) -> Option<()> {
-        let ms = Duration::from_millis;
-        match *what {
-            Event::CutLeader { pick, for_ms } => self.cut_leader(pick, ms(for_ms))?,
-            Event::Halves { draw, for_ms } => {
-                let some: Vec<IpAddr> = self.some(draw).iter().map(|m| ip(m.number)).collect();
-                self.part(&some, ms(for_ms), (true, true));
+    /// Cuts the power of the machine in which a trap springs, if it does before all heals.
+    fn power_when(&mut self, what: &Event, sprung: oneshot::Receiver<usize>, down: Duration) {
+        let (crowd, what) = (self.crowd.clone(), what.clone());
+        self.until_healed(async move {
+            // One that is replaced never springs.
+            let Ok(number) = sprung.await else { return };
+            if let Some(machine) = crowd.up().into_iter().find(|one| one.number == number) {
+                machine.watch.springs(number, &what);
+                machine.restart(true, down);
             }
-            Event::Isolate { node, for_ms } => {
-                let one = ip(self.pick(node)?.number);
-                self.part(&[one], ms(for_ms), (true, true));
-            }
-            Event::OneWay { node, deaf, for_ms } => {
-                let one = ip(self.pick(node)?.number);
-                self.part(&[one], ms(for_ms), (deaf, !deaf));
-            }
-            Event::Ragged { draw, for_ms } => self.ragged(draw, ms(for_ms)),
-            Event::Flap { node, times, each_ms } => {
-                let one = ip(self.pick(node)?.number);
-                self.flap(one, times, ms(each_ms));
-            }
-            Event::Lossy { permille, for_ms } => {
-                let usual = self.plan.link.loss_permille;
-                let set = |knobs: &mut Knobs, to| knobs.loss_permille = to;
-                self.on_every_link(set, (permille, usual), ms(for_ms));
-            }
-            Event::Narrow { bytes_per_ms, for_ms } => {
-                let set = |knobs: &mut Knobs, to| knobs.bytes_per_ms = to;
-                self.on_every_link(set, (bytes_per_ms, 0), ms(for_ms));
-            }
-            _ => return None,
-        }
-        Some(())
+        });
     }
 
     /// Cuts the power of some when a message has just been acknowledged that need not be synced.
@@ -226,35 +206,14 @@ impl World {
         });
     }
 
-    /// Cuts who leads a partition off from those who hold copies of it, and from nobody else.
-    fn cut_leader(&mut self, pick: u64, span: Duration) -> Option<()> {
-        let view = self.watch.newest();
-        let at = (pick as usize).checked_rem(view.partitions.len())?;
-        let partition = view.partitions.values().nth(at)?;
-        let leader = partition.led_by()?;
-        let on = |disk: DiskId| {
-            let is_its = |machine: &&Machine| {
-                let member = self.watch.member(machine.number);
-                member.is_some_and(|member| view.disk_of(member) == Some(disk))
-            };
-            self.machines.iter().find(is_its).map(|machine| ip(machine.number))
-        };
-        let one = on(leader)?;
-        let others = partition.replicas.iter().filter(|disk| **disk != leader);
-        let links =
-            others.filter_map(|disk| on(*disk)).flat_map(|other| [(one, other), (other, one)]);
-        let links: Vec<_> = links.collect();
-        (!links.is_empty()).then(|| self.cut(links, span))
-    }
-
-    fn pick(&self, draw: u64) -> Option<Machine> {
+    pub(super) fn pick(&self, draw: u64) -> Option<Machine> {
         let up = self.crowd.up();
         let at = (draw as usize).checked_rem(up.len())?;
         up.get(at).cloned()
     }
 
     /// Those that run and whose bit is set.
-    fn some(&self, draw: u64) -> Vec<Machine> {
+    pub(super) fn some(&self, draw: u64) -> Vec<Machine> {
         let mut up = self.crowd.up();
         up.retain(|machine| draw >> (machine.number % 32) & 1 == 1);
         up
@@ -460,81 +419,9 @@ impl World {
         })
     }
 
-    /// Nothing gets to some, or from them, or both, for a while.
-    fn part(&mut self, some: &[IpAddr], span: Duration, (to, from): (bool, bool)) {
-        let mut links = Vec::new();
-        for other in self.machines.iter().map(|machine| ip(machine.number)) {
-            if !some.contains(&other) {
-                for &one in some {
-                    links.extend(to.then_some((other, one)));
-                    links.extend(from.then_some((one, other)));
-                }
-            }
-        }
-        self.cut(links, span);
-    }
-
-    fn ragged(&mut self, draw: u64, span: Duration) {
-        let mut links = Vec::new();
-        for from in 0..self.machines.len() {
-            for to in 0..self.machines.len() {
-                let bit = draw.rotate_left((from * 7 + to * 3) as u32 % 64);
-                if from != to && bit & 3 == 0 {
-                    links.push((ip(from), ip(to)));
-                }
-            }
-        }
-        self.cut(links, span);
-    }
-
-    fn cut(&mut self, links: Vec<(IpAddr, IpAddr)>, span: Duration) {
-        let net = self.net.clone();
-        links.iter().for_each(|&(from, to)| net.cut(from, to));
-        self.until_healed(async move {
-            tokio::time::sleep(span).await;
-            links.iter().for_each(|&(from, to)| net.set(from, to, |knobs| knobs.cut = false));
-        });
-    }
-
-    fn flap(&mut self, one: IpAddr, times: u64, each: Duration) {
-        let (net, others) = (self.net.clone(), self.machines.clone());
-        self.until_healed(async move {
-            for turn in 0..times * 2 {
-                let cut = turn % 2 == 0;
-                for other in others.iter().map(|machine| ip(machine.number)) {
-                    net.set(one, other, |knobs| knobs.cut = cut);
-                    net.set(other, one, |knobs| knobs.cut = cut);
-                }
-                tokio::time::sleep(each).await;
-            }
-        });
-    }
-
-    /// Every link is worse in one way for a while, and then as usual.
-    fn on_every_link(
-        &mut self,
-        set: fn(&mut Knobs, u64),
-        (worse, usual): (u64, u64),
-        span: Duration,
-    ) {
-        let (net, count) = (self.net.clone(), self.machines.len());
-        every_link(&net, count, |knobs| set(knobs, worse));
-        self.until_healed(async move {
-            tokio::time::sleep(span).await;
-            every_link(&net, count, |knobs| set(knobs, usual));
-        });
-    }
-
     /// Goes on with a fault of the network until it ends, or all heals.
-    fn until_healed(&mut self, fault: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn until_healed(&mut self, fault: impl Future<Output = ()> + Send + 'static) {
         self.weather.push(tokio::spawn(fault));
-    }
-
-    /// Every link is as good as it can be from now on, also that of a machine that comes yet.
-    pub(super) fn calm_links(&self) {
-        every_link(&self.net, self.machines.len() + 1, |knobs| {
-            (knobs.tail_permille, knobs.loss_permille, knobs.duplicate_permille) = (0, 0, 0);
-        });
     }
 
     /// A node is told to leave, if enough stay.
@@ -552,30 +439,6 @@ impl World {
         tokio::spawn(async move { node.control(request).await });
         Some(())
     }
-}
-
-fn every_link(net: &Net, count: usize, change: impl Fn(&mut Knobs)) {
-    for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
-        net.set(ip(from), ip(to), &change);
-    }
-}
-
-fn power_at(
-    crowd: &Crowd,
-    machine: Machine,
-    (class, point, passes): (&'static str, Point, u64),
-    down: Duration,
-) {
-    let (sprung, crowd) = (machine.trap.arm(point, passes), crowd.clone());
-    tokio::spawn(async move {
-        // One that is replaced or disarmed never springs.
-        let springs = sprung.await.is_ok();
-        if springs && crowd.up().iter().any(|one| one.number == machine.number) {
-            machine.watch.springs(machine.number, point);
-            machine.watch.strikes(class);
-            machine.restart(true, down);
-        }
-    });
 }
 
 fn pause(machine: Machine, span: Duration) {

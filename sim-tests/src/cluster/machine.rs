@@ -23,6 +23,7 @@ use crate::bucket::Bucket;
 use crate::chronicle::Stand;
 use crate::clock::{SimClock, WallError};
 use crate::disk::{Moment, Platters, SimDisk};
+use crate::invariants::{Exit, Verdict};
 use crate::net::Net;
 use crate::plan::{DUE_KEPT, Draw};
 use crate::trace::Witnesses;
@@ -53,27 +54,6 @@ pub(super) enum Standing {
     /// It has left the cluster.
     Gone,
 }
-
-/// Why nothing may run from a disk.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Verdict {
-    /// What is broken where something runs.
-    pub(super) invariant: &'static str,
-    /// What the process must say of it instead.
-    pub(super) says: &'static str,
-    /// Whether a node may come up from it until others have told it.
-    pub(super) comes_up: bool,
-}
-
-/// The metadata on it are damaged.
-const DAMAGED: Verdict =
-    Verdict { invariant: "DamageStopsTheStart", says: "the metadata are damaged", comes_up: false };
-/// The file that says who the node is is gone.
-const NAMELESS: Verdict =
-    Verdict { invariant: "DamageStopsTheStart", says: "no identity file", comes_up: false };
-/// It is not what the cluster knows to have run from it.
-const OUTDATED: Verdict =
-    Verdict { invariant: "CopiesAreRefused", says: "rolled back", comes_up: true };
 
 /// Where a machine of this number is reached.
 pub(super) fn ip(number: usize) -> IpAddr {
@@ -231,8 +211,10 @@ impl Machine {
     }
 
     /// Why the process ended by itself, if it did, until it is killed or another one starts.
-    pub(super) fn exit(&self) -> Option<String> {
-        self.lock().exit.clone()
+    pub(super) fn exit(&self) -> Option<Exit> {
+        let inner = self.lock();
+        let (reason, leaves, is_old) = (inner.exit.clone()?, inner.leaves, inner.old.0);
+        Some(Exit { machine: self.number, reason, leaves, is_old })
     }
 
     /// Starts a process, the first one or another.
@@ -338,7 +320,7 @@ impl Machine {
     pub(super) fn spoil(&self, draw: u64) -> Option<String> {
         let mut inner = self.lock();
         let what = inner.disk.spoil(draw)?;
-        inner.condemned = Some(DAMAGED);
+        inner.condemned = Some(Verdict::DAMAGED);
         Some(what)
     }
 
@@ -347,7 +329,7 @@ impl Machine {
     pub(super) fn forgets_itself(&self) {
         let mut inner = self.lock();
         inner.disk.remove_file(IDENTITY_FILE);
-        inner.condemned = Some(NAMELESS);
+        inner.condemned = Some(Verdict::NAMELESS);
     }
 
     /// The run that is here, if the cluster knows of it, and there was one before it, when others
@@ -366,14 +348,14 @@ impl Machine {
     pub(super) fn roll_back(&self) {
         let mut inner = self.lock();
         inner.disk.restore(inner.before.clone());
-        inner.condemned = Some(OUTDATED);
+        inner.condemned = Some(Verdict::OUTDATED);
         drop(inner);
         self.watch.haunts(self.number);
     }
 
     /// Whether it has an older disk, and was not told yet.
     pub(super) fn is_outdated(&self) -> bool {
-        self.condemned().is_some_and(|verdict| verdict.says == OUTDATED.says)
+        self.condemned() == Some(Verdict::OUTDATED)
     }
 
     /// It is told to leave for good.
@@ -499,7 +481,7 @@ fn empty(plan: &ClusterPlan, dice: &mut Draw, (watch, trap): (NodeTrace, Trap)) 
     disk.witnessed(move |moment, step| match moment {
         Moment::Written => {
             watch.written(step);
-            trap.written(step);
+            trap.written(watch.machine, step);
         }
         Moment::Synced => watch.synced(step),
     })

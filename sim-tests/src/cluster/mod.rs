@@ -2,18 +2,17 @@
 //!
 //! All that one node does by itself is the other world's matter (`world/`).
 
-mod backlog;
+mod ambush;
 mod clients;
 mod crowd;
+mod event;
 mod faults;
-mod goodput;
 mod judgement;
+mod links;
 mod machine;
 mod mail;
 mod plan;
 mod replicas;
-mod restoring;
-mod room;
 mod subscribers;
 mod third;
 mod trap;
@@ -27,10 +26,11 @@ use std::time::Duration;
 use madsim::runtime::{Handle, Runtime};
 use sprawl_core::cluster::raft::RaftCounts;
 
-use mail::Counts;
 #[cfg(zoo)]
-pub(crate) use plan::CLASSES;
-pub(crate) use plan::{ClusterPlan, classes};
+pub(crate) use event::CLASSES;
+pub(crate) use event::classes;
+use mail::Counts;
+pub(crate) use plan::{CHAOS_MS, ClusterPlan};
 pub(crate) use third::{Class, Scenario, Third, ThirdPlan};
 use watch::Watch;
 use world::World;
@@ -80,6 +80,8 @@ pub(crate) struct Outcome {
     pub(crate) served_again_after: Option<Duration>,
     /// How long it took at the end until subscriptions had had all.
     pub(crate) drained_after: Option<Duration>,
+    /// Whether its plan has faults.
+    pub(crate) has_faults: bool,
     /// Faults that happened, by class, and those that the atlas forbade.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) forbidden: u64,
@@ -92,6 +94,13 @@ pub(crate) struct Outcome {
     pub(crate) writable_after: Duration,
     /// How long it took until there was another leader when one was killed in calm.
     pub(crate) led_again_after: Option<Duration>,
+}
+
+impl Outcome {
+    /// Whether it says nothing: where all holds, a message of each topic at least is read back.
+    pub(crate) fn is_vacuous(&self) -> bool {
+        self.violations.is_empty() && self.mail.1 < mail::TOPICS
+    }
 }
 
 /// A world on a machine of its own, which is switched off when its run is over: a task that still
@@ -152,7 +161,8 @@ where
 
 #[cfg(test)]
 mod tests {
-    use super::plan::{ClusterFault, Event};
+    use super::event::Event;
+    use super::plan::ClusterFault;
     use super::*;
     use crate::world::apart;
 

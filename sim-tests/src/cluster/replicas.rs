@@ -1,12 +1,11 @@
-//! CommittedPrefixAgrees: wherever two replicas of a partition have applied as much, they have
-//! applied the same. InSyncHoldsCommitted: whoever counts has on its disk what was ever committed.
+//! Looks again and again at what replicas have applied and at what their disks hold, for
+//! CommittedPrefixAgrees and InSyncHoldsCommitted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::replica::Replica;
 use sprawl_core::cluster::metadata::Standing;
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_core::machine::PartitionStatus;
@@ -15,15 +14,12 @@ use sprawl_io::handle::NodeHandle;
 use super::crowd::Crowd;
 use super::machine::Machine;
 use super::watch::Watch;
-use crate::invariants::Findings;
+use crate::invariants::{CommittedPrefixAgrees, Findings, Held};
 
 /// How often all replicas are looked at.
 const LOOK: Duration = Duration::from_millis(500);
 /// A node that does not answer at once is looked at the next time.
 const WAIT: Duration = Duration::from_millis(50);
-
-/// The hash chain over the entries up to each that somebody was seen at, and who.
-type Chains = BTreeMap<(PartitionId, EntryIndex), (u64, usize)>;
 
 /// What the replicas of a run have applied. A clone is the same.
 #[derive(Clone)]
@@ -35,7 +31,7 @@ pub(super) struct Replicas {
 
 #[derive(Default)]
 struct Applied {
-    chains: Chains,
+    chains: CommittedPrefixAgrees,
     /// The last entry of each partition that somebody has applied.
     committed: BTreeMap<PartitionId, EntryIndex>,
     /// What stands there on the disk of the one who was first seen to have applied it.
@@ -80,15 +76,7 @@ impl Replicas {
             let PartitionStatus { partition, commit, chain, .. } = held;
             let known = committed.entry(*partition).or_default();
             *known = (*known).max(*commit);
-            let seen = *chains.entry((*partition, *commit)).or_insert((*chain, machine));
-            if seen.0 != *chain {
-                let detail = format!(
-                    "partition {partition} up to {commit}: machine {machine} applied {chain:x}, \
-                     machine {} {:x}",
-                    seen.1, seen.0
-                );
-                self.findings.violated("CommittedPrefixAgrees", detail);
-            }
+            chains.applied(machine, (*partition, *commit), *chain, &self.findings);
         }
     }
 
@@ -101,8 +89,7 @@ impl Replicas {
             return;
         }
         for (&partition, &at) in &*committed {
-            let is_first =
-                chains.get(&(partition, at)).is_some_and(|seen| seen.1 == machine.number);
+            let is_first = chains.first_at((partition, at)) == Some(machine.number);
             let is_as_written = !self.watch.is_harmed(machine.number, partition);
             if is_first && is_as_written && !entries.contains_key(&(partition, at)) {
                 let entry = machine.disk().entry(partition, at);
@@ -120,65 +107,23 @@ impl Replicas {
         let Some(disk) = member.and_then(|member| view.disk_of(member)) else { return };
         let applied = self.lock();
         for (&partition, &committed) in &applied.committed {
-            let known = view.partitions.get(&partition);
-            let member = known.and_then(|partition| partition.member(disk));
-            // Who is unsure holds it as well.
-            let counts = member.is_some_and(|member| member.standing != Standing::Lost);
-            let is_tail = member.is_some_and(|member| member.standing == Standing::Tail);
-            let is_as_written = !self.watch.is_harmed(machine.number, partition);
-            let is_read = is_tail || counts && is_as_written;
-            let held = if is_read { machine.cut_partition(partition) } else { None };
+            let member = view.partitions.get(&partition).and_then(|known| known.member(disk));
+            let Some(member) = member else { continue };
+            let cut = machine.cut_partition(partition);
             // A tail holds what its state was made from, and what follows that.
-            let given = held.as_ref().filter(|_| is_tail).map(|held| held.commit());
-            let end = machine.log_end(partition).max(given).unwrap_or_default();
-            // Of a state that is not as it was written nobody can say up to where it goes.
-            let is_known = !is_tail || is_as_written;
-            if counts && is_known && end < committed {
-                let number = machine.number;
-                let detail = format!(
-                    "partition {partition}: machine {number} counts, and its log ends at {end}; \
-                     {committed} is committed"
-                );
-                self.findings.violated("InSyncHoldsCommitted", detail);
-            }
-            let known = applied.entries.get(&(partition, committed)).filter(|_| is_as_written);
-            let found = machine.disk().entry(partition, committed);
-            if counts && is_another(known, found.as_ref()) {
-                let number = machine.number;
-                let detail = format!(
-                    "partition {partition}: machine {number} counts, and has another entry at \
-                     {committed} than was committed"
-                );
-                self.findings.violated("InSyncHoldsCommitted", detail);
-            }
-            let lacks = |held: &Replica| held.is_filling() && !is_tail || held.damaged().is_some();
-            if counts && is_as_written && held.is_some_and(|held| lacks(&held)) {
-                let number = machine.number;
-                let detail = format!(
-                    "partition {partition}: machine {number} counts, and lacks some of what is \
-                     retained"
-                );
-                self.findings.violated("InSyncHoldsCommitted", detail);
-            }
+            let given = cut.as_ref().filter(|_| member.standing == Standing::Tail);
+            let end = machine.log_end(partition).max(given.map(|given| given.commit()));
+            let held = Held {
+                machine: machine.number,
+                partition,
+                standing: member.standing,
+                is_as_written: !self.watch.is_harmed(machine.number, partition),
+                end: end.unwrap_or_default(),
+                entry: machine.disk().entry(partition, committed),
+                is_filling: cut.as_ref().is_some_and(|cut| cut.is_filling()),
+                is_damaged: cut.is_some_and(|cut| cut.damaged().is_some()),
+            };
+            held.check(committed, applied.entries.get(&(partition, committed)), &self.findings);
         }
-    }
-}
-
-/// Whether something else is found where something is known to stand.
-fn is_another(known: Option<&Bytes>, found: Option<&Bytes>) -> bool {
-    known.zip(found).is_some_and(|(known, found)| known != found)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn another_entry_is_noticed_and_none_is_not_judged_here() {
-        let (one, other) = (Bytes::from_static(b"one"), Bytes::from_static(b"other"));
-        assert!(is_another(Some(&one), Some(&other)));
-        assert!(!is_another(Some(&one), Some(&one)));
-        assert!(!is_another(Some(&one), None), "it may have been removed");
-        assert!(!is_another(None, Some(&other)), "nobody knows what was there");
     }
 }

@@ -8,10 +8,10 @@ use sprawl_core::broker::Shard;
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::gossip::Gossip;
 use sprawl_core::cluster::message::ControlMessage;
-use sprawl_core::cluster::metadata::{Fingerprint, Member, Standing, View};
+use sprawl_core::cluster::metadata::{Member, Standing, View};
 use sprawl_core::cluster::placement::PlacementWatch;
 use sprawl_core::cluster::raft::{RaftCounts, RaftEvent, RaftModel, Voters};
-use sprawl_core::ids::{ChangeIndex, ClusterId, DiskId, NodeId, PartitionId};
+use sprawl_core::ids::{DiskId, NodeId, PartitionId};
 use sprawl_core::machine::{
     Broken, ControlEffect, ControlInput, GossipEffect, GossipInput, Now, Report, ShardEffect,
     ShardInput,
@@ -19,12 +19,14 @@ use sprawl_core::machine::{
 use sprawl_io::raft::{self, Pending};
 use sprawl_io::storage::MetadataWrite;
 use sprawl_io::trace::{Observer, Trace, TraceRaft};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::plan::Point;
+use super::ambush::Phases;
+use super::event::Event;
 use crate::chronicle::{Chronicle, Stand, elapsed};
-use crate::coverage::{Coverage, Phase, Reached};
-use crate::invariants::{BoundsHold, Findings};
+use crate::coverage::{Phase, Reached};
+use crate::invariants::{BoundsHold, Findings, OneClusterPerSeeds, ViewsArePrefixes};
 use crate::story::{self, Kind, Lane, Story, machine_at};
 
 /// What was moved between nodes that live.
@@ -68,19 +70,16 @@ struct Watched {
     story: Story,
     findings: Findings,
     raft: RaftModel,
-    /// What each machine has shown last, and the fingerprint of each version that any has shown.
-    shown: BTreeMap<usize, Fingerprint>,
-    views: BTreeMap<ChangeIndex, u64>,
-    compared: u64,
-    clusters: BTreeSet<ClusterId>,
+    views: ViewsArePrefixes,
+    clusters: OneClusterPerSeeds,
     placement: PlacementWatch,
     /// The newest view that was shown, who is down by it, and how often that has changed.
     newest: (Arc<View>, BTreeSet<DiskId>, u64),
     moves: Moves,
-    coverage: Coverage,
+    phases: Phases,
     /// When a copy of a partition was last taken on trust, as far as was shown.
     trusted: BTreeMap<PartitionId, Instant>,
-    sprung: u64,
+    sprung: Vec<&'static str>,
     /// Copies of which something is not as it was written, on which machines.
     harmed: BTreeSet<(PartitionId, usize)>,
     /// Who votes by which entry of the log, with its term, from the newest committed one on.
@@ -104,16 +103,14 @@ impl Watch {
             story,
             findings,
             raft: RaftModel::default(),
-            shown: BTreeMap::new(),
-            views: BTreeMap::new(),
-            compared: 0,
-            clusters: BTreeSet::new(),
+            views: ViewsArePrefixes::default(),
+            clusters: OneClusterPerSeeds::default(),
             placement: PlacementWatch::default(),
             newest: Default::default(),
             moves: Moves::default(),
-            coverage: Coverage::default(),
+            phases: Phases::default(),
             trusted: BTreeMap::new(),
-            sprung: 0,
+            sprung: Vec::new(),
             harmed: BTreeSet::new(),
             voters: BTreeMap::new(),
             pending: BTreeMap::new(),
@@ -158,25 +155,31 @@ impl Watch {
         watched.passes(machine, if still { "stands still" } else { "goes on" });
     }
 
-    /// A machine loses power at a point.
-    pub(super) fn springs(&self, machine: usize, point: Point) {
-        self.world(&format!("machine {machine} loses power at: {point:?}"));
-        self.lock().sprung += 1;
+    /// Resolves to the machine that shows a phase, after so many times that pass.
+    pub(super) fn ambush(&self, phase: Phase, passes: u64) -> oneshot::Receiver<usize> {
+        self.lock().phases.ambush(phase, passes)
+    }
+
+    /// A trap springs in a machine.
+    pub(super) fn springs(&self, machine: usize, what: &Event) {
+        self.world(&format!("it strikes machine {machine}: {what:?}"));
+        self.strikes(what.class());
+        self.lock().sprung.push(what.class());
     }
 
     /// A fault of a class strikes.
     pub(super) fn strikes(&self, class: &'static str) {
-        self.lock().coverage.strikes(class, elapsed());
+        self.lock().phases.coverage.strikes(class, elapsed());
     }
 
     /// What faults have met.
     pub(super) fn reached(&self) -> Reached {
-        self.lock().coverage.reached()
+        self.lock().phases.coverage.reached()
     }
 
-    /// How often a machine has lost power at a point.
-    pub(super) fn sprung(&self) -> u64 {
-        self.lock().sprung
+    /// The class of each trap that has sprung.
+    pub(super) fn sprung(&self) -> Vec<&'static str> {
+        self.lock().sprung.clone()
     }
 
     /// A watch over the nodes of another cluster, with what it finds: their events are in a chain
@@ -206,7 +209,7 @@ impl Watch {
     /// What the group did, and how often views were compared.
     pub(super) fn counts(&self) -> (RaftCounts, u64) {
         let watched = self.lock();
-        (watched.raft.counts(), watched.compared)
+        (watched.raft.counts(), watched.views.compared)
     }
 
     /// When a copy of a partition was last taken on trust.
@@ -300,7 +303,7 @@ impl Watch {
     pub(super) fn recovered(&self, machines: impl Iterator<Item = usize>) {
         machines.for_each(|machine| self.haunts(machine));
         let mut watched = self.lock();
-        watched.views.clear();
+        watched.views.recovered();
         watched.newest = Default::default();
     }
 }
@@ -331,7 +334,7 @@ impl Watched {
         }
         self.members.insert(machine, node);
         if let Some(phase) = Phase::of_raft(event) {
-            self.coverage.passes(phase, elapsed());
+            self.phases.passes(machine, phase);
         }
         self.story.happens(Lane::Machine(machine), Kind::Raft, None, || format!("{event:?}"));
         if let Some(stand) = Stand::after(node, event) {
@@ -391,28 +394,12 @@ impl Watched {
         self.check(checked);
     }
 
-    /// ViewsArePrefixes: one version is one view, on all nodes. OneClusterPerSeeds.
+    /// A machine shows a view: it is checked, and of the newest one it is noted what has changed.
     fn shown(&mut self, machine: usize, view: &Arc<View>) {
-        let found = self.shown.entry(machine).or_default().of(view);
-        let known = match self.views.insert(view.version, found) {
-            None => {
-                BoundsHold::shown(view, &self.findings);
-                found
-            }
-            Some(known) => {
-                self.compared += 1;
-                known
-            }
-        };
-        if known != found {
-            let detail = format!("two nodes have different views of version {}", view.version);
-            self.findings.violated("ViewsArePrefixes", detail);
+        if self.views.shown(machine, view, &self.findings) {
+            BoundsHold::shown(view, &self.findings);
         }
-        self.clusters.extend(view.cluster);
-        if self.clusters.len() > 1 {
-            let detail = format!("there are the clusters {:?}", self.clusters);
-            self.findings.violated("OneClusterPerSeeds", detail);
-        }
+        self.clusters.shown(view, &self.findings);
         let checked = self.placement.shown(view);
         self.check(checked);
         let (newest, down, verdicts) = &mut self.newest;
@@ -422,7 +409,7 @@ impl Watched {
             *verdicts += found.symmetric_difference(down).count() as u64;
             self.findings.tiers(|tiers| tiers.shown(view));
             self.moves.note(newest, view);
-            Phase::of_views(newest, view, |phase| self.coverage.passes(phase, elapsed()));
+            Phase::of_views(newest, view, |phase| self.phases.passes(machine, phase));
             let is_told = self.story.is_heard() || self.chronicle.is_short();
             let changes = if is_told { story::view_changes(newest, view) } else { Vec::new() };
             for (lane, kind, partition, text) in changes {
@@ -447,7 +434,7 @@ impl Watched {
 #[derive(Clone)]
 pub(super) struct NodeTrace {
     watch: Watch,
-    machine: usize,
+    pub(super) machine: usize,
 }
 
 impl NodeTrace {
@@ -565,7 +552,7 @@ impl Trace<Shard> for NodeTrace {
             watched.chronicle.print(&format!("shard {}", self.machine), &format!("<- {input:?}"));
         }
         if let Some(phase) = Phase::of_input(input) {
-            watched.coverage.passes(phase, elapsed());
+            watched.phases.passes(self.machine, phase);
         }
         story::shard_takes(&watched.story, self.lane(), input);
     }
@@ -573,7 +560,7 @@ impl Trace<Shard> for NodeTrace {
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
         let mut watched = self.watch.lock();
         watched.chronicle.event(effects);
-        let Watched { coverage, newest, asked, .. } = &mut *watched;
+        let Watched { phases, newest, asked, .. } = &mut *watched;
         for effect in effects {
             if let ShardEffect::Report(Report::Adjust(wanted)) = effect {
                 let entry = asked.entry(wanted.partition).or_default();
@@ -582,7 +569,7 @@ impl Trace<Shard> for NodeTrace {
                 }
                 entry.1.extend(&wanted.removed);
             }
-            Phase::of_effect(effect, &newest.0, |phase| coverage.passes(phase, elapsed()));
+            Phase::of_effect(effect, &newest.0, |phase| phases.passes(self.machine, phase));
         }
         story::shard_does(&watched.story, self.lane(), effects);
         watched.findings.stepped(shard);

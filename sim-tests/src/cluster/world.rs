@@ -7,14 +7,14 @@ use madsim::runtime::Handle;
 
 use super::clients::{self, Book};
 use super::crowd::Crowd;
-use super::machine::{Machine, Standing, Verdict};
+use super::machine::{Machine, Standing};
 use super::mail::{Counts, Mail, Subscribers};
 use super::plan::ClusterPlan;
 use super::replicas::Replicas;
 use super::watch::Watch;
 use super::{Outcome, judgement};
 use crate::bucket::Bucket;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, Verdict};
 use crate::net::{Knobs, Net};
 use crate::plan::Draw;
 use crate::until::Until;
@@ -32,8 +32,6 @@ enum Purpose {
 
 /// After how long a process that has ended by itself is started again.
 const AGAIN: Duration = Duration::from_millis(500);
-/// The class of faults that happen later than they are planned.
-const TRAP: &str = "power failure at a write";
 /// How long it takes to put another version of the program in the place of one.
 const UPGRADE: Duration = Duration::from_millis(100);
 /// How often the world looks around.
@@ -207,20 +205,12 @@ impl World {
                 self.replace(machine, verdict);
                 continue;
             }
-            let Some(reason) = machine.exit() else { continue };
-            let retired = reason.contains("retired");
-            let told = retired && machine.leaves();
-            // All others have this version, and use what the one before does not know.
-            let outdated = machine.is_old() && reason.contains("feature level");
-            if outdated {
+            let Some(exit) = machine.exit() else { continue };
+            exit.check(&self.findings);
+            if exit.is_outdated() {
                 machine.upgrades();
             }
-            let failed = reason.contains("consensus on the metadata failed");
-            if failed || !told && !outdated && (retired || reason.contains("does not start")) {
-                let detail = format!("machine {}: {reason}", machine.number);
-                self.findings.violated("NodesGoOn", detail);
-            }
-            if retired {
+            if exit.is_retired() {
                 machine.kill(false);
                 machine.stands(Standing::Gone);
             } else if machine.standing() == Standing::Up {
@@ -232,18 +222,12 @@ impl World {
 
     /// The process on a disk that is not whole, or not the newest, must say so and end; then the
     /// disk is replaced, as it asks for.
-    fn replace(&self, machine: &Machine, Verdict { invariant, says, comes_up }: Verdict) {
-        if !comes_up && machine.handle().is_some() {
-            let detail = format!("machine {} runs, and does not say: {says}", machine.number);
-            self.findings.violated(invariant, detail);
+    fn replace(&self, machine: &Machine, verdict: Verdict) {
+        if machine.handle().is_some() {
+            verdict.runs(machine.number, &self.findings);
         }
-        let Some(reason) = machine.exit() else { return };
-        // Who was told to leave may find that it has left, whatever its disk holds.
-        let has_left = machine.leaves() && reason.contains("retired");
-        if !has_left && !reason.contains(says) {
-            let detail = format!("machine {}: {reason}, and not: {says}", machine.number);
-            self.findings.violated(invariant, detail);
-        }
+        let Some(exit) = machine.exit() else { return };
+        verdict.ended(&exit, &self.findings);
         machine.stands(Standing::Struck);
         machine.kill(false);
         machine.wipe();
@@ -259,7 +243,6 @@ impl World {
         self.net.heal();
         self.bucket.iter().for_each(Bucket::heal);
         for machine in &self.machines {
-            machine.trap.disarm();
             machine.disk().heal();
             machine.upgrades();
             match machine.standing() {
@@ -299,7 +282,10 @@ impl World {
         }
         // What a task holds is freed when it is killed, not with the runtime.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        self.outcome.faults.entry(TRAP).and_modify(|count| *count += self.watch.sprung());
+        for class in self.watch.sprung() {
+            *self.outcome.faults.entry(class).or_insert(0) += 1;
+        }
+        self.outcome.has_faults = !self.plan.faults.is_empty();
         self.outcome.nodes = self.machines.len() as u64;
         (self.outcome.agreed, self.outcome.unknown) = self.book.counts();
         self.outcome.mail = self.mail.counts();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use sprawl_core::broker::replica::message::ReplicaMessage;
 use sprawl_core::cluster::message::Complaint;
 use sprawl_core::cluster::metadata::{Partition, Standing, View};
@@ -10,7 +11,8 @@ use sprawl_core::ids::EntryIndex;
 use sprawl_core::machine::{Report, Response, ShardEffect, ShardInput};
 
 /// Something that goes on in nodes for a moment, and that a fault may meet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
     /// A process starts.
     Start,

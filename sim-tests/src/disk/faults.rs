@@ -1,11 +1,16 @@
 //! What happens to a disk that no program asked for, and what is noted about every write.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use sprawl_core::broker::replica::{Header, Record};
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::storage::{Batch, Cell, MetadataWrite};
 
 use super::{Moment, Platters, STATE, SimDisk, State};
+
+/// Where an entry stands.
+type Place = (PartitionId, EntryIndex);
 
 /// What becomes of something that was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +22,9 @@ pub(crate) enum Harm {
     /// It was never written, though the disk had said so: an entry with others before and behind
     /// it. Of the last one nobody could tell; there production has its note of what was synced.
     Lost,
+    /// Another entry was written in its place: that of the same index of another partition, where
+    /// there is one, or one of its own log.
+    Misdirected,
 }
 
 impl State {
@@ -158,6 +166,7 @@ impl SimDisk {
                     let is_inside = beside.iter().all(|at| log.contains_key(&(of, *at)));
                     is_inside.then(|| log.remove(&place))?;
                 }
+                Harm::Misdirected => drop(log.insert(place, stray(log, place, bit)?)),
             }
             state.atlas.damage(of);
             return Some(of);
@@ -166,7 +175,7 @@ impl SimDisk {
         match how {
             Harm::Bit => *state_bytes = turn(state_bytes, bit),
             Harm::Sector => drop(bad.insert((of, STATE))),
-            Harm::Lost => return None,
+            Harm::Lost | Harm::Misdirected => return None,
         }
         // A state is made from the log: while that is whole, nothing is lost with it. Of one that
         // cannot be read nobody knows whether the log was behind it.
@@ -174,24 +183,6 @@ impl SimDisk {
             state.atlas.damage(of);
         }
         Some(of)
-    }
-
-    /// Puts an entry where another one stands, as if its write had gone there: at the same index
-    /// of another partition, mostly, or elsewhere in its own. Says whose entry is gone.
-    pub(crate) fn misdirect(&self, pick: u64) -> Option<PartitionId> {
-        let mut state = self.lock();
-        let log = &state.platters.log;
-        let at = (pick as usize).checked_rem(log.len())?;
-        let (&(from, index), bytes) = log.iter().nth(at).expect("it was counted");
-        let others = log.keys().filter(|(partition, at)| *partition != from && *at == index);
-        let own = log.keys().filter(|(partition, at)| *partition == from && *at != index);
-        let others: Vec<_> = others.copied().collect();
-        let places = if others.is_empty() { own.copied().collect() } else { others };
-        let at = (pick.rotate_left(17) as usize).checked_rem(places.len())?;
-        let (place, bytes) = (places[at], bytes.clone());
-        state.atlas.damage(place.0);
-        state.platters.log.insert(place, bytes);
-        Some(place.0)
     }
 }
 
@@ -220,6 +211,16 @@ impl SimDisk {
         *bytes = turn(bytes, bit);
         Some(format!("entry {index}"))
     }
+}
+
+/// An entry that may have been written to a place by mistake.
+fn stray(log: &BTreeMap<Place, Bytes>, place: Place, pick: u64) -> Option<Bytes> {
+    let (others, own): (Vec<_>, Vec<_>) = log
+        .iter()
+        .filter(|(other, _)| (other.0 == place.0) != (other.1 == place.1))
+        .partition(|(other, _)| other.1 == place.1);
+    let all = if others.is_empty() { own } else { others };
+    Some(all[(pick as usize).checked_rem(all.len())?].1.clone())
 }
 
 /// One bit of the bytes turned over: mostly towards the end, where an entry has its payload.

@@ -26,3 +26,39 @@ impl BoundsHold {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::machine::{Broken, Digest, Now, Time};
+
+    use super::super::samples::{HOLDS, broken};
+    use super::*;
+
+    /// A machine that finds this broken in itself.
+    struct Finds(Option<&'static str>);
+
+    impl Machine for Finds {
+        type Input = ();
+        type Effect = ();
+
+        fn handle(&mut self, _: Now, (): (), _: &mut Vec<()>) {}
+
+        fn wakeup(&self) -> Option<Time> {
+            None
+        }
+
+        fn digest(&self, _: &mut Digest) {}
+
+        fn check(&self) -> Result<(), Broken> {
+            self.0.map_or(Ok(()), |invariant| Err(Broken { invariant, detail: String::new() }))
+        }
+    }
+
+    #[test]
+    fn whatever_a_machine_finds_in_itself_is_a_violation() {
+        let stepped = |found| broken(|findings| BoundsHold::stepped(&Finds(found), findings));
+        assert_eq!(stepped(None), HOLDS);
+        assert_eq!(stepped(Some("HopBound")), ["HopBound"]);
+        assert_eq!(stepped(Some("a table")), ["BoundsHold"]);
+    }
+}

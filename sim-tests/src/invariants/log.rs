@@ -114,39 +114,11 @@ fn is_same(one: &Draft, other: &Draft) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::samples::{P, draft, sealed};
     use super::*;
-    use sprawl_core::broker::replica::{Envelope, Header, Timing};
-    use sprawl_core::ids::Sequence;
-    use sprawl_core::machine::WallTime;
-
-    const P: PartitionId = PartitionId(1);
-
-    fn draft(id: &str, number: Option<u64>, payload: &str) -> Draft {
-        let producer = "p".parse().expect("a name");
-        let envelope = Envelope {
-            id: id.parse().expect("an id"),
-            key: None,
-            sequence: number.map(|number| Sequence { producer, number }),
-            content_type: None,
-            headers: Vec::new(),
-        };
-        Draft { envelope, payload: payload.to_owned().into_bytes().into() }
-    }
 
     fn record(epoch: u64, index: u64, offset: u64, id: &str) -> Record {
         sealed(epoch, index, offset, draft(id, None, id))
-    }
-
-    fn sealed(epoch: u64, index: u64, offset: u64, draft: Draft) -> Record {
-        let header = Header {
-            epoch: Epoch(epoch),
-            index: EntryIndex(index),
-            offset: Offset(offset),
-            time: WallTime(0),
-            is_message: true,
-            timing: Timing::default(),
-        };
-        Record::seal(P, header, &Body::Message(draft))
     }
 
     fn broken(log: &Log) -> Vec<&'static str> {

@@ -1,26 +1,39 @@
-//! What must hold, one file each. Checkers observe: they change nothing that runs.
+//! What must hold: a file for each invariant, or for those that are read from one history, with its
+//! tests. Checkers observe: they change nothing that runs.
 //!
 //! A violation is noted, the first of each invariant, and the run goes on: so a run shows all that
 //! a bug breaks.
 
 mod at_least_once;
+mod batch_keeps_order;
 mod bounds_hold;
 mod commit_never_regresses;
+mod committed_prefix_agrees;
 mod content;
+mod damage_stops_the_start;
 mod dead_letters;
+mod delivered;
+mod in_sync_holds_committed;
 mod key_order;
 mod light_load;
 mod log;
 mod max_deliveries;
 mod messages;
+mod metadata_linearizable;
 mod no_expired_delivery;
+mod nodes_go_on;
 mod not_before_delay;
 mod nothing_unexpired_deleted;
 mod number_stands_once;
+mod one_cluster_per_seeds;
 mod only_wanted;
 mod polls;
 mod restore_is_a_prefix;
+#[cfg(test)]
+mod samples;
+mod sent;
 mod tiers;
+mod views_are_prefixes;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -30,23 +43,33 @@ use sprawl_core::broker::Shard;
 use sprawl_core::machine::Broken;
 
 pub(crate) use at_least_once::check_subscriptions;
+pub(crate) use batch_keeps_order::check_batch;
 pub(crate) use bounds_hold::BoundsHold;
 pub(crate) use commit_never_regresses::CommitNeverRegresses;
+pub(crate) use committed_prefix_agrees::CommittedPrefixAgrees;
 pub(crate) use content::check_seen;
+pub(crate) use damage_stops_the_start::Verdict;
 pub(crate) use dead_letters::{Buried, DeadLetter, check_letter};
+pub(crate) use delivered::{Delivered, Pulled};
+pub(crate) use in_sync_holds_committed::Held;
 pub(crate) use key_order::{PullsUnderWay, check_order};
 pub(crate) use light_load::{Tried, check_served};
 pub(crate) use log::Log;
 pub(crate) use max_deliveries::check_count;
 pub(crate) use messages::{ReadBack, check_messages, check_published};
+pub(crate) use metadata_linearizable::MetadataLinearizable;
 pub(crate) use no_expired_delivery::check_alive;
+pub(crate) use nodes_go_on::Exit;
 pub(crate) use not_before_delay::check_due;
 pub(crate) use nothing_unexpired_deleted::check_removals;
 pub(crate) use number_stands_once::check_numbers;
+pub(crate) use one_cluster_per_seeds::OneClusterPerSeeds;
 pub(crate) use only_wanted::check_wanted;
 pub(crate) use polls::{Page, check_page, check_skipped, check_sought};
 pub(crate) use restore_is_a_prefix::Original;
+pub(crate) use sent::{Found, Place, Sent, check_dense, note_record};
 pub(crate) use tiers::{Object, Tiers};
+pub(crate) use views_are_prefixes::ViewsArePrefixes;
 
 use crate::story::{Kind, Lane, Story};
 

@@ -1,14 +1,14 @@
 //! RestoreIsAPrefix: a partition that is restored has what was archived of it, at the same offsets,
 //! and nothing that never stood there.
 
-use std::collections::BTreeMap;
-
 use sprawl_core::ids::Offset;
+
+use super::Found;
 
 /// A partition before all its disks were lost.
 pub(crate) struct Original<'a> {
     /// Where readers found each message, by its id.
-    pub(crate) found: &'a BTreeMap<String, Offset>,
+    pub(crate) found: &'a Found,
     /// The end of what was archived.
     pub(crate) end: Offset,
     /// Whether retention moves its beginning.
@@ -20,7 +20,7 @@ impl Original<'_> {
     /// may once have been at an offset, by what its publisher was told.
     pub(crate) fn differs(
         &self,
-        back: &BTreeMap<String, Offset>,
+        back: &Found,
         stood: impl Fn(&str, Offset) -> bool,
     ) -> Option<String> {
         let Self { found, end, is_trimmed } = *self;
@@ -40,18 +40,13 @@ impl Original<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::samples::letters;
     use super::*;
-
-    /// A log in which each letter is a message, and a dot is none.
-    fn log(letters: &str) -> BTreeMap<String, Offset> {
-        let messages = letters.chars().zip(0..).filter(|(letter, _)| *letter != '.');
-        messages.map(|(letter, at)| (letter.to_string(), Offset(at))).collect()
-    }
 
     /// Of `abcde`, all of them acknowledged, the first four were archived.
     fn holds(found: &str, back: &str, is_trimmed: bool) -> bool {
-        let original = Original { found: &log(found), end: Offset(4), is_trimmed };
-        original.differs(&log(back), |id, at| log("abcde").get(id) == Some(&at)).is_none()
+        let original = Original { found: &letters(found), end: Offset(4), is_trimmed };
+        original.differs(&letters(back), |id, at| letters("abcde").get(id) == Some(&at)).is_none()
     }
 
     #[test]

@@ -44,6 +44,13 @@ impl Draw {
         some[self.range(0, some.len() as u64 - 1) as usize]
     }
 
+    /// All of some, in any order (Fisher and Yates).
+    pub(crate) fn shuffled<T>(&mut self, some: impl Iterator<Item = T>) -> Vec<T> {
+        let mut all: Vec<T> = some.collect();
+        (1..all.len()).for_each(|last| all.swap(last, self.range(0, last as u64) as usize));
+        all
+    }
+
     /// Random bytes.
     pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];

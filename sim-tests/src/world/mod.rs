@@ -295,7 +295,7 @@ impl World {
             What::BitFlip { pick } => allowed = self.harm(Harm::Bit, pick),
             What::LostWrite { pick } => allowed = self.harm(Harm::Lost, pick),
             What::BadSector { pick } => allowed = self.harm(Harm::Sector, pick),
-            What::Misdirect { pick } => allowed = self.disk.misdirect(pick).is_some(),
+            What::Misdirect { pick } => allowed = self.harm(Harm::Misdirected, pick),
             What::Cut { for_ms } => {
                 net.clog_node(id);
                 after(for_ms, move || madsim::net::NetSim::current().unclog_node(id));

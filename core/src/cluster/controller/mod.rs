@@ -303,12 +303,12 @@ impl Controller {
         for (&disk, node) in &view.nodes {
             let may_go = node.leaving.is_some_and(|how| match how {
                 Leaving::Empty => view.partitions_held(disk) == 0,
-                Leaving::AtOnce | Leaving::GivenUp => true,
+                Leaving::AtOnce => self.hears_heirs(view, disk, now),
+                Leaving::GivenUp => true,
             });
             let (boot, votes) = (node.boot, self.status.voters.contains(&node.id));
             if may_go
                 && !votes
-                && self.hears_heirs(view, disk, now)
                 && self.once(Decision::Retire(disk, boot), now)
                 && view.can_spare(disk)
             {

@@ -127,9 +127,10 @@ impl Sessions {
         self.age(disk, now).is_some_and(|age| age < SILENCE_MAX)
     }
 
-    /// Whether a node was heard just now.
+    /// Whether a node was heard just now, and not only given the benefit of the doubt.
     pub(super) fn is_fresh(&self, disk: DiskId, now: Now) -> bool {
-        self.age(disk, now).is_some_and(|age| age < FRESH_MAX)
+        let heard = self.sessions.get(&disk).filter(|session| session.since.is_some());
+        heard.is_some_and(|session| clock(now).since(session.heard) < FRESH_MAX)
     }
 
     /// Whether this run has been heard for a while without a silence, and is now.
@@ -153,5 +154,23 @@ impl Sessions {
 
     pub(super) fn len(&self) -> usize {
         self.sessions.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_is_given_the_benefit_of_the_doubt_lives_and_was_not_heard() {
+        let (disk, boot) = (DiskId(1), Boot(1));
+        let at = |ms: u64| Now { since_start: Time(ms * 1_000), wall: WallTime(0) };
+        let (heard, applied) = (Time(0), ChangeIndex::default());
+        let (since, wall, ends, is_full) = (Some(heard), None, false, false);
+        let session = Session { boot, heard, since, applied, wall, ends, is_full };
+        let mut sessions = Sessions { sessions: [(disk, session)].into() };
+        assert!(sessions.is_fresh(disk, at(500)) && !sessions.is_fresh(disk, at(600)));
+        sessions.set_back(Duration::from_secs(5), at(5_100));
+        assert!(sessions.is_live(disk, at(5_100)) && !sessions.is_fresh(disk, at(5_100)));
     }
 }

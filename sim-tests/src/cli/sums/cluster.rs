@@ -25,6 +25,9 @@ const WRITABLE_P99_MAX: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Clusters {
     seeds: u64,
+    /// How many of them say nothing, and whether the plan of any has faults.
+    vacuous: u64,
+    has_faults: bool,
     nodes: u64,
     lived: Vec<Duration>,
     events: u64,
@@ -44,6 +47,8 @@ pub(super) struct Clusters {
 impl Clusters {
     pub(super) fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
+        self.vacuous += u64::from(outcome.is_vacuous());
+        self.has_faults |= outcome.has_faults;
         self.nodes += outcome.nodes;
         self.lived.push(outcome.simulated);
         self.events += outcome.events;
@@ -100,7 +105,7 @@ impl Clusters {
 
     /// What never happened, where there were seeds enough for all to happen.
     fn missing(&self) -> Vec<&'static str> {
-        if self.seeds < SEEDS_FOR_ALL || self.faults.is_empty() {
+        if self.seeds < SEEDS_FOR_ALL || !self.has_faults {
             return Vec::new();
         }
         // That nothing is lost is no want.
@@ -109,6 +114,12 @@ impl Clusters {
         let never = wanted.filter(|(_, count)| **count == 0).map(|(what, _)| *what);
         let not_one = |class: &&'static str| self.faults.get(class).is_none_or(|count| *count == 0);
         never.chain(classes().into_iter().filter(not_one)).collect()
+    }
+
+    /// Whether more than one run of ten says nothing of subscriptions.
+    fn is_meagre(&self) -> bool {
+        let too_many = |count: &u64| count * 10 > self.seeds;
+        self.seeds >= SEEDS_FOR_ALL && self.counts.get(MEAGRE).is_some_and(too_many)
     }
 
     pub(super) fn seeds(&self) -> u64 {
@@ -148,6 +159,10 @@ impl Clusters {
         for what in self.missing() {
             println!("vacuous: in no seed was there any of: {what}");
         }
+        if self.is_meagre() {
+            println!("vacuous: more than one of ten are {MEAGRE}");
+        }
+        println!("vacuous: {}", self.vacuous);
         println!("violated: {}", list(&self.violations));
     }
 
@@ -185,7 +200,9 @@ impl Clusters {
     pub(super) fn code(&self) -> u8 {
         match exit::of_violations(self.violations.keys().copied()) {
             0 if !self.late().is_empty() => exit::LIVENESS,
-            0 if !self.missing().is_empty() => exit::COVERAGE,
+            0 if self.vacuous > 0 || self.is_meagre() || !self.missing().is_empty() => {
+                exit::COVERAGE
+            }
             code => code,
         }
     }
@@ -195,17 +212,32 @@ impl Clusters {
 mod tests {
     use super::*;
 
+    /// The exit code of 100 good runs, of which so many are changed.
+    fn code(changed: u64, change: impl Fn(&mut Outcome)) -> u8 {
+        let mut sums = Clusters::default();
+        for seed in 0..100 {
+            let (writable_after, mail) = (WRITABLE_P99_MAX, (100, 100, 0));
+            let mut outcome = Outcome { writable_after, mail, ..Outcome::default() };
+            if seed < changed {
+                change(&mut outcome);
+            }
+            sums.add(&outcome);
+        }
+        sums.print(None);
+        sums.code()
+    }
+
     #[test]
     fn one_of_100_clusters_may_take_messages_late_and_two_may_not() {
-        let code = |late| {
-            let mut sums = Clusters::default();
-            for seed in 0..100 {
-                let writable_after = Duration::from_millis(5_000 + u64::from(seed < late));
-                sums.add(&Outcome { writable_after, ..Outcome::default() });
-            }
-            sums.print(None);
-            sums.code()
-        };
-        assert_eq!([1, 2].map(code), [0, exit::LIVENESS]);
+        let late = |outcome: &mut Outcome| outcome.writable_after += Duration::from_millis(1);
+        assert_eq!([code(1, late), code(2, late)], [0, exit::LIVENESS]);
+    }
+
+    #[test]
+    fn runs_that_say_nothing_fail() {
+        let meagre = |outcome: &mut Outcome| outcome.subscribers.meagre = 1;
+        assert_eq!([code(10, meagre), code(11, meagre)], [0, exit::COVERAGE]);
+        assert_eq!(code(1, |outcome| outcome.mail.1 = 0), exit::COVERAGE);
+        assert_eq!(code(1, |outcome| outcome.has_faults = true), exit::COVERAGE, "none struck");
     }
 }

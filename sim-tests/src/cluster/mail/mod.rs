@@ -3,29 +3,28 @@
 //! What was acknowledged is lost only where disks were destroyed, and all that counted: then nobody
 //! leads the partition, and nobody expects its messages.
 
-mod delivered;
 mod reading;
 mod subscribing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::replica::{Draft, Envelope, Submission, Terms};
 use sprawl_core::cluster::topic::{ConfigPatch, Durability};
-use sprawl_core::ids::{Offset, Source, TopicName};
+use sprawl_core::ids::{Source, TopicName};
 use sprawl_core::machine::{ControlRequest, ControlResponse, Response};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(super) use reading::{Found, fetch, standing};
+pub(super) use reading::{fetch, standing};
 pub(super) use subscribing::{Counts, Subscribers};
 
 use super::crowd::Crowd;
 use super::machine::Machine;
 use super::watch::Watch;
-use crate::invariants::Findings;
+use crate::invariants::{Findings, Sent, check_batch};
 use crate::plan::Draw;
 
 /// Over how many topics the messages are spread.
@@ -55,9 +54,6 @@ const ANSWER_WAIT: Duration = Duration::from_secs(20);
 /// The dice of whoever publishes to find out whether that can be done.
 const PROBES: u64 = 40_000;
 
-/// Where a message stands.
-type Place = (TopicName, u32, Offset);
-
 /// What became of all messages. A clone is the same one.
 #[derive(Clone)]
 pub(super) struct Mail {
@@ -67,42 +63,6 @@ pub(super) struct Mail {
     /// Somebody was told that a message is stored which may not be synced.
     early: Arc<Notify>,
     inner: Arc<Mutex<Sent>>,
-}
-
-#[derive(Default)]
-struct Sent {
-    /// How many publishers have something under way.
-    busy: usize,
-    tried: BTreeSet<String>,
-    /// Acknowledged, where, and when that was asked for.
-    stored: BTreeMap<String, (Place, Instant)>,
-    /// Refused at every try.
-    refused: BTreeSet<String>,
-    unknown: BTreeSet<String>,
-    /// What readers have seen while all went on, and where.
-    seen: BTreeMap<Place, String>,
-    /// Read back at the end.
-    read: u64,
-    /// Acknowledged by a disk that is not there any more.
-    lost: u64,
-    /// Removed, because their topics keep little.
-    removed: u64,
-    /// Whether some topics do.
-    aged: bool,
-    /// Topics that acknowledge what is not synced.
-    early: BTreeSet<TopicName>,
-    /// Lost, because whoever had received it crashed before it was synced.
-    forgotten: u64,
-    /// How each partition read at the end, and those of which a copy was taken on trust.
-    found: BTreeMap<(TopicName, u32), BTreeMap<String, Offset>>,
-    trusted: BTreeSet<(TopicName, u32)>,
-}
-
-impl Sent {
-    /// Whether a topic removes what is not among its newest.
-    fn keeps_little(&self, of: &TopicName) -> bool {
-        self.aged && (0..AGED).any(|number| topic(number) == *of)
-    }
 }
 
 /// One message to every topic, each tried until it is acknowledged.
@@ -141,20 +101,20 @@ impl Mail {
     /// How many messages were acknowledged, read back, and lost with their disks.
     pub(super) fn counts(&self) -> (u64, u64, u64) {
         let sent = self.lock();
-        (sent.stored.len() as u64, sent.read, sent.lost)
+        (sent.stored.len() as u64, sent.fates.read, sent.fates.lost)
     }
 
     /// How many acknowledged messages were removed, and lost before they were synced.
     pub(super) fn removed(&self) -> (u64, u64) {
         let sent = self.lock();
-        (sent.removed, sent.forgotten)
+        (sent.fates.removed, sent.fates.forgotten)
     }
 
     /// Has some topics keep little, and publishes to them for a while.
     pub(super) async fn grow_old(self, age: Duration, seed: u64) {
         let mut dice = Draw::new(seed, AGING);
         let began = Instant::now();
-        self.lock().aged = true;
+        self.lock().trimmed = (0..AGED).map(topic).collect();
         let keep_little = ConfigPatch { retention_bytes: Some(Some(1)), ..ConfigPatch::default() };
         let mut wanted: BTreeSet<TopicName> = (0..AGED).map(topic).collect();
         for number in 0_u64.. {
@@ -282,7 +242,7 @@ impl Mail {
                 vec![Response::Unknown; open.len()]
             }
         };
-        self.check_order(open, &outcomes);
+        check_batch(open, &outcomes, &self.findings);
         let number = machine.number;
         let mut sent = self.lock();
         for ((id, topic), outcome) in std::mem::take(open).into_iter().zip(outcomes) {
@@ -306,20 +266,6 @@ impl Mail {
                     doubtful.insert(id.clone());
                     open.push((id, topic));
                 }
-            }
-        }
-    }
-
-    /// BatchKeepsOrder: what one request has stored in a partition stands there in its order.
-    fn check_order(&self, batch: &[(String, TopicName)], outcomes: &[Response]) {
-        let mut newest: BTreeMap<(&TopicName, u32), Offset> = BTreeMap::new();
-        for ((id, topic), outcome) in batch.iter().zip(outcomes) {
-            if let Response::Published { partition, offset, duplicate: false } = outcome
-                && let Some(before) = newest.insert((topic, *partition), *offset)
-                && before > *offset
-            {
-                let detail = format!("{id} is in '{topic}' at {offset}, one before it at {before}");
-                self.findings.violated("BatchKeepsOrder", detail);
             }
         }
     }

@@ -13,11 +13,11 @@ use sprawl_core::ids::{Epoch, Offset, PartitionId, SubscriptionId, TopicName};
 use sprawl_core::machine::{Broken, ControlRequest, ControlResponse, Request, Response, Verdict};
 use sprawl_io::handle::NodeHandle;
 
-use super::delivered::{Delivered, Pulled};
 use super::reading::fetch;
-use super::{ANSWER_WAIT, Mail, Place, topic};
+use super::{ANSWER_WAIT, Mail, topic};
 use crate::cluster::machine::{Machine, Standing};
 use crate::cluster::subscribers::ClusterSubscriber;
+use crate::invariants::{Delivered, Place, Pulled, note_record};
 use crate::plan::Draw;
 
 /// How long a pull waits for a message at most.
@@ -319,7 +319,7 @@ impl Client {
     fn received(&self, one: &Delivery, asked_ms: u64) {
         let mail = &self.all.mail;
         let mut found = BTreeMap::new();
-        mail.note(&one.record, &mut found);
+        note_record(&one.record, &mut found, &mail.findings);
         let pulled = self.all.led(one.token.partition, asked_ms);
         for (id, offset) in &found {
             if !mail.lock().tried.contains(id) {
@@ -336,7 +336,7 @@ impl Client {
                 mail.findings.violated(invariant, format!("{}: {detail}", self.name));
             }
         }
-        mail.sees(&one.topic, one.partition, found);
+        mail.lock().sees((&one.topic, one.partition), found, &mail.findings);
     }
 
     /// Does what it does with messages.

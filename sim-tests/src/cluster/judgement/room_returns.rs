@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use super::judgement::{has_copies, lacks, live, until};
-use super::world::World;
+use super::copies_are_made::{has_copies, lacks};
+use super::{live, until};
+use crate::cluster::world::World;
 
 /// From when on the disks keep what is archived for longer than all of this takes.
 const KEPT: Duration = Duration::from_secs(600);
@@ -23,7 +24,7 @@ const HELD_MIN: usize = 4_000;
 
 /// One disk takes nothing more, or only a little, as long as it holds what it does. The others go
 /// on without it, keep less, and give it what follows.
-pub(super) async fn returns(world: &mut World) {
+pub(super) async fn fill_a_disk(world: &mut World) {
     let keeps = world.plan.bucket.as_ref().map(|plan| Duration::from_millis(plan.keep_ms));
     let all = live(world);
     if keeps.is_none_or(|keeps| keeps < KEPT) || all.len() < 3 || !has_copies(world).await {

@@ -12,11 +12,11 @@ use sprawl_core::machine::ControlResponse;
 use sprawl_io::archive::Archivist;
 use sprawl_io::handle::NodeHandle;
 
-use super::judgement::live;
-use super::machine::{Machine, Standing};
-use super::mail::Found;
-use super::world::World;
-use crate::invariants::Original;
+use super::live;
+use crate::cluster::machine::{Machine, Standing};
+use crate::cluster::watch::Watch;
+use crate::cluster::world::World;
+use crate::invariants::{Found, Original};
 
 /// How long it may take until the object store has the states of what it has, where it answers:
 /// after a failure it is asked again within a minute.
@@ -94,7 +94,11 @@ async fn archived(world: &World, node: &NodeHandle, archivist: &Archivist) -> Op
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        let found = world.mail.read(node, topic, *number, BACK_LIMIT).await?;
+        let Some(found) = world.mail.read(node, topic, *number, BACK_LIMIT).await else {
+            let detail = format!("'{topic}' is not read before all is lost");
+            world.findings.violated("EveryRequestResolves", detail);
+            return None;
+        };
         archived.insert(id, (found, end));
     }
     Some(archived)
@@ -122,7 +126,10 @@ async fn compare(
         return Some("the new cluster does not serve".to_owned());
     }
     let own = node.view().cluster;
-    let clusters = archivist.clusters().await.ok()?;
+    let clusters = match archivist.clusters().await {
+        Ok(clusters) => clusters,
+        Err(error) => return Some(format!("the clusters are not listed: {error}")),
+    };
     let before: Vec<_> = clusters.into_iter().filter(|id| Some(*id) != own).collect();
     let [before] = before[..] else { return Some(format!("of several clusters: {before:?}")) };
     let view: View = match archivist.metadata(before).await {
@@ -162,7 +169,7 @@ async fn compare(
 
 impl World {
     /// A machine on which a cluster of its own begins, with the same object store.
-    fn founder(&self, watch: &super::watch::Watch) -> Machine {
+    fn founder(&self, watch: &Watch) -> Machine {
         let around = (&self.net, &self.bucket, watch);
         // One number further on was a copy of a machine.
         Machine::new(self.machines.len() + 1, &self.plan, around, self.began).founds()

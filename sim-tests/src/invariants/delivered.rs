@@ -13,38 +13,38 @@ const DEPOSED_MS_MAX: u64 = 60_000;
 
 /// What a subscription was given of one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Got {
+pub(crate) struct Got {
     /// How often.
-    pub(super) count: u64,
+    pub(crate) count: u64,
     /// When its acknowledgement was answered with success.
-    pub(super) acked_ms: Option<u64>,
+    pub(crate) acked_ms: Option<u64>,
     /// Whether an acknowledgement may have been taken whose answer nobody heard.
-    pub(super) doubtful: bool,
+    pub(crate) doubtful: bool,
 }
 
 /// What a subscription was given.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Delivered {
+pub(crate) struct Delivered {
     /// Whether it begins with the next message.
-    pub(super) latest: bool,
-    pub(super) max_deliver: u64,
+    pub(crate) latest: bool,
+    pub(crate) max_deliver: u64,
     /// The messages that somebody had tried to publish when its making was acknowledged; none
     /// before that.
-    pub(super) before: Option<BTreeSet<String>>,
-    pub(super) got: BTreeMap<(Place, String), Got>,
+    pub(crate) before: Option<BTreeSet<String>>,
+    pub(crate) got: BTreeMap<(Place, String), Got>,
     /// How many deliveries were repeats, and how many acknowledgements were taken.
-    pub(super) repeats: u64,
-    pub(super) acked: u64,
+    pub(crate) repeats: u64,
+    pub(crate) acked: u64,
 }
 
 /// A delivery, and how its partition is led.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pulled {
+pub(crate) struct Pulled {
     /// When it was asked for.
-    pub(super) asked_ms: u64,
+    pub(crate) asked_ms: u64,
     /// The epoch, and when it was last seen to change.
-    pub(super) epoch: u64,
-    pub(super) led_since_ms: Option<u64>,
+    pub(crate) epoch: u64,
+    pub(crate) led_since_ms: Option<u64>,
 }
 
 impl Delivered {
@@ -52,7 +52,7 @@ impl Delivered {
     /// leader, which knows only of the attempts that are committed; and once an acknowledgement
     /// was answered it comes again only where another node has led since, which knows only of the
     /// progress that is committed.
-    pub(super) fn receive(&mut self, place: Place, id: &str, pulled: Pulled) -> Result<(), Broken> {
+    pub(crate) fn receive(&mut self, place: Place, id: &str, pulled: Pulled) -> Result<(), Broken> {
         let got = self.got.entry((place.clone(), id.to_owned())).or_default();
         got.count += 1;
         self.repeats += u64::from(got.count > 1);
@@ -78,7 +78,7 @@ impl Delivered {
     }
 
     /// An acknowledgement was taken, or may have been.
-    pub(super) fn acknowledged(&mut self, place: Place, id: &str, at_ms: Option<u64>) {
+    pub(crate) fn acknowledged(&mut self, place: Place, id: &str, at_ms: Option<u64>) {
         let got = self.got.entry((place, id.to_owned())).or_default();
         self.acked += u64::from(at_ms.is_some());
         got.doubtful |= at_ms.is_none();
@@ -86,7 +86,7 @@ impl Delivered {
     }
 
     /// Whether a message that stands in the log is still owed, and by what rule.
-    pub(super) fn owed(&self, place: &Place, id: &str) -> Option<&'static str> {
+    pub(crate) fn owed(&self, place: &Place, id: &str) -> Option<&'static str> {
         let before = self.before.as_ref()?;
         match self.got.get(&(place.clone(), id.to_owned())) {
             Some(got) if got.acked_ms.is_some() || got.doubtful => None,

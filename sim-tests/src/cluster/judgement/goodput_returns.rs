@@ -8,10 +8,10 @@ use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::ids::TopicName;
 use sprawl_io::handle::NodeHandle;
 
-use super::judgement::{SETTLE_LIMIT, differs, live, until};
-use super::machine::{Machine, ip};
-use super::mail::Mail;
-use super::world::World;
+use super::{SETTLE_LIMIT, converges, live};
+use crate::cluster::machine::{Machine, ip};
+use crate::cluster::mail::Mail;
+use crate::cluster::world::World;
 
 /// At how many nodes is published.
 const DOORS: usize = 3;
@@ -34,7 +34,7 @@ const PARTED_EACH: u64 = 4;
 
 /// Publishes at some nodes to every other one that leads a partition, and compares. One of these
 /// the first could not reach a moment ago.
-pub(super) async fn returns(world: &mut World) {
+pub(super) async fn publish_together(world: &mut World) {
     let first = world.plan.seed as usize;
     if world.plan.seed.is_multiple_of(PARTED_EACH) {
         part(world, first).await;
@@ -94,8 +94,7 @@ async fn part(world: &mut World, first: usize) {
     }
     world.pass_until(world.began.elapsed() + PARTED).await;
     links.iter().for_each(|&(from, to)| world.net.set(from, to, |knobs| knobs.cut = false));
-    let limit = world.began.elapsed() + SETTLE_LIMIT;
-    until(world, limit, |world| differs(world).is_none().then_some(())).await;
+    converges::within(world, SETTLE_LIMIT, "a link's return").await;
 }
 
 /// Whether clients publish to it.

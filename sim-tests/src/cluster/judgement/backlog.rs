@@ -6,9 +6,9 @@ use std::time::Duration;
 use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::ids::{DiskId, TopicName};
 
-use super::goodput::{is_mail, publish};
-use super::judgement::live;
-use super::world::World;
+use super::goodput_returns::{is_mail, publish};
+use super::live;
+use crate::cluster::world::World;
 
 /// How many messages, one after the other: more than are ever on their way to one follower.
 const MESSAGES: u32 = 80;

@@ -1,0 +1,101 @@
+//! When all has healed, a cluster is put through one trial after the other. Each has a file, named
+//! by the claim that it tries; its test is the planted bug that it must catch.
+
+mod backlog;
+mod converges;
+mod copies_are_made;
+mod copies_are_refused;
+mod goodput_returns;
+mod leader_within;
+mod no_oscillation;
+mod proposals_agreed;
+mod restoring;
+mod room_returns;
+mod serves_again_within;
+mod serves_on_within;
+mod writable_within;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use sprawl_io::handle::NodeHandle;
+
+pub(super) use converges::differs;
+pub(super) use copies_are_made::lacking;
+
+use super::machine::Machine;
+use super::world::World;
+
+/// How long it may take until all nodes are registered and have one view.
+const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+/// How long it may take until all is published again when machines have ended or died.
+const SERVES_LIMIT: Duration = Duration::from_secs(10);
+/// How long it may take until subscriptions have had all that stands in their topics.
+const DRAIN_LIMIT: Duration = Duration::from_secs(60);
+
+pub(super) async fn judge(world: &mut World) {
+    let healed = world.began.elapsed();
+    let probe = world.mail.probe("all-healed", world.plan.seed);
+    world.outcome.led_after = leader_within::wait(world, "healing").await;
+    let left = SETTLE_LIMIT - world.outcome.led_after;
+    let has_settled = converges::within(world, left, "healing").await;
+    world.outcome.settled_after = world.began.elapsed() - healed;
+    if !has_settled || !writable_within::takes_messages(world, &probe).await {
+        return;
+    }
+    no_oscillation::stay_calm(world).await;
+    goodput_returns::publish_together(world).await;
+    leader_within::lose_the_leader(world).await;
+    serves_on_within::end_one(world).await;
+    copies_are_refused::copy_one(world).await;
+    serves_again_within::lose_a_third(world).await;
+    room_returns::fill_a_disk(world).await;
+    proposals_agreed::propose_everywhere(world).await;
+    world.harm_again();
+    world.mail.judge(&live(world), &BTreeSet::new(), SETTLE_LIMIT).await;
+    drain(world).await;
+    for (machine, node) in live(world) {
+        world.replicas.look(machine.number, &node).await;
+        world.book.check(machine.number, &node);
+    }
+    restoring::lose_everything(world).await;
+}
+
+/// AtLeastOnce, SubscribedMeansFromHere: what was read back has come to whoever subscribed to it,
+/// or does within the limit.
+async fn drain(world: &mut World) {
+    let limit = world.began.elapsed() + DRAIN_LIMIT;
+    let began = world.began.elapsed();
+    loop {
+        let Some((_, node)) = live(world).into_iter().next() else { return };
+        let is_late = world.began.elapsed() >= limit;
+        if world.subscribers.are_served(&node, is_late).await || is_late {
+            world.outcome.drained_after = Some(world.began.elapsed() - began);
+            return;
+        }
+        world.pass_until(world.began.elapsed() + Duration::from_millis(200)).await;
+    }
+}
+
+/// Lets time pass until something is so.
+pub(super) async fn until<T>(
+    world: &mut World,
+    limit: Duration,
+    mut look: impl FnMut(&World) -> Option<T>,
+) -> Option<T> {
+    loop {
+        if let Some(found) = look(world) {
+            return Some(found);
+        }
+        if world.began.elapsed() >= limit {
+            return None;
+        }
+        world.pass_until(world.began.elapsed() + Duration::from_millis(50)).await;
+    }
+}
+
+/// The machines on which a node runs.
+pub(super) fn live(world: &World) -> Vec<(Machine, NodeHandle)> {
+    let handle = |machine: &Machine| Some((machine.clone(), machine.handle()?));
+    world.machines.iter().filter_map(handle).collect()
+}

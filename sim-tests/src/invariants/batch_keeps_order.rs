@@ -1,0 +1,45 @@
+//! BatchKeepsOrder: what one request has stored in a partition stands there in its order.
+
+use std::collections::BTreeMap;
+
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::machine::Response;
+
+use super::Findings;
+
+/// Checks the answers to a batch of ids and their topics.
+pub(crate) fn check_batch(
+    batch: &[(String, TopicName)],
+    outcomes: &[Response],
+    findings: &Findings,
+) {
+    let mut newest: BTreeMap<(&TopicName, u32), Offset> = BTreeMap::new();
+    for ((id, topic), outcome) in batch.iter().zip(outcomes) {
+        if let Response::Published { partition, offset, duplicate: false } = outcome
+            && let Some(before) = newest.insert((topic, *partition), *offset)
+            && before > *offset
+        {
+            let detail = format!("{id} is in '{topic}' at {offset}, one before it at {before}");
+            findings.violated("BatchKeepsOrder", detail);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::{HOLDS, broken};
+    use super::*;
+
+    #[test]
+    fn only_a_repeat_or_a_message_of_another_log_stands_before_the_one_before() {
+        let second = |topic, partition, offset, duplicate| {
+            let batch = ["t", topic].map(|name| (String::new(), name.parse().expect("a name")));
+            let first = Response::Published { partition: 0, offset: Offset(5), duplicate: false };
+            let second = Response::Published { partition, offset: Offset(offset), duplicate };
+            broken(|findings| check_batch(&batch, &[first, second], findings))
+        };
+        assert_eq!([second("t", 0, 6, false), second("t", 0, 4, true)], [HOLDS; 2]);
+        assert_eq!([second("u", 0, 4, false), second("t", 1, 4, false)], [HOLDS; 2]);
+        assert_eq!(second("t", 0, 4, false), ["BatchKeepsOrder"]);
+    }
+}

@@ -1,0 +1,57 @@
+//! CommittedPrefixAgrees: wherever two replicas of a partition have applied as much, they have
+//! applied the same.
+
+use std::collections::BTreeMap;
+
+use sprawl_core::ids::{EntryIndex, PartitionId};
+
+use super::Findings;
+
+/// Remembers what replicas were seen to have applied.
+#[derive(Debug, Default)]
+pub(crate) struct CommittedPrefixAgrees {
+    /// The hash chain over the entries up to each that somebody was seen at, and who was first.
+    chains: BTreeMap<(PartitionId, EntryIndex), (u64, usize)>,
+}
+
+impl CommittedPrefixAgrees {
+    /// A machine has applied a partition up to an entry, with this hash over all of them.
+    pub(crate) fn applied(
+        &mut self,
+        machine: usize,
+        (partition, commit): (PartitionId, EntryIndex),
+        chain: u64,
+        findings: &Findings,
+    ) {
+        let (known, first) = *self.chains.entry((partition, commit)).or_insert((chain, machine));
+        if known != chain {
+            let detail = format!(
+                "partition {partition} up to {commit}: machine {machine} applied {chain:x}, \
+                 machine {first} {known:x}"
+            );
+            findings.violated("CommittedPrefixAgrees", detail);
+        }
+    }
+
+    /// The machine that was first seen at an entry.
+    pub(crate) fn first_at(&self, place: (PartitionId, EntryIndex)) -> Option<usize> {
+        self.chains.get(&place).map(|(_, first)| *first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::{HOLDS, P, broken};
+    use super::*;
+
+    #[test]
+    fn replicas_may_lag_and_may_not_fork() {
+        let mut prefixes = CommittedPrefixAgrees::default();
+        let mut applied = |machine, commit, chain| {
+            broken(|findings| prefixes.applied(machine, (P, EntryIndex(commit)), chain, findings))
+        };
+        assert_eq!([applied(0, 5, 0xa), applied(1, 4, 0xb), applied(1, 5, 0xa)], [HOLDS; 3]);
+        assert_eq!(applied(2, 5, 0xb), ["CommittedPrefixAgrees"]);
+        assert_eq!(prefixes.first_at((P, EntryIndex(5))), Some(0));
+    }
+}

@@ -1,0 +1,103 @@
+//! InSyncHoldsCommitted: whoever counts has on its disk what was ever committed.
+
+use bytes::Bytes;
+use sprawl_core::cluster::metadata::Standing;
+use sprawl_core::ids::{EntryIndex, PartitionId};
+
+use super::Findings;
+
+/// What a start would find of a partition on the disk of a member of its set.
+#[derive(Clone, Debug)]
+pub(crate) struct Held {
+    pub(crate) machine: usize,
+    pub(crate) partition: PartitionId,
+    /// What the metadata say that it holds.
+    pub(crate) standing: Standing,
+    /// Whether no fault has harmed it.
+    pub(crate) is_as_written: bool,
+    /// The last entry that is synced.
+    pub(crate) end: EntryIndex,
+    /// What stands where the last committed entry is to stand, unless it was removed.
+    pub(crate) entry: Option<Bytes>,
+    /// Whether it lacks what is older than its state.
+    pub(crate) is_filling: bool,
+    /// Whether it lacks anything else.
+    pub(crate) is_damaged: bool,
+}
+
+impl Held {
+    /// Compares it with the last committed entry, and what that is `known` to be.
+    pub(crate) fn check(&self, committed: EntryIndex, known: Option<&Bytes>, findings: &Findings) {
+        let Self { machine, partition, standing, is_as_written, end, .. } = *self;
+        let is_tail = standing == Standing::Tail;
+        // Who is unsure holds it as well. Of a state that is not as it was written nobody can say
+        // up to where it goes.
+        if standing == Standing::Lost || is_tail && !is_as_written {
+            return;
+        }
+        let is_another = known.zip(self.entry.as_ref()).is_some_and(|(one, other)| one != other);
+        let wrong = if end < committed {
+            format!("its log ends at {end}; {committed} is committed")
+        } else if is_as_written && is_another {
+            format!("has another entry at {committed} than was committed")
+        } else if is_as_written && (self.is_damaged || self.is_filling && !is_tail) {
+            "lacks some of what is retained".to_owned()
+        } else {
+            return;
+        };
+        let detail = format!("partition {partition}: machine {machine} counts, and {wrong}");
+        findings.violated("InSyncHoldsCommitted", detail);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::{P, broken};
+    use super::*;
+
+    /// Whether a whole copy, of which five entries are committed, holds when it is changed so.
+    fn holds(standing: Standing, change: fn(&mut Held)) -> bool {
+        let entry = Bytes::from_static(b"fifth");
+        let mut held = Held {
+            machine: 0,
+            partition: P,
+            standing,
+            is_as_written: true,
+            end: EntryIndex(5),
+            entry: Some(entry.clone()),
+            is_filling: false,
+            is_damaged: false,
+        };
+        change(&mut held);
+        broken(|findings| held.check(EntryIndex(5), Some(&entry), findings)).is_empty()
+    }
+
+    #[test]
+    fn whoever_is_not_known_to_be_lost_holds_what_is_committed() {
+        let wrongs: [fn(&mut Held); 3] = [
+            |held| held.end = EntryIndex(4),
+            |held| held.entry = Some(Bytes::from_static(b"another")),
+            |held| held.is_damaged = true,
+        ];
+        for standing in [Standing::Whole, Standing::Unsure, Standing::Tail] {
+            assert!(holds(standing, |_| ()) && holds(standing, |held| held.entry = None));
+            assert_eq!(wrongs.map(|wrong| holds(standing, wrong)), [false; 3], "{standing:?}");
+        }
+        assert_eq!(wrongs.map(|wrong| holds(Standing::Lost, wrong)), [true; 3]);
+    }
+
+    #[test]
+    fn only_a_tail_may_lack_what_is_older() {
+        assert!(holds(Standing::Tail, |held| held.is_filling = true));
+        assert!(!holds(Standing::Whole, |held| held.is_filling = true));
+    }
+
+    #[test]
+    fn harm_excuses_what_is_in_a_log_and_not_where_it_ends() {
+        let short = |held: &mut Held| (held.is_as_written, held.end) = (false, EntryIndex(4));
+        assert!(
+            holds(Standing::Whole, |held| (held.is_as_written, held.is_damaged) = (false, true))
+        );
+        assert!(!holds(Standing::Whole, short) && holds(Standing::Tail, short));
+    }
+}

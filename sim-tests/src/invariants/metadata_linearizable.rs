@@ -1,0 +1,68 @@
+//! MetadataLinearizable: a change that was acknowledged is in the view of whoever acknowledged it,
+//! and in every later one.
+
+use std::collections::BTreeMap;
+
+use sprawl_core::ids::TopicName;
+
+use super::Findings;
+
+/// Remembers the acknowledged changes of topics.
+#[derive(Debug, Default)]
+pub(crate) struct MetadataLinearizable {
+    /// Whether a topic exists, where that is certain.
+    exists: BTreeMap<TopicName, bool>,
+}
+
+impl MetadataLinearizable {
+    /// Somebody asks that a topic be made or removed: until that is acknowledged either may be so.
+    pub(crate) fn asked(&mut self, name: &TopicName) {
+        self.exists.remove(name);
+    }
+
+    /// It is acknowledged that a topic exists, or does not.
+    pub(crate) fn agreed(&mut self, name: &TopicName, exists: bool) {
+        self.exists.insert(name.clone(), exists);
+    }
+
+    /// Checks what a machine `has` of some topics.
+    pub(crate) fn check<'a>(
+        &self,
+        machine: usize,
+        mut names: impl Iterator<Item = &'a TopicName>,
+        has: impl Fn(&TopicName) -> bool,
+        findings: &Findings,
+    ) {
+        if let Some(name) = names.find(|name| self.exists.get(*name) == Some(&!has(name))) {
+            let detail = format!("machine {machine} lacks an acknowledged change of '{name}'");
+            findings.violated("MetadataLinearizable", detail);
+        }
+    }
+
+    /// The topics of which it is certain.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &TopicName> {
+        self.exists.keys()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::{HOLDS, broken};
+    use super::*;
+
+    /// What is broken by a view without the topic, and by one with it.
+    fn judged(changes: &MetadataLinearizable) -> [Vec<&'static str>; 2] {
+        [false, true].map(|has| broken(|all| changes.check(0, changes.names(), |_| has, all)))
+    }
+
+    #[test]
+    fn a_topic_is_as_was_acknowledged_until_another_change_is_asked_for() {
+        let (mut changes, name) = (MetadataLinearizable::default(), "t".parse().expect("a name"));
+        changes.agreed(&name, true);
+        assert_eq!(judged(&changes), [&["MetadataLinearizable"][..], &HOLDS]);
+        changes.asked(&name);
+        assert_eq!(judged(&changes), [HOLDS; 2]);
+        changes.agreed(&name, false);
+        assert_eq!(judged(&changes), [&HOLDS[..], &["MetadataLinearizable"]]);
+    }
+}

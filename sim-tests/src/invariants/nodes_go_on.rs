@@ -1,0 +1,64 @@
+//! NodesGoOn: no node ends but for what it was told, or what its disk says.
+
+use super::Findings;
+
+/// A process has ended by itself.
+#[derive(Clone, Debug)]
+pub(crate) struct Exit {
+    pub(crate) machine: usize,
+    /// What it said.
+    pub(crate) reason: String,
+    /// Whether it was told to leave for good.
+    pub(crate) leaves: bool,
+    /// Whether it is of the version before.
+    pub(crate) is_old: bool,
+}
+
+impl Exit {
+    pub(crate) fn is_retired(&self) -> bool {
+        self.reason.contains("retired")
+    }
+
+    /// Whether it has left as it was told to.
+    pub(super) fn has_left(&self) -> bool {
+        self.leaves && self.is_retired()
+    }
+
+    /// Whether all others have this version, and use what the one before does not know.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_old && self.reason.contains("feature level")
+    }
+
+    /// Checks it, where nothing is known against its disk.
+    pub(crate) fn check(&self, findings: &Findings) {
+        let failed = self.reason.contains("consensus on the metadata failed");
+        let is_for_good = self.is_retired() || self.reason.contains("does not start");
+        if failed || is_for_good && !self.has_left() && !self.is_outdated() {
+            findings.violated("NodesGoOn", format!("machine {}: {}", self.machine, self.reason));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::broken;
+    use super::*;
+
+    #[test]
+    fn only_who_is_told_to_leave_or_is_too_old_ends_for_good() {
+        for (reason, [untold, leaves, is_old]) in [
+            ("the disk failed", [true, true, true]),
+            ("it is retired", [false, true, false]),
+            ("it does not start: feature level", [false, false, true]),
+            ("it does not start", [false, false, false]),
+            ("consensus on the metadata failed", [false, false, false]),
+        ] {
+            let holds = |leaves, is_old| {
+                let exit = Exit { machine: 0, reason: reason.to_owned(), leaves, is_old };
+                broken(|findings| exit.check(findings)).is_empty()
+            };
+            let found = [holds(false, false), holds(true, false), holds(false, true)];
+            assert_eq!(found, [untold, leaves, is_old], "{reason}");
+        }
+    }
+}

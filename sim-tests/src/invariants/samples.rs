@@ -1,0 +1,56 @@
+//! What the checkers' tests make their histories of.
+
+use sprawl_core::broker::replica::{Body, Draft, Envelope, Header, Record, Timing};
+use sprawl_core::cluster::metadata::{Change, View};
+use sprawl_core::ids::{ChangeIndex, ClusterId, EntryIndex, Epoch, Offset, PartitionId, Sequence};
+use sprawl_core::machine::WallTime;
+
+use super::{Findings, Found};
+
+pub(super) const P: PartitionId = PartitionId(1);
+/// What a good history breaks.
+pub(super) const HOLDS: [&str; 0] = [];
+
+/// The invariants that a history breaks.
+pub(super) fn broken<T>(history: impl FnOnce(&Findings) -> T) -> Vec<&'static str> {
+    let findings = Findings::default();
+    history(&findings);
+    findings.violations().into_keys().collect()
+}
+
+/// The metadata of a cluster that was founded by the change at an index.
+pub(super) fn founded(index: u64, cluster: u128) -> View {
+    let mut view = View::default();
+    view.apply(ChangeIndex(index), &Change::Found { cluster: ClusterId(cluster) });
+    view
+}
+
+/// A log in which each letter is a message, and a dot is none.
+pub(super) fn letters(log: &str) -> Found {
+    let messages = log.chars().zip(0..).filter(|(letter, _)| *letter != '.');
+    messages.map(|(letter, at)| (letter.to_string(), Offset(at))).collect()
+}
+
+pub(super) fn draft(id: &str, number: Option<u64>, payload: &str) -> Draft {
+    let producer = "p".parse().expect("a name");
+    let envelope = Envelope {
+        id: id.parse().expect("an id"),
+        key: None,
+        sequence: number.map(|number| Sequence { producer, number }),
+        content_type: None,
+        headers: Vec::new(),
+    };
+    Draft { envelope, payload: payload.to_owned().into_bytes().into() }
+}
+
+pub(super) fn sealed(epoch: u64, index: u64, offset: u64, draft: Draft) -> Record {
+    let header = Header {
+        epoch: Epoch(epoch),
+        index: EntryIndex(index),
+        offset: Offset(offset),
+        time: WallTime(0),
+        is_message: true,
+        timing: Timing::default(),
+    };
+    Record::seal(P, header, &Body::Message(draft))
+}

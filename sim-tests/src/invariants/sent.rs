@@ -1,0 +1,261 @@
+//! What the publishers of a cluster were told and its readers saw, against what is read back:
+//! NothingAckedIsLost, NothingObservedIsLost, CommittedIsImmutable, RefusedMeansAbsent, NoPhantom,
+//! NoCorruptByteServed, NoDuplicateId and OffsetsDense.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sprawl_core::broker::replica::{Body, Draft, Record};
+use sprawl_core::ids::{Offset, TopicName};
+use tokio::time::Instant;
+
+use super::Findings;
+
+/// Where a message stands.
+pub(crate) type Place = (TopicName, u32, Offset);
+/// How a partition reads at one node: where each id stands.
+pub(crate) type Found = BTreeMap<String, Offset>;
+/// Something of each partition, by its topic and its number.
+type ByPartition<T> = BTreeMap<(TopicName, u32), T>;
+
+/// The history of all messages. The payload of each is its id.
+#[derive(Default)]
+pub(crate) struct Sent {
+    /// How many publishers have something under way.
+    pub(crate) busy: usize,
+    pub(crate) tried: BTreeSet<String>,
+    /// Acknowledged, where, and when that was asked for.
+    pub(crate) stored: BTreeMap<String, (Place, Instant)>,
+    /// Refused at every try.
+    pub(crate) refused: BTreeSet<String>,
+    pub(crate) unknown: BTreeSet<String>,
+    /// What readers have seen while all went on, and where.
+    pub(crate) seen: BTreeMap<Place, String>,
+    /// Topics that remove what is not among their newest.
+    pub(crate) trimmed: BTreeSet<TopicName>,
+    /// Topics that acknowledge what is not synced.
+    pub(crate) early: BTreeSet<TopicName>,
+    /// How each partition read at the end, and those of which a copy was taken on trust.
+    pub(crate) found: ByPartition<Found>,
+    pub(crate) trusted: BTreeSet<(TopicName, u32)>,
+    pub(crate) fates: Fates,
+}
+
+/// What has become of the acknowledged messages by the end.
+#[derive(Debug, Default)]
+pub(crate) struct Fates {
+    /// Read back.
+    pub(crate) read: u64,
+    /// Acknowledged by disks that are not there any more.
+    pub(crate) lost: u64,
+    /// Removed, because their topics keep little.
+    pub(crate) removed: u64,
+    /// Lost, because whoever had received them crashed before they were synced.
+    pub(crate) forgotten: u64,
+}
+
+impl Sent {
+    /// What is read at a place is what was read there before.
+    pub(crate) fn sees(&mut self, of: (&TopicName, u32), found: Found, findings: &Findings) {
+        let (topic, number) = of;
+        for (id, offset) in found {
+            let place = (topic.clone(), number, offset);
+            let known = self.seen.entry(place).or_insert_with(|| id.clone());
+            if *known != id {
+                let detail = format!("'{topic}' read {known} at {offset}, and {id} later");
+                findings.violated("CommittedIsImmutable", detail);
+            }
+        }
+    }
+
+    /// A topic reads through another node as it did a moment before, but for what it has removed.
+    pub(crate) fn reads_alike(
+        &self,
+        topic: &TopicName,
+        (before, after): (&Found, &Found),
+        findings: &Findings,
+    ) {
+        let first = self.first_kept(topic, after);
+        if !before.iter().filter(|(_, at)| **at >= first).eq(after) {
+            let detail = format!("'{topic}' reads otherwise through another node");
+            findings.violated("NothingAckedIsLost", detail);
+        }
+    }
+
+    /// The history against what was `found` at the end. What was acknowledged early, and asked for
+    /// before a copy was `trusted`, may be lost; so may topics whose disks are all `gone`.
+    pub(crate) fn compare(
+        &self,
+        found: &ByPartition<Found>,
+        (trusted, gone): (&ByPartition<Instant>, &BTreeSet<TopicName>),
+        findings: &Findings,
+    ) -> Fates {
+        let mut fates = Fates::default();
+        for (id, ((topic, number, offset), asked)) in &self.stored {
+            let place = (topic.clone(), *number);
+            let is_trusted = || trusted.get(&place).is_some_and(|at| asked < at);
+            match found.get(&place) {
+                None if gone.contains(topic) => fates.lost += 1,
+                Some(messages) if messages.get(id) == Some(offset) => fates.read += 1,
+                Some(messages) if *offset < self.first_kept(topic, messages) => fates.removed += 1,
+                Some(_) if self.early.contains(topic) && is_trusted() => fates.forgotten += 1,
+                messages => {
+                    let stands = messages.and_then(|messages| messages.get(id));
+                    let detail = format!("{id} was stored in '{topic}' at {offset}: {stands:?}");
+                    findings.violated("NothingAckedIsLost", detail);
+                }
+            }
+        }
+        for ((topic, number, offset), id) in &self.seen {
+            let is_there =
+                |all: &Found| all.get(id) == Some(offset) || *offset < self.first_kept(topic, all);
+            if !found.get(&(topic.clone(), *number)).map_or(gone.contains(topic), is_there) {
+                let detail = format!("{id} was read in '{topic}' at {offset}, and is not there");
+                findings.violated("NothingObservedIsLost", detail);
+            }
+        }
+        for id in found.values().flat_map(BTreeMap::keys) {
+            if self.refused.contains(id) {
+                findings.violated("RefusedMeansAbsent", format!("{id} was refused and stands"));
+            } else if !self.tried.contains(id) {
+                findings.violated("NoPhantom", format!("nobody published {id}"));
+            }
+        }
+        fates
+    }
+
+    /// Below which offset a topic that reads like this may have removed all. The newest ones stay.
+    fn first_kept(&self, topic: &TopicName, found: &Found) -> Offset {
+        let first = self.trimmed.get(topic).and_then(|_| found.values().min());
+        first.copied().unwrap_or_default()
+    }
+}
+
+/// Takes a record into what was found: a message as it was published, and there once.
+pub(crate) fn note_record(record: &Record, all: &mut Found, findings: &Findings) {
+    let offset = record.header().offset;
+    let Ok(Body::Message(Draft { envelope, payload })) = record.body() else {
+        return findings.violated("NoPhantom", format!("no message is at {offset}"));
+    };
+    let id = envelope.id.as_str().to_owned();
+    if payload != id.as_bytes() {
+        findings.violated("NoCorruptByteServed", format!("{id} at {offset}"));
+    }
+    if let Some(first) = all.insert(id.clone(), offset) {
+        findings.violated("NoDuplicateId", format!("{id} is at {first} and {offset}"));
+    }
+}
+
+/// Between the first and the last message none is left out.
+pub(crate) fn check_dense(topic: &TopicName, all: &Found, findings: &Findings) {
+    let mut offsets: Vec<Offset> = all.values().copied().collect();
+    offsets.sort();
+    if let Some(pair) = offsets.windows(2).find(|pair| pair[1].0 != pair[0].0 + 1) {
+        let detail = format!("'{topic}' has nothing between {} and {}", pair[0], pair[1]);
+        findings.violated("OffsetsDense", detail);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::samples::{HOLDS, broken, draft, letters, sealed};
+    use super::*;
+
+    fn topic() -> TopicName {
+        "t".parse().expect("a name")
+    }
+
+    /// Of `a` to `e`, these were acknowledged where they stand; `e` was refused.
+    fn sent(stored: &str) -> Sent {
+        let asked = Instant::now();
+        let stored = letters(stored).into_iter().map(|(id, at)| (id, ((topic(), 0, at), asked)));
+        let (tried, refused) = (letters("abcde").into_keys().collect(), ["e".to_owned()].into());
+        Sent { tried, refused, stored: stored.collect(), ..Sent::default() }
+    }
+
+    fn judged(sent: &Sent, back: &str, trusted: Option<Instant>) -> Vec<&'static str> {
+        let found = [((topic(), 0), letters(back))].into();
+        let trusted = trusted.map(|at| ((topic(), 0), at)).into_iter().collect();
+        broken(|findings| sent.compare(&found, (&trusted, &BTreeSet::new()), findings))
+    }
+
+    #[test]
+    fn what_was_acknowledged_stands_and_beside_it_only_what_is_unknown() {
+        for (back, expected) in [
+            ("ab", &HOLDS[..]),
+            ("abd", &HOLDS),
+            ("a", &["NothingAckedIsLost"]),
+            (".b", &["NothingAckedIsLost"]),
+            ("ba", &["NothingAckedIsLost"]),
+            ("abe", &["RefusedMeansAbsent"]),
+            ("abx", &["NoPhantom"]),
+        ] {
+            assert_eq!(judged(&sent("ab"), back, None), expected, "{back}");
+        }
+    }
+
+    #[test]
+    fn retention_takes_the_oldest_and_never_all() {
+        let sent = Sent { trimmed: [topic()].into(), ..sent("abc") };
+        assert_eq!(judged(&sent, "..c", None), HOLDS);
+        for back in ["ab", "a.c", ""] {
+            assert_eq!(judged(&sent, back, None), ["NothingAckedIsLost"], "{back}");
+        }
+    }
+
+    #[test]
+    fn an_early_answer_is_excused_only_by_trust_that_came_after_it() {
+        let (before, mut sent) = (Instant::now(), sent("ab"));
+        let after = Instant::now() + Duration::from_secs(1);
+        assert_eq!(judged(&sent, "a", Some(after)), ["NothingAckedIsLost"]);
+        sent.early.insert(topic());
+        assert_eq!(judged(&sent, "a", Some(after)), HOLDS);
+        assert_eq!(judged(&sent, "a", Some(before)), ["NothingAckedIsLost"]);
+        assert_eq!(judged(&sent, "a", None), ["NothingAckedIsLost"]);
+    }
+
+    #[test]
+    fn what_was_read_stays_where_it_was_read() {
+        let mut sent = sent("");
+        let mut sees = |log| broken(|findings| sent.sees((&topic(), 0), letters(log), findings));
+        assert_eq!([sees("a"), sees("ab")], [HOLDS; 2]);
+        assert_eq!(sees("ac"), ["CommittedIsImmutable"]);
+        assert_eq!(judged(&sent, "abc", None), HOLDS);
+        assert_eq!(judged(&sent, "a", None), ["NothingObservedIsLost"]);
+    }
+
+    #[test]
+    fn a_topic_is_missing_only_with_all_of_its_disks() {
+        let (mut sent, none) = (sent("a"), BTreeMap::new());
+        sent.sees((&topic(), 0), letters("a"), &Findings::default());
+        let judged = |gone| broken(|all| sent.compare(&none, (&BTreeMap::new(), &gone), all));
+        assert_eq!(judged([topic()].into()), HOLDS);
+        assert_eq!(judged(BTreeSet::new()), ["NothingAckedIsLost", "NothingObservedIsLost"]);
+    }
+
+    #[test]
+    fn two_nodes_read_alike_but_for_retention() {
+        let trimmed = Sent { trimmed: [topic()].into(), ..Sent::default() };
+        let judged = |sent: &Sent, after| {
+            broken(|all| sent.reads_alike(&topic(), (&letters("ab"), &letters(after)), all))
+        };
+        assert_eq!([judged(&sent(""), "ab"), judged(&trimmed, ".b")], [HOLDS; 2]);
+        assert_eq!([judged(&sent(""), ".b"), judged(&trimmed, "a")], [["NothingAckedIsLost"]; 2]);
+    }
+
+    #[test]
+    fn a_record_is_whole_and_new_and_follows_the_one_before() {
+        let second = |offset, id, payload| {
+            let (record, mut all) = (sealed(1, 2, offset, draft(id, None, payload)), letters("a"));
+            broken(|findings| {
+                note_record(&record, &mut all, findings);
+                check_dense(&topic(), &all, findings);
+            })
+        };
+        assert_eq!(second(1, "b", "b"), HOLDS);
+        assert_eq!(second(1, "b", "x"), ["NoCorruptByteServed"]);
+        assert_eq!(second(1, "a", "a"), ["NoDuplicateId"]);
+        assert_eq!(second(2, "b", "b"), ["OffsetsDense"]);
+    }
+}
