@@ -268,7 +268,7 @@ impl World {
 
     /// Whether somebody else holds all that was committed to a partition on a disk as it was
     /// written, and is not to leave: a ruling under way may take it out of the set, or be about to,
-    /// where it does not run and nobody has noticed. Of one that is harmed somewhere, or is about
+    /// where its run is over and nobody has noticed. Of one that is harmed somewhere, or is about
     /// to be, it has to run and be known to, and before all has healed there have to be two: the
     /// copy that is harmed may lead, and takes whoever it does not hear out of the set, however
     /// whole (P7).
@@ -286,7 +286,7 @@ impl World {
             let node = self.watch.member(other.number).filter(|id| !self.destroyed.contains(id));
             let stays =
                 |disk: &DiskId| view.nodes.get(disk).is_some_and(|one| one.leaving.is_none());
-            let is_noticed = |disk| other.standing() == Standing::Up || !view.is_up(disk);
+            let is_noticed = |disk| answers(other) || !view.is_up(disk);
             let counts_on =
                 |disk: &DiskId| !self.watch.is_leaving(partition, *disk) && is_noticed(*disk);
             let disk = node.and_then(|node| view.disk_of(node)).filter(stays).filter(counts_on);
