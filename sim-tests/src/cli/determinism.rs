@@ -2,6 +2,7 @@
 //! node's the second time after another seed, because `run` has many in one process. The first
 //! seeds give those that they are known to give.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -10,9 +11,13 @@ use indicatif::ProgressBar;
 
 use super::exit;
 use super::golden::{Golden, SEEDS};
+use super::sweep::side_by_side;
 
 /// How many characters of a line are shown.
 const SHOWN_MAX: usize = 70;
+
+/// The chain hashes of one run in two processes.
+type Hashes = (String, String);
 
 #[derive(Args)]
 pub(super) struct Determinism {
@@ -22,6 +27,9 @@ pub(super) struct Determinism {
     /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
+    /// How many seeds at once [default: one a core]
+    #[arg(long)]
+    jobs: Option<usize>,
     /// Run each once with another build of this program, as of another profile
     #[arg(long, value_name = "PROGRAM")]
     with: Option<PathBuf>,
@@ -44,27 +52,20 @@ impl Determinism {
     fn check(&self) -> std::io::Result<u8> {
         let bar = ProgressBar::new(self.seeds);
         let with = self.with.as_deref();
-        let (mut different, mut golden) = (0, Golden::read()?);
-        for seed in self.from..self.from + self.seeds {
-            let (number, before) = (seed.to_string(), (seed + 1).to_string());
-            let after = ["--after", &before];
-            let worlds = [("node", &after[..]), ("cluster", &[]), ("third", &[])];
-            for (world, more) in worlds.into_iter().take(if seed == self.from { 3 } else { 2 }) {
-                let run = ["replay", &number, "--world", world];
-                let (first, second) = pair(with, &run, more)?;
-                golden.ran(world, seed, &first);
-                if first != second {
-                    different += 1;
-                    let parting = parting(with, &run, more)?;
-                    bar.suspend(|| {
-                        println!("cargo sim {} --log full   # twice", run.join(" "));
-                        println!("  seed {seed}: {first} and {second}\n{parting}");
-                    });
-                }
-            }
+        let mut all = BTreeMap::new();
+        let compare = |seed| self.compare(seed, &bar);
+        side_by_side(self.from..self.from + self.seeds, self.jobs, None, compare, |seed, runs| {
             bar.inc(1);
-        }
+            all.entry(seed).or_insert(runs).is_ok()
+        });
         bar.finish_and_clear();
+        let (mut different, mut golden) = (0, Golden::read()?);
+        for (seed, runs) in all {
+            for (world, (first, second)) in runs? {
+                golden.ran(world, seed, &first);
+                different += u64::from(first != second);
+            }
+        }
         println!("seeds: {}, different: {different}", self.seeds);
         let run = ["replay", &self.from.to_string()];
         let (plain, tampered) = pair(with, &run, &["--tamper"])?;
@@ -74,6 +75,32 @@ impl Determinism {
         println!("{}", parting(with, &run, &["--tamper"])?);
         let known = self.conclude(&golden)?;
         Ok(if different == 0 && noticed && known { 0 } else { exit::NONDETERMINISM })
+    }
+
+    /// Runs a seed twice in each world, and shows where two runs part.
+    fn compare(
+        &self,
+        seed: u64,
+        bar: &ProgressBar,
+    ) -> std::io::Result<Vec<(&'static str, Hashes)>> {
+        let with = self.with.as_deref();
+        let (number, before) = (seed.to_string(), (seed + 1).to_string());
+        let after = ["--after", &before];
+        let worlds = [("node", &after[..]), ("cluster", &[]), ("third", &[])];
+        let mut runs = Vec::new();
+        for (world, more) in worlds.into_iter().take(if seed == self.from { 3 } else { 2 }) {
+            let run = ["replay", &number, "--world", world];
+            let (first, second) = pair(with, &run, more)?;
+            if first != second {
+                let parting = parting(with, &run, more)?;
+                bar.suspend(|| {
+                    println!("cargo sim {} --log full   # twice", run.join(" "));
+                    println!("  seed {seed}: {first} and {second}\n{parting}");
+                });
+            }
+            runs.push((world, (first, second)));
+        }
+        Ok(runs)
     }
 
     /// Whether the first seeds gave what they are known to give, or now are.
@@ -102,11 +129,7 @@ impl Determinism {
 
 /// The chain hashes of a run in two processes, the first of another build if one is given, the
 /// second with more arguments.
-pub(super) fn pair(
-    with: Option<&Path>,
-    run: &[&str],
-    more: &[&str],
-) -> std::io::Result<(String, String)> {
+pub(super) fn pair(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<Hashes> {
     let hash = |output: Output| {
         let hash = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         // Two processes that died would agree on nothing.

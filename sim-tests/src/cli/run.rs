@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use super::failures::report;
 use super::sums::Sums;
 use super::sweep::Sweep;
-use super::which::Bug;
+use super::which::{Bug, check_scenario};
 use super::{exit, span};
 use crate::case::{Kind, Origin};
 use crate::cluster::Scenario;
@@ -87,9 +87,9 @@ pub(super) struct Run {
     /// What each seed is expanded to
     #[arg(long, value_enum, default_value = "both")]
     world: World,
-    /// Which third dies, and how
-    #[arg(long, value_enum, default_value = "at-random")]
-    scenario: Scenario,
+    /// Which third dies, and how; with --world third [default: at-random]
+    #[arg(long, value_enum)]
+    scenario: Option<Scenario>,
     /// How many nodes a cluster has at first: 5, or 3-9 for one after the other [default: as the
     /// seed says; 9 of which a third dies]
     #[arg(long, value_parser = nodes)]
@@ -110,7 +110,7 @@ pub(super) struct Run {
 impl Run {
     /// The seeds of a sweep, as they are by default, to see what faults have met.
     pub(super) fn measured(sweep: Sweep, world: World, nodes: Option<Nodes>, bug: Bug) -> Self {
-        let (profile, scenario) = (Profile::Swarm, Scenario::AtRandom);
+        let (profile, scenario) = (Profile::Swarm, None);
         let (with, chaos) = (Vec::new(), None);
         Self { sweep, profile, world, scenario, nodes, chaos, with, bug, is_measured: true }
     }
@@ -121,12 +121,10 @@ impl Run {
 
     fn try_run(&self) -> Result<u8, u8> {
         let plant = self.bug.plant();
-        for origin in self.origins(self.sweep.from) {
-            origin.checked().map_err(|why| {
-                eprintln!("{why}");
-                exit::USAGE
-            })?;
-        }
+        self.check().map_err(|why| {
+            eprintln!("{why}");
+            exit::USAGE
+        })?;
         let mut sums = Sums::new();
         let live = |seed| {
             let run = |origin: Origin| {
@@ -153,9 +151,15 @@ impl Run {
             .unwrap_or(0))
     }
 
+    /// Whether the arguments go together; why not.
+    fn check(&self) -> Result<(), String> {
+        check_scenario(self.scenario, self.world == World::Third)?;
+        self.origins(self.sweep.from).into_iter().try_for_each(|origin| origin.checked().map(drop))
+    }
+
     /// What a seed stands for.
     fn origins(&self, seed: u64) -> Vec<Origin> {
-        let kinds = self.world.kinds(self.scenario);
+        let kinds = self.world.kinds(self.scenario.unwrap_or_default());
         let nodes = self.nodes.map(|nodes| nodes.of(seed));
         let (calm, chaos) = (self.profile == Profile::Calm, self.chaos);
         // Of both worlds it is meant for the clusters.

@@ -51,7 +51,7 @@ impl Soak {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let from = self.from.unwrap_or(now.as_secs() * STRIDE);
         println!("seeds from {from} on");
-        let kinds = self.world.kinds(Scenario::AtRandom);
+        let kinds = self.world.kinds(Scenario::default());
         let pools: Vec<Shared> = kinds.into_iter().map(|kind| (kind, Mutex::default())).collect();
         let live = |seed: u64| {
             let run = |shared: &Shared| {

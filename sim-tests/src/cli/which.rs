@@ -31,9 +31,9 @@ pub(super) struct Expansion {
     /// Which faults a seed is given
     #[arg(long, value_enum, default_value = "swarm")]
     profile: Profile,
-    /// Which third dies, and how, where a seed is expanded to that
-    #[arg(long, value_enum, default_value = "at-random")]
-    scenario: Scenario,
+    /// Which third dies, and how; with --world third [default: at-random]
+    #[arg(long, value_enum)]
+    scenario: Option<Scenario>,
     /// How many nodes a seed's cluster has at first
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=60))]
     nodes: Option<u16>,
@@ -53,6 +53,7 @@ impl Expansion {
     }
 
     fn find(&self, what: &str) -> Result<Case, String> {
+        check_scenario(self.scenario, self.world == World::Third)?;
         let case = match what.parse() {
             Ok(seed) => self.origin(seed).checked()?.case(),
             Err(_) => super::failures::kept(what)?,
@@ -64,11 +65,19 @@ impl Expansion {
         let kind = match self.world {
             World::Node => Kind::Node,
             World::Cluster => Kind::Cluster,
-            World::Third => Kind::Third(self.scenario),
+            World::Third => Kind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;
         Origin { seed, kind, calm, nodes: self.nodes, chaos: self.chaos }
     }
+}
+
+/// Refuses a scenario where no third dies.
+pub(super) fn check_scenario(scenario: Option<Scenario>, is_third: bool) -> Result<(), String> {
+    if scenario.is_some() && !is_third {
+        return Err("--scenario is for --world third".to_owned());
+    }
+    Ok(())
 }
 
 /// One run.

@@ -26,7 +26,9 @@ use super::ambush::Phases;
 use super::event::Event;
 use crate::chronicle::{Chronicle, Stand, elapsed};
 use crate::coverage::{Phase, Reached};
-use crate::invariants::{BoundsHold, Findings, OneClusterPerSeeds, ViewsArePrefixes};
+use crate::invariants::{
+    BoundsHold, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
+};
 use crate::story::{self, Kind, Lane, Story, machine_at};
 
 /// What was moved between nodes that live.
@@ -72,6 +74,7 @@ struct Watched {
     raft: RaftModel,
     views: ViewsArePrefixes,
     clusters: OneClusterPerSeeds,
+    leaders: OneLeaderPerEpoch,
     placement: PlacementWatch,
     /// The newest view that was shown, who is down by it, and how often that has changed.
     newest: (Arc<View>, BTreeSet<DiskId>, u64),
@@ -105,6 +108,7 @@ impl Watch {
             raft: RaftModel::default(),
             views: ViewsArePrefixes::default(),
             clusters: OneClusterPerSeeds::default(),
+            leaders: OneLeaderPerEpoch::default(),
             placement: PlacementWatch::default(),
             newest: Default::default(),
             moves: Moves::default(),
@@ -560,8 +564,11 @@ impl Trace<Shard> for NodeTrace {
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
         let mut watched = self.watch.lock();
         watched.chronicle.event(effects);
-        let Watched { phases, newest, asked, .. } = &mut *watched;
+        let Watched { phases, newest, asked, leaders, findings, .. } = &mut *watched;
         for effect in effects {
+            if let ShardEffect::Tell { partition, message, .. } = effect {
+                leaders.tells(self.machine, *partition, message, findings);
+            }
             if let ShardEffect::Report(Report::Adjust(wanted)) = effect {
                 let entry = asked.entry(wanted.partition).or_default();
                 if entry.0 < wanted.version {

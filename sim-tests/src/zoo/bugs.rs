@@ -104,7 +104,7 @@ pub(crate) const ZOO: &[Planted] = &[
     cluster(HopsCountedOnce, "R2", "HopBound", &["few-nodes"]),
     twice(SentInHashOrder, "–", "check-determinism", &["few-nodes"]),
     cluster(BreakerNeverCloses, "R6", "GoodputReturns", &["few-nodes"]),
-    cluster(EpochInherited, "P2", "EpochIndexNamesOneEntry", &["few-nodes"]),
+    cluster(EpochInherited, "P2", "OneLeaderPerEpoch", &["few-nodes"]),
     cluster(SessionsByTheWallClock, "C2", "NoOscillation", &["few-nodes", "clock-jump"]),
     cluster(VoteAnsweredEarly, "M1", "OneVotePerTerm", &["few-nodes"]),
     cluster(AppendAnsweredEarly, "M1", "LogMatching", &["few-nodes"]),

@@ -8,12 +8,13 @@ use crate::plan::Draw;
 use crate::shrink::Parts;
 
 /// What befalls a third of the machines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Scenario {
     /// One zone of three dies, and its disks are gone
     ByZone,
     /// Any third dies, and its disks are gone
+    #[default]
     AtRandom,
     /// Any third loses power, and comes back
     Restarts,

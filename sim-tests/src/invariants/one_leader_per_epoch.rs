@@ -1,0 +1,58 @@
+//! OneLeaderPerEpoch: in an epoch of a partition, one machine at most tells others what to hold.
+
+use std::collections::BTreeMap;
+
+use sprawl_core::broker::replica::message::ReplicaMessage;
+use sprawl_core::ids::{Epoch, PartitionId};
+
+use super::Findings;
+
+/// Remembers who has spoken as a leader in each epoch.
+#[derive(Debug, Default)]
+pub(crate) struct OneLeaderPerEpoch {
+    leaders: BTreeMap<(PartitionId, Epoch), usize>,
+}
+
+impl OneLeaderPerEpoch {
+    /// A machine sends something to another replica of a partition.
+    pub(crate) fn tells(
+        &mut self,
+        machine: usize,
+        partition: PartitionId,
+        message: &ReplicaMessage,
+        findings: &Findings,
+    ) {
+        use ReplicaMessage::{Append, Install, Match};
+        let (Match { epoch, .. } | Append { epoch, .. } | Install { epoch, .. }) = message else {
+            return;
+        };
+        let first = *self.leaders.entry((partition, *epoch)).or_insert(machine);
+        if first != machine {
+            let detail =
+                format!("partition {partition}: machines {first} and {machine} lead epoch {epoch}");
+            findings.violated("OneLeaderPerEpoch", detail);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::{HOLDS, P, broken};
+    use super::*;
+
+    #[test]
+    fn whoever_leads_next_does_so_in_another_epoch() {
+        let mut leaders = OneLeaderPerEpoch::default();
+        let mut tells = |machine, partition, message| {
+            broken(|findings| leaders.tells(machine, partition, &message, findings))
+        };
+        let leads = |epoch| ReplicaMessage::Match { epoch, version: 1, round: 1, starts: vec![] };
+        assert_eq!(tells(0, P, leads(Epoch(1))), HOLDS);
+        assert_eq!(tells(1, P, ReplicaMessage::Unmatched { epoch: Epoch(1), round: 1 }), HOLDS);
+        assert_eq!(tells(1, PartitionId(2), leads(Epoch(1))), HOLDS);
+        assert_eq!(tells(1, P, leads(Epoch(2))), HOLDS);
+        // It has not heard yet that it is deposed.
+        assert_eq!(tells(0, P, leads(Epoch(1))), HOLDS);
+        assert_eq!(tells(0, P, leads(Epoch(2))), ["OneLeaderPerEpoch"]);
+    }
+}
