@@ -3,6 +3,7 @@
 
 mod bad_input;
 mod cluster;
+mod compat;
 mod compression;
 mod configuration;
 mod copies;

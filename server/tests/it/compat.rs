@@ -1,0 +1,98 @@
+//! Compatibility with released versions: their stored data still opens, and their interface is
+//! still offered. The recordings are in `server/tests/fixtures`; see the README there.
+
+mod cli;
+mod interface;
+mod openapi;
+mod stored;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use self::stored::Fixture;
+use crate::process::{SPRAWL, command};
+
+/// Returns the entries of the fixtures folder whose names start with `prefix`; at least one.
+fn fixtures(prefix: &str) -> BTreeSet<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let entries = fs::read_dir(folder).expect("the fixtures folder exists");
+    let found: BTreeSet<PathBuf> = entries
+        .map(|entry| entry.expect("the folder is readable"))
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
+        .map(|entry| entry.path())
+        .collect();
+    assert!(!found.is_empty(), "no fixture is named {prefix}*");
+    found
+}
+
+/// Returns a command for `sprawl` or `sprawlctl`: from this build, or from the folder named by
+/// `SPRAWL_TEST_BINARIES`, which is how a release is recorded.
+fn binary(name: &str) -> Command {
+    let path = match std::env::var_os("SPRAWL_TEST_BINARIES") {
+        Some(folder) => Path::new(&folder).join(name),
+        None => Path::new(SPRAWL).with_file_name(name),
+    };
+    command(path.to_str().expect("the path is UTF-8"))
+}
+
+#[test]
+fn stored_data_of_every_format_reopens() {
+    // The peer ports are part of the stored metadata, so test runs on one machine take turns.
+    let lock = std::env::temp_dir().join("sprawl-fixture-ports.lock");
+    let lock = File::open(&lock).or_else(|_| File::create(&lock)).expect("the lock file opens");
+    lock.lock().expect("the lock is acquired");
+
+    for path in fixtures("format-") {
+        let fixture = Fixture::unpack(&path);
+        let mut expected = fixture.expected("reopened");
+        let nodes = fixture.start_cluster();
+        expected.check_and_advance(&nodes[0].address);
+        for node in nodes {
+            assert!(node.stop().success(), "a node failed to shut down");
+        }
+        for node in &fixture.start_cluster() {
+            expected.check_topics(&node.address);
+            expected.check_subscriptions(&node.address);
+            expected.check_producers(&node.address);
+        }
+    }
+}
+
+#[test]
+fn stored_data_of_every_format_restores_from_the_archive() {
+    for path in fixtures("format-") {
+        let fixture = Fixture::unpack(&path);
+        let mut expected = fixture.expected("restored");
+        let node = fixture.restore_on_empty_node();
+        expected.check_and_advance(&node.address);
+        assert!(node.stop().success(), "the node failed to shut down");
+        let node = fixture.start_single_node();
+        expected.check_topics(&node.address);
+        expected.check_subscriptions(&node.address);
+        expected.check_producers(&node.address);
+    }
+}
+
+#[test]
+fn released_interface_is_still_offered() {
+    let read = |path: &PathBuf| fs::read_to_string(path).expect("the list is readable");
+    let lists: Vec<String> = fixtures("interface-").iter().map(read).collect();
+    let released: BTreeSet<&str> = lists.iter().flat_map(|list| list.lines()).collect();
+    assert!(!released.is_empty(), "the recorded interface is empty");
+
+    let mut offered = interface::http_and_metrics();
+    offered.extend(cli::offered(&released));
+    let current = Path::new(env!("CARGO_TARGET_TMPDIR")).join("interface.txt");
+    let text: String = offered.iter().map(|line| format!("{line}\n")).collect();
+    fs::write(&current, text).expect("the current list is written");
+
+    let missing: Vec<&str> = released.into_iter().filter(|line| !offered.contains(*line)).collect();
+    assert!(
+        missing.is_empty(),
+        "released, but no longer offered:\n{}\nthe current list is in {}",
+        missing.join("\n"),
+        current.display()
+    );
+}

@@ -1,0 +1,120 @@
+//! Lists the commands, flags, variables and configuration keys that the binaries accept.
+//!
+//! Each line is verified by running the binary, so hidden aliases count and wording does not. The
+//! help text only suggests lines to try in addition to the released ones. No probe starts a node or
+//! opens a connection.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use super::binary;
+use crate::process::run;
+
+/// Returns the released lines that are still accepted, and the lines that the help text adds.
+pub(super) fn offered(released: &BTreeSet<&str>) -> BTreeSet<String> {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut candidates: BTreeSet<String> = released.iter().map(|line| (*line).to_owned()).collect();
+    suggest(&["sprawl"], &mut candidates);
+    suggest(&["sprawlctl"], &mut candidates);
+    candidates.retain(|line| is_accepted(line, folder.path()));
+    candidates
+}
+
+fn is_accepted(line: &str, folder: &Path) -> bool {
+    let not_utf8 = OsStr::from_bytes(b"\xff");
+    let config = folder.join("config.toml");
+    match line.split(' ').collect::<Vec<_>>()[..] {
+        // Arguments are parsed in order, and `--help` ends the parsing with success. The second one
+        // takes over if a flag consumes the first as its value.
+        ["command", program, ref arguments @ ..] => {
+            run(binary(program).args(arguments).args(["--help", "--help"])).status.success()
+        }
+        // A variable that is read is rejected by name; otherwise the missing file is the error.
+        ["variable", "sprawl", name] => {
+            let missing = folder.join("missing.toml");
+            stderr(binary("sprawl").env(name, not_utf8).arg("--config").arg(missing)).contains(name)
+        }
+        ["variable", "sprawlctl", name] => {
+            let succeeds =
+                |command: &mut Command| run(command.args(["completions", "bash"])).status.success();
+            succeeds(&mut binary("sprawlctl")) && !succeeds(binary("sprawlctl").env(name, not_utf8))
+        }
+        // Values are checked after the file is read, so an unknown key hides the invalid address.
+        ["config-key", key] => {
+            fs::write(&config, format!("{key} = 1\n")).expect("the file is written");
+            let mut command = binary("sprawl");
+            command.arg("--config").arg(config).arg("--bind-addr=not-an-address");
+            stderr(&mut command).contains("not-an-address")
+        }
+        _ => false,
+    }
+}
+
+fn stderr(command: &mut Command) -> String {
+    String::from_utf8_lossy(&run(command).stderr).into_owned()
+}
+
+/// Adds the lines that the short help of a command suggests, and those of its subcommands.
+fn suggest(words: &[&str], lines: &mut BTreeSet<String>) {
+    let output = run(binary(words[0]).args(&words[1..]).arg("-h"));
+    let help = String::from_utf8_lossy(&output.stdout);
+    let prefix = format!("command {}", words.join(" "));
+    lines.insert(prefix.clone());
+    let names = help.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let variables = names.filter(|name| name.contains('_') && *name == name.to_uppercase());
+    lines.extend(variables.map(|name| format!("variable {} {name}", words[0])));
+
+    for (section, entry) in help_entries(&help) {
+        let syntax = entry.split("  ").next().unwrap_or_default();
+        let choices = entry.split_once("[possible values:").and_then(|(_, it)| it.split_once(']'));
+        let values: Vec<&str> = choices.map_or("1", |it| it.0).split(',').map(str::trim).collect();
+        match section {
+            "Commands:" if syntax != "help" => suggest(&[words, &[syntax]].concat(), lines),
+            "Arguments:" => lines.extend(values.iter().map(|value| format!("{prefix} {value}"))),
+            _ => {}
+        }
+        for flag in syntax.split([' ', ',']).filter(|word| word.starts_with('-')) {
+            let mut spellings = vec![flag.to_owned()];
+            if let (["sprawl"], Some(name)) = (words, flag.strip_prefix("--")) {
+                spellings.extend(["-", "--"].map(|dashes| format!("{dashes}{}", camel_case(name))));
+                lines.insert(format!("config-key {}", name.replace('-', "_")));
+            }
+            for flag in spellings {
+                if syntax.contains('<') {
+                    lines.extend(values.iter().map(|value| format!("{prefix} {flag}={value}")));
+                } else {
+                    lines.insert(format!("{prefix} {flag}"));
+                }
+            }
+        }
+    }
+}
+
+/// Splits a help text into its entries, each unwrapped and paired with its section heading.
+fn help_entries(help: &str) -> Vec<(&str, String)> {
+    let (mut section, mut entries) = ("", Vec::<(&str, String)>::new());
+    for line in help.lines().filter(|line| !line.trim().is_empty()) {
+        match (line.len() - line.trim_start().len(), entries.last_mut()) {
+            (0, _) => section = line,
+            (7.., Some((_, entry))) => {
+                let separator = if entry.contains("  ") { " " } else { "  " };
+                *entry = format!("{entry}{separator}{}", line.trim());
+            }
+            _ => entries.push((section, line.trim().to_owned())),
+        }
+    }
+    entries
+}
+
+fn camel_case(flag: &str) -> String {
+    let mut parts = flag.split('-');
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |name, part| {
+        let (initial, rest) = part.split_at(part.len().min(1));
+        name + &initial.to_uppercase() + rest
+    })
+}

@@ -1,0 +1,291 @@
+//! Starts nodes on a stored-data fixture, and compares what they serve with its `expected.json`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::binary;
+use crate::http::request;
+use crate::process::{Node, eventually, free_port, run};
+
+/// An unpacked copy of one `format-*` folder.
+pub(super) struct Fixture {
+    folder: TempDir,
+    recording: Value,
+    /// The peer port of the node that restores the archive.
+    single_port: String,
+}
+
+impl Fixture {
+    pub(super) fn unpack(path: &Path) -> Self {
+        println!("fixture {}", path.display());
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let mut tar = Command::new("tar");
+        let output = run(tar.arg("-xzf").arg(path.join("data.tar.gz")).current_dir(&folder));
+        assert!(output.status.success(), "{output:?}");
+        let text = fs::read(path.join("expected.json")).expect("expected.json exists");
+        let recording = serde_json::from_slice(&text).expect("expected.json is JSON");
+        Self { folder, recording, single_port: free_port() }
+    }
+
+    /// Returns one section of the recording: `reopened` or `restored`.
+    pub(super) fn expected(&self, section: &str) -> Expected {
+        let expected = Expected::deserialize(&self.recording[section]).expect("a valid recording");
+        let Expected { topics, subscriptions, producers } = &expected;
+        assert!(!topics.is_empty() && !subscriptions.is_empty() && !producers.is_empty());
+        expected
+    }
+
+    /// Starts every node of the fixture on its own data directory and peer port.
+    pub(super) fn start_cluster(&self) -> Vec<Node> {
+        let ports = self.recording["nodes"].as_object().expect("a map of nodes");
+        let launch = |(name, port): (&String, &Value)| self.launch(name, &port.to_string());
+        let nodes: Vec<Node> = ports.iter().map(launch).collect();
+        nodes.iter().for_each(Node::ready);
+        let status = get(&nodes[0].address, "/cluster/status");
+        assert_eq!(status["cluster_id"], self.recording["cluster_id"]);
+        let names = list(&status["nodes"]).iter().map(|node| text(&node["node_id"]));
+        let mut names: Vec<&str> = names.collect();
+        names.sort_unstable();
+        assert_eq!(names, ports.keys().collect::<Vec<_>>(), "the members of the cluster");
+        nodes
+    }
+
+    /// Starts a node that shares only the archive with the fixture's cluster.
+    pub(super) fn start_single_node(&self) -> Node {
+        let node = self.launch("single", &self.single_port);
+        node.ready();
+        node
+    }
+
+    /// Starts the single node for the first time, and restores the fixture's topics on it.
+    pub(super) fn restore_on_empty_node(&self) -> Node {
+        let node = self.start_single_node();
+        let cluster = text(&self.recording["cluster_id"]);
+        for action in [["archive", "verify", "--cluster"].as_slice(), &["restore", "--from"]] {
+            let output =
+                run(binary("sprawlctl").args(["-n", &node.address]).args(action).arg(cluster));
+            assert!(output.status.success(), "{action:?}: {output:?}");
+        }
+        node
+    }
+
+    fn launch(&self, name: &str, port: &str) -> Node {
+        let mut command = binary("sprawl");
+        command.current_dir(&self.folder).args(list(&self.recording["flags"]).iter().map(text));
+        command.args(["--data-dir", name, "--bind-port", port, "--http-port", "0"]);
+        Node::launch(command, self.folder.path().join(format!("{name}.log")))
+    }
+}
+
+/// The state that clients must see: at first as recorded, later with the test's own changes.
+#[derive(Deserialize)]
+pub(super) struct Expected {
+    topics: BTreeMap<String, Topic>,
+    subscriptions: BTreeMap<String, Subscription>,
+    producers: Vec<ProducerRetry>,
+}
+
+#[derive(Deserialize)]
+struct Topic {
+    config: Value,
+    partitions: Vec<Value>,
+    /// Ordered by partition and offset.
+    messages: Vec<Value>,
+}
+
+#[derive(Deserialize)]
+struct Subscription {
+    /// The response to `GET /subscriptions/{id}`.
+    state: Value,
+    /// The unacknowledged messages that are due, ordered by topic, partition and offset.
+    delivers: Vec<Value>,
+    /// The number of messages still pending once those are acknowledged.
+    pending_afterwards: u64,
+}
+
+/// A repeat of a producer's latest publish.
+#[derive(Deserialize)]
+struct ProducerRetry {
+    request: Value,
+    response: Value,
+}
+
+impl Expected {
+    /// Compares everything, acknowledges every delivery, then publishes to every topic.
+    pub(super) fn check_and_advance(&mut self, address: &str) {
+        self.check_topics(address);
+        self.check_subscriptions(address);
+        self.check_producers(address);
+        self.consume(address);
+        self.check_subscriptions(address);
+        self.publish(address);
+        self.check_topics(address);
+    }
+
+    /// Compares the configuration, offsets and messages of every topic.
+    pub(super) fn check_topics(&self, address: &str) {
+        let listed = get(address, "/topics");
+        let names = list(&listed["topics"]).iter().map(|topic| text(&topic["name"]));
+        let names: Vec<&str> = names.filter(|name| *name != "_events").collect();
+        assert_eq!(names, self.topics.keys().collect::<Vec<_>>(), "the topics");
+        for (name, topic) in &self.topics {
+            let shown = eventually(&format!("every partition of {name} is served"), || {
+                let shown = get(address, &format!("/topics/{name}"));
+                list(&shown["partitions"]).iter().all(|one| one["serving"] == true).then_some(shown)
+            });
+            assert_fields(&format!("config of {name}"), &topic.config, &shown["config"]);
+            let partitions = list(&shown["partitions"]);
+            assert_each(&format!("partitions of {name}"), &topic.partitions, partitions);
+            let read = partitions.iter().flat_map(|one| read_partition(address, name, one));
+            assert_each(&format!("messages of {name}"), &topic.messages, &read.collect::<Vec<_>>());
+        }
+    }
+
+    /// Compares the settings and the pending count of every subscription.
+    pub(super) fn check_subscriptions(&self, address: &str) {
+        let shown = eventually("every subscription reports its pending count", || {
+            let shown = get(address, "/subscriptions");
+            let is_known = |one: &Value| one["pending"].is_u64();
+            list(&shown["subscriptions"]).iter().all(is_known).then_some(shown)
+        });
+        let states: Vec<Value> = self.subscriptions.values().map(|one| one.state.clone()).collect();
+        assert_each("subscriptions", &states, list(&shown["subscriptions"]));
+    }
+
+    /// Checks that each producer's latest sequence number is still a duplicate.
+    pub(super) fn check_producers(&self, address: &str) {
+        for ProducerRetry { request, response } in &self.producers {
+            let actual = call(address, "POST", "/publish", &request.to_string());
+            assert_fields(&format!("retry of {request}"), response, &actual);
+        }
+    }
+
+    /// Checks that exactly the recorded messages are delivered, and acknowledges them.
+    fn consume(&mut self, address: &str) {
+        for (id, subscription) in &mut self.subscriptions {
+            let mut received: Vec<Value> = Vec::new();
+            let mut pull = |wait: &str| {
+                let path = format!("/subscriptions/{id}/messages?max=1000&wait={wait}");
+                received.extend_from_slice(list(&get(address, &path)["messages"]));
+                received.len()
+            };
+            eventually(&format!("{id} delivers {:?}", subscription.delivers), || {
+                (pull("1s") >= subscription.delivers.len()).then_some(())
+            });
+            // Anything beyond the recorded messages arrives here, or changes the pending count.
+            pull("100ms");
+            received.sort_by_key(position);
+            assert_each(&format!("deliveries of {id}"), &subscription.delivers, &received);
+            for message in &received {
+                let stored = &self.topics[text(&message["topic"])].messages;
+                let stored = stored.iter().find(|one| position(one) == position(message));
+                assert_fields(&format!("delivery of {id}"), stored.expect("it is stored"), message);
+            }
+            let tokens: Vec<&Value> = received.iter().map(|one| &one["ack_token"]).collect();
+            let body = json!({ "tokens": tokens }).to_string();
+            let response = call(address, "POST", &format!("/subscriptions/{id}/ack"), &body);
+            assert_eq!(response["acked"], tokens.len(), "{id}: {response}");
+            subscription.state["pending"] = subscription.pending_afterwards.into();
+        }
+    }
+
+    /// Publishes once more with the key of each partition's last message. The key must map to the
+    /// same partition, and the offsets must continue.
+    fn publish(&mut self, address: &str) {
+        for (name, topic) in self.topics.iter_mut().filter(|(name, _)| !name.starts_with('_')) {
+            for partition in &mut topic.partitions {
+                let (index, offset) = (&partition["partition"], &partition["end_offset"]);
+                let last = topic.messages.iter().rfind(|one| one["partition"] == *index);
+                let key = &last.expect("every partition has a message")["key"];
+                let id = format!("upgraded-{index}");
+                let mut message = json!({"topic": name, "id": id, "key": key, "payload": "new"});
+                let response = call(address, "POST", "/publish", &message.to_string());
+                let stored = json!({"partition": index, "offset": offset, "duplicate": false});
+                assert_fields(&format!("publish of {message}"), &stored, &response);
+                (message["partition"], message["offset"]) = (index.clone(), offset.clone());
+                topic.messages.push(message);
+                increment(&mut partition["end_offset"]);
+                increment(&mut partition["message_count"]);
+                for Subscription { state, .. } in self.subscriptions.values_mut() {
+                    if list(&state["matched"]).contains(&json!(name)) {
+                        increment(&mut state["pending"]);
+                    }
+                }
+            }
+            topic.messages.sort_by_key(position);
+        }
+    }
+}
+
+fn read_partition(address: &str, topic: &str, partition: &Value) -> Vec<Value> {
+    let path = format!("/topics/{topic}/messages?partition={}", partition["partition"]);
+    let (mut messages, mut offset) = (Vec::new(), number(&partition["start_offset"]));
+    while offset < number(&partition["end_offset"]) {
+        let page = get(address, &format!("{path}&offset={offset}&max=1000"));
+        assert!(number(&page["next_offset"]) > offset, "{path} is stuck at {offset}: {page}");
+        messages.extend_from_slice(list(&page["messages"]));
+        offset = number(&page["next_offset"]);
+    }
+    messages
+}
+
+/// Asserts that every expected field is present and equal. Further fields are allowed, but only at
+/// the top level: headers and filters must match exactly.
+#[track_caller]
+fn assert_fields(what: &str, expected: &Value, actual: &Value) {
+    for (field, value) in expected.as_object().expect("an object") {
+        assert_eq!(actual.get(field), Some(value), "{what}: field {field} of {actual}");
+    }
+}
+
+#[track_caller]
+fn assert_each(what: &str, expected: &[Value], actual: &[Value]) {
+    for (expected, actual) in expected.iter().zip(actual) {
+        assert_fields(what, expected, actual);
+    }
+    assert_eq!(actual.len(), expected.len(), "{what}: {}", json!(actual));
+}
+
+/// Sends a request that must succeed. Retries on 503, which leader changes after a start cause.
+#[track_caller]
+fn call(address: &str, method: &str, path: &str, body: &str) -> Value {
+    let reply = eventually(&format!("{method} {path} returns something other than 503"), || {
+        Some(request(address, method, path, body)).filter(|reply| reply.status != 503)
+    });
+    assert_eq!(reply.status, 200, "{method} {path}: {}", reply.json());
+    reply.json()
+}
+
+#[track_caller]
+fn get(address: &str, path: &str) -> Value {
+    call(address, "GET", path, "")
+}
+
+fn position(message: &Value) -> (String, u64, u64) {
+    (text(&message["topic"]).to_owned(), number(&message["partition"]), number(&message["offset"]))
+}
+
+fn increment(count: &mut Value) {
+    *count = (number(count) + 1).into();
+}
+
+#[track_caller]
+fn list(value: &Value) -> &[Value] {
+    value.as_array().expect("an array")
+}
+
+#[track_caller]
+fn text(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}
+
+#[track_caller]
+fn number(value: &Value) -> u64 {
+    value.as_u64().expect("a number")
+}
