@@ -1,19 +1,16 @@
-# make run    builds and starts a node
-# make test   runs every test, the simulation among them
-# make lint   what must hold before a change is taken, short of the tests
-# make openapi  holds a node against its own /openapi.json, with schemathesis
-# make fuzz   looks for bytes that break a parser, FUZZ_SECONDS (60) for each
-# make help   says this
+# make run       builds and starts a development node: make run ARGS="--http-port 9071"
+# make release   builds optimized binaries into target/release
+# make test      runs the fast tier, as CI does; one area: make test AREA=core/replication
+# make test-all  runs the fast tier and the long suites
+# make lint      checks formatting and lints
+# make openapi   checks a node against its own /openapi.json, with schemathesis
+# make fuzz      looks for bytes that break a parser, FUZZ_SECONDS (60) for each
 #
-# Each checks first for what the build needs and installs what is missing, saying so (.ci/need).
-# How long the parts of the tests may take, and how much they must do, stands in .ci/test and can
-# be set on the command line: make test SIM_SEEDS=200
+# Each target first installs what the build needs (.ci/need). The variables at the top of .ci/test
+# and .ci/test-all can be set on the command line: make test CLUSTER_SEEDS=1000
 
-.PHONY: help run test lint openapi fuzz
+.PHONY: help run release test test-all lint openapi fuzz
 .DEFAULT_GOAL := help
-
-# Flags for the node: make run ARGS="--http-port 9071"
-ARGS ?=
 
 help:
 	@sed -n 's/^# \{0,1\}//p;/^$$/q' Makefile
@@ -21,15 +18,27 @@ help:
 # The whole workspace is built, so that what `make test` compiled is used again.
 run:
 	@.ci/need
+	@.ci/cargo build --workspace
+	@exec target/debug/sprawl $(ARGS)
+
+release:
+	@.ci/need
 	@cargo build --release --workspace
-	@exec target/release/sprawl $(ARGS)
 
 test:
-	@.ci/need
+ifdef AREA
+	@.ci/need cargo-nextest
+	@.ci/area '$(AREA)'
+else
+	@.ci/need cargo-nextest curl python-schemathesis
 	@.ci/test
+endif
+
+test-all: test
+	@.ci/test-all
 
 lint:
-	@.ci/need
+	@.ci/need shellcheck python-ruff
 	@.ci/lint
 
 openapi:
@@ -39,10 +48,3 @@ openapi:
 fuzz:
 	@.ci/need
 	@.ci/fuzz
-
-# Variables given to make are seen by the scripts.
-export SIM_SEEDS SIM_BUDGET SIM_SEEDS_MIN GOSSIP_SEEDS GOSSIP_BUDGET
-export CLUSTER_SEEDS CLUSTER_BUDGET CLUSTER_SEEDS_MIN
-export DETERMINISM_SEEDS NEW_SEEDS
-export ZOO_BUDGET TEST_LOG
-export FUZZ_SECONDS FUZZ_TARGETS OPENAPI_EXAMPLES OPENAPI_SEED OPENAPI_NODE

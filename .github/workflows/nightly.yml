@@ -10,7 +10,8 @@ permissions:
 
 jobs:
   simulation:
-    # Seeds that nobody has run, for hours; then what is too long for each push: each planted bug
+    # `make test-all`; seeds that nobody has run, for hours;
+    # then what is too long for each push: each planted bug
     # from many starts, the table of faults and phases, and two profiles that must give one history;
     # and the tiers at full size, with MinIO.
     runs-on: ubuntu-24.04
@@ -18,13 +19,16 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [soak, zoo, coverage, determinism, drill]
+        part: [all, soak, zoo, coverage, determinism, drill]
     steps:
       - uses: actions/checkout@v4
       - name: Rust
         run: |
           rustup toolchain install stable --profile minimal -c clippy -c rustfmt -c llvm-tools
           rustup default stable
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
       - run: .ci/need
       - name: MinIO
         if: matrix.part == 'drill'

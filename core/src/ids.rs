@@ -270,6 +270,11 @@ name! {
     ProducerId
 }
 
+name! {
+    /// The name of a setting, under the same rules as a topic name.
+    SettingName
+}
+
 /// The number of a message among those of its producer; they rise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sequence {

@@ -8,6 +8,7 @@
 pub mod broker;
 pub mod cluster;
 pub mod ids;
+pub mod level;
 pub mod machine;
 pub mod node;
 pub mod wire;

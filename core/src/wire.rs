@@ -67,7 +67,7 @@ pub fn length<T: Serialize>(value: &T) -> usize {
 ///
 /// As [`encode`].
 pub fn encode_behind<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
-    put::<FRAME_BYTES_MAX>(value, bytes);
+    put::<FRAME_BYTES_MAX>(FORMAT, value, bytes);
 }
 
 /// Encodes a state, as a frame of up to [`STATE_BYTES_MAX`] bytes.
@@ -76,14 +76,19 @@ pub fn encode_behind<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
 ///
 /// When it exceeds them.
 pub fn encode_state<T: Serialize>(state: &T) -> Vec<u8> {
+    encode_state_as(FORMAT, state)
+}
+
+/// Encodes a state under a format number of its own.
+pub(crate) fn encode_state_as<T: Serialize>(format: u8, state: &T) -> Vec<u8> {
     let mut frame = Vec::new();
-    put::<STATE_BYTES_MAX>(state, &mut frame);
+    put::<STATE_BYTES_MAX>(format, state, &mut frame);
     frame
 }
 
-fn put<const BYTES_MAX: usize>(value: &impl Serialize, bytes: &mut impl BufMut) {
+fn put<const BYTES_MAX: usize>(format: u8, value: &impl Serialize, bytes: &mut impl BufMut) {
     let mut behind = bytes.writer();
-    behind.get_mut().put_u8(FORMAT);
+    behind.get_mut().put_u8(format);
     let config = config::<BYTES_MAX>();
     let length = match bincode::serde::encode_into_std_write(value, &mut behind, config) {
         Ok(length) => 1 + length,
@@ -99,7 +104,7 @@ fn put<const BYTES_MAX: usize>(value: &impl Serialize, bytes: &mut impl BufMut) 
 ///
 /// [`BadFrame`] says what is wrong; it never panics, whatever the bytes.
 pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
-    take::<FRAME_BYTES_MAX, T>(frame)
+    take::<FRAME_BYTES_MAX, T>(FORMAT, frame)
 }
 
 /// Decodes a state.
@@ -108,12 +113,23 @@ pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
 ///
 /// As [`decode`].
 pub fn decode_state<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
-    take::<STATE_BYTES_MAX, T>(frame)
+    decode_state_as(FORMAT, frame)
 }
 
-fn take<const BYTES_MAX: usize, T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
+/// Decodes a state that has a format number of its own.
+pub(crate) fn decode_state_as<T: DeserializeOwned>(
+    format: u8,
+    frame: &[u8],
+) -> Result<T, BadFrame> {
+    take::<STATE_BYTES_MAX, T>(format, frame)
+}
+
+fn take<const BYTES_MAX: usize, T: DeserializeOwned>(
+    expected: u8,
+    frame: &[u8],
+) -> Result<T, BadFrame> {
     let (&format, body) = frame.split_first().ok_or(BadFrame::Empty)?;
-    if format != FORMAT {
+    if format != expected {
         return Err(BadFrame::Format(format));
     }
     if frame.len() > BYTES_MAX {

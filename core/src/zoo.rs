@@ -212,6 +212,10 @@ pub enum Bug {
     SilenceGrantsVote,
     /// A voter that is not reached counts as one that has stored the entries.
     SilenceTakesEntries,
+    /// Metadata snapshots use the newest format although older nodes cannot read it.
+    SnapshotAheadOfLevel,
+    /// The data directory keeps its old format number when it first stores a newer form.
+    DirectoryFormatNotRaised,
 }
 
 #[cfg(zoo)]

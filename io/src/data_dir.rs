@@ -10,8 +10,12 @@ use crate::storage::Files;
 
 #[cfg(not(madsim))]
 mod folder;
+mod format;
+
 #[cfg(not(madsim))]
 pub use folder::{DataDir, DirError};
+pub(crate) use format::Directory;
+pub use format::{format_of, format_of_level};
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";
@@ -19,8 +23,10 @@ pub const IDENTITY_FILE: &str = "identity";
 /// for good that it is not the node: with each start its boot number grows, and would one day pass
 /// the registered one, with data that are older all the same.
 pub const REFUSED_FILE: &str = "refused";
-/// The format of data directories that this build writes and reads.
-pub const FORMAT: u32 = 1;
+/// The newest format of data directories. This build opens every format from 1 up to it.
+pub const FORMAT: u32 = 2;
+/// The format of a directory that holds only forms of the base level.
+const FIRST_FORMAT: u32 = 1;
 
 /// A node: its disk, this run of it, and its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +64,7 @@ pub enum IdentityError {
     )]
     Missing,
     /// A newer version of the program wrote the directory.
-    #[error("the directory has format {0}; this version reads format {FORMAT}: upgrade it")]
+    #[error("the directory has format {0}; this version reads formats up to {FORMAT}: upgrade it")]
     Newer(u32),
     /// The directory belongs to a node of another name.
     #[error("the directory belongs to node '{found}', not to '{given}'")]
@@ -91,15 +97,24 @@ pub async fn enter<F: Files>(
     name: &Name,
     fresh: u128,
 ) -> Result<Identity, IdentityError> {
+    Ok(next_boot(files, name, fresh).await?.0)
+}
+
+/// Does the work of [`enter`], and also returns the directory's format.
+async fn next_boot<F: Files>(
+    files: &F,
+    name: &Name,
+    fresh: u128,
+) -> Result<(Identity, u32), IdentityError> {
     if let Some(why) = files.read(REFUSED_FILE).await? {
         return Err(IdentityError::Refused(String::from_utf8_lossy(&why).into_owned()));
     }
-    let mut identity = match files.read(IDENTITY_FILE).await? {
+    let (mut identity, format) = match files.read(IDENTITY_FILE).await? {
         Some(content) => parse(&content)?,
         None if files.holds_data().await? => return Err(IdentityError::Missing),
         None => {
             let (Name::Given(name) | Name::Default(name)) = name;
-            born(name, fresh)
+            (born(name, fresh), FIRST_FORMAT)
         }
     };
     if let Name::Given(given) = name
@@ -109,15 +124,8 @@ pub async fn enter<F: Files>(
         return Err(IdentityError::OtherNode { found, given });
     }
     identity.boot = identity.boot.next();
-    files.replace(IDENTITY_FILE, render(&identity, false).as_bytes()).await?;
-    Ok(identity)
-}
-
-/// Notes that the run has ended in order: all that it was given is durable.
-pub(crate) async fn leave<F: Files>(files: &F, identity: &Identity) {
-    if let Err(error) = files.replace(IDENTITY_FILE, render(identity, true).as_bytes()).await {
-        tracing::warn!(%error, "it is not noted that the node has ended in order");
-    }
+    files.replace(IDENTITY_FILE, render(&identity, format, false).as_bytes()).await?;
+    Ok((identity, format))
 }
 
 /// The identity of a directory that has none. It is of the disk and never of the name: who comes
@@ -138,17 +146,17 @@ pub(crate) async fn fence<F: Files>(files: &F, why: &str) {
     }
 }
 
-fn render(identity: &Identity, ended: bool) -> String {
+fn render(identity: &Identity, format: u32, ended: bool) -> String {
     let Identity { disk, boot, name, .. } = identity;
     let (name, ended) = (name.escape_default(), if ended { "in order" } else { "no" });
     let body = format!(
-        "format = {FORMAT}\ndisk = {disk}\nboot = {boot}\nname = {name}\nended = {ended}\n"
+        "format = {format}\ndisk = {disk}\nboot = {boot}\nname = {name}\nended = {ended}\n"
     );
     let checksum = crc32c::crc32c(body.as_bytes());
     format!("{body}checksum = {checksum:08x}\n")
 }
 
-fn parse(content: &[u8]) -> Result<Identity, IdentityError> {
+fn parse(content: &[u8]) -> Result<(Identity, u32), IdentityError> {
     let damaged = |why: &str| IdentityError::Damaged(why.to_owned());
     let text = std::str::from_utf8(content).map_err(|_| damaged("it is not text"))?;
     let (body, checksum) = text.rsplit_once("checksum = ").ok_or(damaged("no checksum"))?;
@@ -161,7 +169,7 @@ fn parse(content: &[u8]) -> Result<Identity, IdentityError> {
         found.ok_or_else(|| IdentityError::Damaged(format!("it has no {key}")))
     };
     let format = field("format")?.parse().map_err(|_| damaged("its format is no number"))?;
-    if format != FORMAT {
+    if !(FIRST_FORMAT..=FORMAT).contains(&format) {
         return Err(IdentityError::Newer(format));
     }
     let disk = field("disk")?.parse().map_err(|_| damaged("its disk is no identity"))?;
@@ -175,7 +183,7 @@ fn parse(content: &[u8]) -> Result<Identity, IdentityError> {
         "no" => false,
         _ => return Err(damaged("how its last run ended is neither 'in order' nor 'no'")),
     };
-    Ok(Identity { disk, boot: Boot(boot), name, clean })
+    Ok((Identity { disk, boot: Boot(boot), name, clean }, format))
 }
 
 /// Reads back what `escape_default` wrote.
@@ -213,16 +221,16 @@ mod tests {
     #[test]
     fn an_identity_comes_back_as_it_was() {
         for name in ["127.0.0.1:7946", "a = b", "tab\tquote'\"\\ ünï\n\u{1f980}", ""] {
-            for clean in [true, false] {
-                let parsed = parse(render(&identity(name), clean).as_bytes());
-                assert_eq!(parsed.ok(), Some(Identity { clean, ..identity(name) }));
+            for (clean, format) in [(true, FIRST_FORMAT), (false, FORMAT)] {
+                let parsed = parse(render(&identity(name), format, clean).as_bytes());
+                assert_eq!(parsed.ok(), Some((Identity { clean, ..identity(name) }, format)));
             }
         }
     }
 
     #[test]
     fn each_changed_byte_is_noticed() {
-        let good = render(&identity("node"), true).into_bytes();
+        let good = render(&identity("node"), FORMAT, true).into_bytes();
         for at in 0..good.len() - 1 {
             let mut bad = good.clone();
             bad[at] ^= 1;
@@ -236,7 +244,7 @@ mod tests {
     #[test]
     fn a_boot_that_no_node_reaches_is_damage() {
         for boot in [NUMBER_MAX, u64::MAX] {
-            let rendered = render(&Identity { boot: Boot(boot), ..identity("node") }, true);
+            let rendered = render(&Identity { boot: Boot(boot), ..identity("node") }, FORMAT, true);
             let parsed = parse(rendered.as_bytes());
             assert!(matches!(parsed, Err(IdentityError::Damaged(_))), "{parsed:?}");
         }
@@ -244,9 +252,9 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_named() {
-        let body = "format = 2\n";
+        let body = "format = 99\n";
         let checksum = crc32c::crc32c(body.as_bytes());
         let newer = parse(format!("{body}checksum = {checksum:08x}\n").as_bytes());
-        assert!(matches!(newer, Err(IdentityError::Newer(2))), "{newer:?}");
+        assert!(matches!(newer, Err(IdentityError::Newer(99))), "{newer:?}");
     }
 }

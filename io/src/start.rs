@@ -31,7 +31,7 @@ use crate::archive::{Archive, Archivist, Copier};
 use crate::census::Census;
 use crate::clock::Clock;
 use crate::contacts;
-use crate::data_dir::{Identity, IdentityError, Name};
+use crate::data_dir::{Directory, Identity, IdentityError, Name};
 use crate::driver::data::Arriving;
 use crate::driver::{ControlLoop, DataLoop, ShardLoop, control, shard};
 use crate::handle::{Ended, INBOX_REQUESTS_MAX, NodeHandle, Shards};
@@ -177,8 +177,8 @@ where
     }
     let origin = clock.now();
     let (fresh, cluster) = identities(&options.entropy);
-    let identity = crate::data_dir::enter(disk.files(), &options.name, fresh).await?;
-    let storage = disk.open().await?;
+    let directory = Arc::new(Directory::enter(disk, &options.name, fresh).await?);
+    let storage = directory.disk.open().await?;
     let stored = Stored::load(&storage).await?;
     let applied = stored.applied()?;
     let view = applied.view.clone();
@@ -188,11 +188,11 @@ where
     check_seeds(&options.cluster.lost_seeds, known)?;
 
     let stop = Signal::new(None);
-    let (writer, syncer, to_writer) = Writer::new(storage.clone(), stop.clone());
+    let (writer, syncer, to_writer) = Writer::new(storage.clone(), directory.clone(), &stop);
     let (finished, closed) = oneshot::channel();
     spawn("sprawl-syncer".to_owned(), &stop, syncer.run())?;
     spawn("sprawl-writer".to_owned(), &stop, writer.run(finished))?;
-    let said = registration(&identity, &options);
+    let said = registration(&directory.identity, &options);
     let (network, mut inbound) = Peers::start(sockets, peers(&said, known, &options));
     let search = Search {
         said: said.clone(),
@@ -205,7 +205,7 @@ where
     let hands = (clock.clone(), to_writer.clone(), Observed::new(trace.raft()));
     let (member, group) = Member::new(stored, applied, search, reached, hands, stop.clone())?;
     spawn("sprawl-raft".to_owned(), &stop, member.run())?;
-    let others = contacts::read(disk.files()).await;
+    let others = contacts::read(directory.disk.files()).await;
     let hands = (clock.clone(), trace.clone(), network.clone());
     let seed = membership::seed(&said, known, others, &view, &options)?;
     let is_known = view.nodes.contains_key(&said.disk);
@@ -227,13 +227,13 @@ where
     let (asked, stopping) = mpsc::channel(1);
     let ended = Signal::new(None);
     let watched = ended.follow();
-    let handle = ends.run(identity.clone(), seed, lanes, replicas, &options, (asked, watched))?;
+    let identity = directory.identity.clone();
+    let handle = ends.run(identity, seed, lanes, replicas, &options, (asked, watched))?;
     let (membership, writer) = (handle.membership.clone(), to_writer);
     let fenced = network.fenced();
     let closing = move || network.close();
     let watch = Watch { membership, stopping, closed, farewell, fenced, registered };
-    let keeper =
-        Keeper { disk, identity, watch, writer, stop: stop.clone(), ended, fence, closing };
+    let keeper = Keeper { directory, watch, writer, stop: stop.clone(), ended, fence, closing };
     spawn("sprawl-keeper".to_owned(), &stop, keeper.run())?;
     Ok(handle)
 }
@@ -518,8 +518,7 @@ struct Watch {
 
 /// Keeps the directory locked until the node has ended, and ends it when asked.
 struct Keeper<D, F> {
-    disk: D,
-    identity: Identity,
+    directory: Arc<Directory<D>>,
     watch: Watch,
     writer: WriterHandle,
     stop: Signal<Option<Ended>>,
@@ -548,7 +547,7 @@ impl<D: Disk, F: FnOnce()> Keeper<D, F> {
                 self.fence.set(Some(why.clone()));
                 self.stop.set_where(Option::is_none, Some(Ended::Halted(why)));
             }
-            never = contacts::keep(self.disk.files(), membership) => match never {},
+            never = contacts::keep(self.directory.disk.files(), membership) => match never {},
         }
         // An error is the signal: the loop of gossip has ended.
         let _ = farewell.await;
@@ -557,14 +556,14 @@ impl<D: Disk, F: FnOnce()> Keeper<D, F> {
         // An error is the signal: the writer has closed the database and dropped its end.
         let _ = closed.await;
         if let Some(why) = self.fence.follow().get() {
-            crate::data_dir::fence(self.disk.files(), &why).await;
+            crate::data_dir::fence(self.directory.disk.files(), &why).await;
         }
         // What a run before has lost is told to the cluster by the one that registers.
-        let is_told = self.identity.clean || registered.get();
+        let is_told = self.directory.identity.clean || registered.get();
         if stopped.get() == Some(Ended::Shutdown) && is_told {
-            crate::data_dir::leave(self.disk.files(), &self.identity).await;
+            self.directory.leave().await;
         }
-        drop(self.disk);
+        drop(self.directory);
         // A disk that failed on the way down is the reason, whoever asked for the end.
         self.ended.set(stopped.get());
     }

@@ -7,9 +7,11 @@
 
 mod queue;
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::level::Versioned as _;
 use sprawl_core::machine::DiskSpace;
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -17,10 +19,11 @@ use tokio::time::Instant;
 
 pub(crate) use self::queue::Job;
 use self::queue::{Queue, Waiting};
+use crate::data_dir::Directory;
 use crate::handle::Ended;
 use crate::reclaim::Reclaimer;
 use crate::signal::{Follower, Signal};
-use crate::storage::{CommitError, Reclaim, Storage, Usage};
+use crate::storage::{Batch, CommitError, Disk, Reclaim, Storage, Usage};
 
 /// How many batches are written and not synced at most.
 const WRITTEN_MAX: usize = 4;
@@ -63,8 +66,9 @@ impl WriterHandle {
 }
 
 /// The one who writes.
-pub(crate) struct Writer<S> {
-    storage: S,
+pub(crate) struct Writer<D: Disk> {
+    storage: D::Storage,
+    directory: Arc<Directory<D>>,
     jobs: mpsc::Receiver<Job>,
     awaited: Arc<Notify>,
     queue: Queue,
@@ -114,9 +118,13 @@ fn fail(stop: &Signal<Option<Ended>>, reason: String) {
     stop.set(Some(Ended::DiskFailed(reason)));
 }
 
-impl<S: Storage> Writer<S> {
+impl<D: Disk> Writer<D> {
     /// A writer, its syncer, and how to reach them. They tell `stop` when the disk fails.
-    pub(crate) fn new(storage: S, stop: Signal<Option<Ended>>) -> (Self, Syncer<S>, WriterHandle) {
+    pub(crate) fn new(
+        storage: D::Storage,
+        directory: Arc<Directory<D>>,
+        stop: &Signal<Option<Ended>>,
+    ) -> (Self, Syncer<D::Storage>, WriterHandle) {
         let (jobs, received) = mpsc::channel(QUEUE_JOBS_MAX);
         let (written, to_sync) = mpsc::channel(WRITTEN_MAX);
         let (ended, synced) = oneshot::channel();
@@ -135,6 +143,7 @@ impl<S: Storage> Writer<S> {
         };
         let writer = Self {
             storage,
+            directory,
             jobs: received,
             awaited,
             queue: Queue::default(),
@@ -142,7 +151,7 @@ impl<S: Storage> Writer<S> {
             written,
             synced,
             space,
-            stop,
+            stop: stop.clone(),
             is_full: false,
             next_look,
             is_new: true,
@@ -163,6 +172,8 @@ impl<S: Storage> Writer<S> {
             }
             Err(reason) => fail(&self.stop, reason),
         }
+        // The directory stays locked until its last handle is dropped.
+        drop(self.directory);
         drop(finished);
     }
 
@@ -221,7 +232,7 @@ impl<S: Storage> Writer<S> {
         if planted(Bug::NoSync) {
             job.done.drain(..).for_each(|tell| tell());
         }
-        match self.storage.write(&job.batch).await {
+        match self.store(&job.batch).await {
             Ok(()) => {
                 let is_freed = job.makes_room() && self.is_full;
                 // The syncer is gone only when it has failed, and has said so: the next write fails
@@ -239,6 +250,15 @@ impl<S: Storage> Writer<S> {
                 Ok(())
             }
             Err(CommitError::Failed(reason)) => Err(reason),
+        }
+    }
+
+    /// Writes a batch, after raising the directory format if the batch holds a newer form.
+    async fn store(&mut self, batch: &Batch) -> Result<(), CommitError> {
+        match self.directory.allow(|| batch.level()).await {
+            Ok(()) => self.storage.write(batch).await,
+            Err(error) if error.kind() == ErrorKind::StorageFull => Err(CommitError::NoSpace),
+            Err(error) => Err(CommitError::Failed(format!("the identity file: {error}"))),
         }
     }
 

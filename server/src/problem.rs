@@ -240,11 +240,12 @@ impl From<Refused> for Problem {
             | Refused::PartitionsFixed(..)
             | Refused::TopicExists(_)
             | Refused::LastNode
+            | Refused::FeatureLevel { .. }
             | Refused::Changed(_)
             | Refused::OffsetMoved { .. }
             | Refused::NumberPassed { .. } => Kind::Conflict,
             Refused::PayloadTooLarge(..) | Refused::TooLargeToForward => Kind::TooLarge,
-            Refused::ExpiresBeforeDue => Kind::Impossible,
+            Refused::ExpiresBeforeDue | Refused::Settings(_) => Kind::Impossible,
             Refused::OverShare { .. } => Kind::OverShare,
             Refused::Overloaded(_) | Refused::Busy { .. } => Kind::Overloaded,
             Refused::NotReady | Refused::Frozen | Refused::Unread(_) => Kind::NotReady,

@@ -16,7 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::replica::{Record, Recovery, Replica};
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::level::{BASE_LEVEL, Versioned as _};
 use sprawl_core::machine::{Store, Unreadable, WallTime};
+use sprawl_io::data_dir::IDENTITY_FILE;
 use sprawl_io::storage::{
     Batch, Cell, CommitError, Disk, Files, MetadataWrite, OpenError, Progress, ReadError,
     ReadRange, Reclaim, Storage, Usage,
@@ -25,7 +27,7 @@ use sprawl_io::storage::{
 pub(crate) use atlas::Atlas;
 pub(crate) use faults::Harm;
 
-use crate::invariants::Findings;
+use crate::invariants::{FeatureLevels, Findings, check_directory_format};
 use crate::plan::{DiskPace, Draw};
 
 /// The index that stands for a partition's state.
@@ -218,6 +220,19 @@ impl SimDisk {
 }
 
 impl State {
+    /// Checks that forms up to `level` may be written to this disk.
+    fn check_level(&self, level: u32) {
+        if level == BASE_LEVEL {
+            return;
+        }
+        if self.is_one_of_many {
+            FeatureLevels::on_cluster_write(level, &self.findings);
+        }
+        if let Some(identity) = self.platters.files.get(IDENTITY_FILE) {
+            check_directory_format(level, identity, &self.findings);
+        }
+    }
+
     /// How many bytes of entries it holds, and has room for, where there is a bound.
     fn usage(&self) -> Option<(usize, usize)> {
         self.bound.map(|bound| (self.platters.log_bytes(), bound))
@@ -247,6 +262,7 @@ impl Storage for SimStorage {
         if !is_small && (state.full || state.usage().is_some_and(|(used, bound)| used >= bound)) {
             return Err(CommitError::NoSpace);
         }
+        state.check_level(batch.level());
         state.written(batch);
         state.platters.unsynced.push_back(batch.clone());
         Ok(())

@@ -8,6 +8,7 @@ use super::metadata::Registration;
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, PartitionId, SubscriptionId,
 };
+use crate::level::{BASE_LEVEL, Versioned};
 use crate::machine::WallTime;
 
 /// A message between control machines. Any of them may be lost, doubled, or come late: whoever
@@ -51,6 +52,24 @@ pub enum ControlMessage {
     Farewell,
     /// To the controller: what nodes have to do is to be evened out now.
     Rebalance,
+}
+
+impl Versioned for ControlMessage {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Heartbeat(..)
+            | Self::HeartbeatAnswer(..)
+            | Self::Join { .. }
+            | Self::AskLogEnds(..)
+            | Self::LogEnds(..)
+            | Self::Complaint(..)
+            | Self::JoinAnswer { .. }
+            | Self::AskBegun(..)
+            | Self::Begun(..)
+            | Self::Farewell
+            | Self::Rebalance => BASE_LEVEL,
+        }
+    }
 }
 
 /// Partitions of a subscription, at most [`BEGUN_MAX`].

@@ -8,7 +8,7 @@ use crate::cluster::consensus::{RaftChange, RaftStatus};
 use crate::cluster::message::{
     AskLogEnds, Complaint, ControlMessage, JoinRefused, Joined, LogEnds,
 };
-use crate::cluster::metadata::{Adjustment, Change, Leaving, RestoredTopic, View};
+use crate::cluster::metadata::{Adjustment, Change, Leaving, RestoredTopic, SettingUpdate, View};
 use crate::cluster::origin::{Origin, StoreMark};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{DeliveryAsked, StartFrom};
@@ -216,6 +216,8 @@ pub enum ControlRequest {
     Farewell,
     /// Say how the control plane stands, as this node sees it.
     Status,
+    /// Write or remove settings, all or none.
+    Set(Vec<SettingUpdate>),
 }
 
 /// What became of a [`ControlRequest`].

@@ -41,6 +41,7 @@ use crate::ids::{
     Boot, ClusterId, DiskId, EntryIndex, Epoch, Offset, PartitionId, ReadId, RequestId,
 };
 use crate::ids::{MessageId, ShardId, SubscriptionId, TopicName};
+use crate::level::{BASE_LEVEL, Versioned};
 
 /// A pure state machine: no clock, no entropy, no socket, no failure.
 pub trait Machine {
@@ -334,6 +335,12 @@ impl Store {
     pub fn makes_room(&self) -> bool {
         let cuts = self.cut.is_some() && self.checkpoint.is_some() && self.records.is_empty();
         cuts || self.replaces_all()
+    }
+}
+
+impl Versioned for Store {
+    fn level(&self) -> u32 {
+        self.records.level().max(self.checkpoint.as_ref().map_or(BASE_LEVEL, Checkpoint::level))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Unreadable;
+use crate::cluster::metadata::SettingsError;
 use crate::ids::{DiskId, MessageId, Offset, SubscriptionId, TopicName};
 
 /// Why something did not happen, and will not. Nothing was stored.
@@ -99,4 +100,18 @@ pub enum Refused {
     /// A stored entry is damaged and there is no other copy.
     #[error("stored data is damaged: {0}")]
     Damaged(Unreadable),
+    /// The operation needs a feature level that some node does not support yet.
+    #[error(
+        "this needs feature level {needed}, and the cluster is at level {current}; upgrade every \
+         node, and decommission those that are gone for good"
+    )]
+    FeatureLevel {
+        /// The level that the operation needs.
+        needed: u32,
+        /// The cluster's level.
+        current: u32,
+    },
+    /// A change of settings is invalid.
+    #[error(transparent)]
+    Settings(SettingsError),
 }

@@ -1,5 +1,7 @@
 //! The stored forms, byte for byte: a change here is a new format version, never an accident.
 
+mod peer_requests;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,8 +12,8 @@ use sprawl_core::broker::replica::{
     Attempt, BadEntry, Body, Draft, Envelope, Header, Note, Record, Segment, Timing,
 };
 use sprawl_core::cluster::metadata::{
-    Addition, Adjustment, Change, Leaving, Registration, RestoredTopic, Ruling, Standing,
-    Subscriber,
+    Addition, Adjustment, Change, Leaving, Registration, RestoredTopic, Ruling, SettingKey,
+    SettingScope, SettingValue, Standing, Subscriber, View,
 };
 use sprawl_core::cluster::origin::{Home, Origin, StoreMark};
 use sprawl_core::cluster::subscription::{Delivery, Filter, StartFrom, Test};
@@ -52,18 +54,7 @@ impl Forms {
 
     fn nodes(&mut self) {
         let (disk, boot) = (DiskId(1 << 64), Boot(3));
-        let said = Registration {
-            disk,
-            boot,
-            run: 300,
-            name: "a".to_owned(),
-            address: "192.0.2.1:7946".parse().expect("an address"),
-            http: "[2001:db8::1]:9070".parse().expect("an address"),
-            zone: "z".to_owned(),
-            capacity: 200,
-            level: 1,
-            clean: true,
-        };
+        let said = registration();
         self.change("register", Change::Register(said.clone()));
         self.change("replace", Change::Replace { disk: DiskId(2), boot, by: said });
         self.change("retire", Change::Retire { disk, boot });
@@ -93,6 +84,21 @@ impl Forms {
         let opened = Record::open(PartitionId(1), record.bytes().clone());
         assert_eq!(opened.as_ref().map(Record::header), Ok(&header(is_message)));
         assert_eq!(opened.expect("it was sealed").body(), Ok(body));
+    }
+}
+
+fn registration() -> Registration {
+    Registration {
+        disk: DiskId(1 << 64),
+        boot: Boot(3),
+        run: 300,
+        name: "a".to_owned(),
+        address: "192.0.2.1:7946".parse().expect("an address"),
+        http: "[2001:db8::1]:9070".parse().expect("an address"),
+        zone: "z".to_owned(),
+        capacity: 200,
+        level: 1,
+        clean: true,
     }
 }
 
@@ -169,6 +175,47 @@ fn each_change_has_its_bytes() {
     forms.change("regain", Change::Regain { topic: name("t"), partitions });
     let store = StoreMark { disk: DiskId(300), boot: Boot(2), version: ChangeIndex(3) };
     forms.change("archive", Change::Archive { store, instead_of: None });
+    insta::assert_snapshot!(forms.0);
+}
+
+fn setting_changes() -> [Change; 2] {
+    let update = |scope, value| (SettingKey { scope, name: name("n") }, value);
+    let settings = vec![
+        (name("a"), SettingValue::Text("text".to_owned())),
+        (name("b"), SettingValue::Bytes(Bytes::from_static(b"\xff"))),
+    ];
+    let updates = vec![
+        update(SettingScope::Cluster, Some(SettingValue::Flag(true))),
+        update(SettingScope::Topic(name("u")), Some(SettingValue::Number(300))),
+        update(SettingScope::Subscription(name("s")), None),
+    ];
+    let config = TopicConfig::default();
+    [Change::CreateTopicWithSettings { name: name("u"), config, settings }, Change::Set { updates }]
+}
+
+#[test]
+fn settings_and_snapshots_have_their_bytes() {
+    let mut forms = Forms::default();
+    let mut view = View::default();
+    let mut snapshot_after = |changes: &[Change]| {
+        changes.iter().for_each(|change| view.apply(view.version.next(), change));
+        let snapshot = view.snapshot();
+        assert_eq!(View::restore(&snapshot).map(|read| read.fingerprint()), Ok(view.fingerprint()));
+        snapshot
+    };
+    let (id, topics, from, at) = (name("s"), vec![name("t")], StartFrom::Earliest, WallTime(9));
+    let base = snapshot_after(&[
+        Change::Found { cluster: ClusterId(7) },
+        Change::Register(Registration { level: 3, ..registration() }),
+        Change::Raise { level: 2 },
+        Change::Subscribe { id, topics, from, delivery: Delivery::default(), at },
+    ]);
+    forms.add("snapshot-level-2", &base);
+    let [create, set] = setting_changes();
+    let upgraded = snapshot_after(&[Change::Raise { level: 3 }, create.clone(), set.clone()]);
+    forms.add("snapshot-level-3", &upgraded);
+    forms.change("create-topic-with-settings", create);
+    forms.change("set", set);
     insta::assert_snapshot!(forms.0);
 }
 

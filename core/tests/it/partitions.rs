@@ -397,7 +397,7 @@ fn aim(view: &View, change: &mut Change) {
 proptest! {
     #![proptest_config(Config {
         failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
-        cases: 2_000,
+        cases: if cfg!(debug_assertions) { 500 } else { 2_000 },
         ..Config::default()
     })]
 

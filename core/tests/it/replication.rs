@@ -209,7 +209,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(Config {
         failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
-        cases: 4_000,
+        cases: if cfg!(debug_assertions) { 600 } else { 4_000 },
         max_shrink_iters: 20_000,
         ..Config::default()
     })]

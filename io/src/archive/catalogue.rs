@@ -29,8 +29,9 @@ pub(super) fn prefix(cluster: ClusterId) -> String {
 }
 
 /// Leaves the node's sign there. While this node leads the group that agrees on the metadata it has
-/// the nodes agree on the object store, and puts the metadata there whenever topics or
-/// subscriptions have changed. A version is the same on every node, and the highest counts.
+/// the nodes agree on the object store, and puts the metadata there whenever topics,
+/// subscriptions or settings have changed. A version is the same on every node, and the highest
+/// counts.
 pub(crate) struct Copier {
     pub(crate) archivist: Archivist,
     /// This run of the node.
@@ -57,6 +58,7 @@ impl Copier {
             let is_same = kept.as_ref().is_some_and(|kept| {
                 kept.topics.ptr_eq(&view.topics)
                     && kept.subscriptions.ptr_eq(&view.subscriptions)
+                    && kept.settings.ptr_eq(&view.settings)
                     && kept.store == view.store
             });
             let Some(cluster) = view.cluster else { continue };

@@ -136,6 +136,7 @@ pub fn pending(step: &MetadataWrite) -> Option<(raft::LogId, Pending)> {
     let creates = matches!(
         change,
         Change::CreateTopic { .. }
+            | Change::CreateTopicWithSettings { .. }
             | Change::RestoreTopic { .. }
             | Change::Regain { .. }
             | Change::ConfigureTopic { .. }

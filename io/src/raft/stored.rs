@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::metadata::{View, snapshot_level};
 use sprawl_core::ids::{ChangeIndex, ClusterId};
+use sprawl_core::level::{BASE_LEVEL, Versioned};
 use sprawl_core::wire;
 use sprawl_core::zoo::{Bug, planted};
 
@@ -287,16 +288,32 @@ async fn read<S: Storage, T: DeserializeOwned>(
 }
 
 async fn snapshot<S: Storage>(storage: &S) -> Result<Option<StoredSnapshot>, BadMetadata> {
-    let damaged = |why: &str| damaged("the snapshot", why);
-    let Some(bytes) = storage.cell(Cell::Snapshot).await? else {
-        return Ok(None);
-    };
-    let body = open(place(kind(Cell::Snapshot), 0), &bytes).map_err(|why| damaged(&why))?;
-    let (length, rest) = body.split_first_chunk::<4>().ok_or_else(|| damaged("it is too short"))?;
+    let read = storage.cell(Cell::Snapshot).await?.as_ref().map(read_snapshot);
+    read.transpose().map_err(|why| damaged("the snapshot", &why))
+}
+
+fn read_snapshot(bytes: &Bytes) -> Result<StoredSnapshot, String> {
+    let body = open(place(kind(Cell::Snapshot), 0), bytes)?;
+    let (length, rest) = body.split_first_chunk::<4>().ok_or("it is too short")?;
     let length = u32::from_le_bytes(*length) as usize;
-    let (head, view) = rest.split_at_checked(length).ok_or_else(|| damaged("it is cut off"))?;
-    let meta = wire::decode(head).map_err(|error| damaged(&error.to_string()))?;
-    Ok(Some(StoredSnapshot { meta, view: bytes.slice_ref(view) }))
+    let (head, view) = rest.split_at_checked(length).ok_or("it is cut off")?;
+    let meta = wire::decode(head).map_err(|error| error.to_string())?;
+    Ok(StoredSnapshot { meta, view: bytes.slice_ref(view) })
+}
+
+impl Versioned for MetadataWrite {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Entry(index, bytes) => match read_entry(*index, bytes) {
+                Ok(Entry { payload: EntryPayload::Normal(Agreed(change)), .. }) => change.level(),
+                Ok(_) | Err(_) => BASE_LEVEL,
+            },
+            Self::Cell(Cell::Snapshot, bytes) => {
+                read_snapshot(bytes).map_or(BASE_LEVEL, |snapshot| snapshot_level(&snapshot.view))
+            }
+            Self::Cell(..) | Self::Truncate(_) | Self::Purge(_) => BASE_LEVEL,
+        }
+    }
 }
 
 async fn log<S: Storage>(storage: &S) -> Result<BTreeMap<u64, Entry>, BadMetadata> {

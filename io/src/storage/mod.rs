@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sprawl_core::broker::replica::Record;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::level::Versioned;
 use sprawl_core::machine::{Store, Unreadable, WallTime};
 
 pub mod contract;
@@ -76,6 +77,12 @@ impl Batch {
         let states = self.stores.iter().filter_map(|store| store.checkpoint.as_ref());
         let metadata = self.metadata.iter().map(MetadataWrite::bytes);
         records.chain(states.map(|state| state.bytes.len())).chain(metadata).sum()
+    }
+}
+
+impl Versioned for Batch {
+    fn level(&self) -> u32 {
+        self.stores.level().max(self.metadata.level())
     }
 }
 

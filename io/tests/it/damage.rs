@@ -19,7 +19,7 @@ const COMMITS: u64 = 100;
 /// How many places of a file are damaged, one after the other.
 const PLACES: usize = 24;
 
-fn message(partition: PartitionId, number: u64) -> Record {
+pub(crate) fn message(partition: PartitionId, number: u64) -> Record {
     let id = format!("{partition}-{number}").parse().expect("an id");
     let envelope =
         Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };

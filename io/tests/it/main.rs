@@ -8,3 +8,4 @@ mod full;
 mod node;
 mod objects;
 mod peer;
+mod trims;

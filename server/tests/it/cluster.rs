@@ -35,7 +35,7 @@ fn nodes_become_one_cluster_in_any_order() {
 fn the_lines_of_the_readme_make_a_cluster() {
     let readme = include_str!("../../../README.md");
     let lines: Vec<&str> =
-        readme.lines().filter(|line| line.starts_with("target/release/sprawl --bind")).collect();
+        readme.lines().filter(|line| line.starts_with("target/debug/sprawl --bind")).collect();
     let ports = ["7946", "7947", "7948"];
     let mut nodes = Nodes::new(ports.len());
     assert_eq!(lines.len(), ports.len());

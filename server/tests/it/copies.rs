@@ -85,7 +85,8 @@ fn seen(nodes: &Nodes, at: usize) -> Vec<(Value, Value)> {
         let node = nodes_of(&shown).iter().find(|node| node["node_id"] == name.as_str()).cloned();
         let mut node = node.expect("it is known");
         // Its role may move, because others may elect; and its client's topic comes meanwhile.
-        for moving in ["role", "leads", "partitions"] {
+        // `busy` is a live measurement of its load.
+        for moving in ["role", "leads", "partitions", "busy"] {
             node.as_object_mut().map(|node| node.remove(moving));
         }
         let members = get(&nodes.node(other).address, "/health/membership").json();

@@ -9,7 +9,7 @@ use crate::nodes::{Nodes, all_healthy, boot, nodes_of, vote};
 use crate::process::asked;
 
 /// How many rounds are run of each kind where nobody asks for more: `SPRAWL_TEST_ROUNDS`.
-const ROUNDS: usize = 2;
+const ROUNDS: usize = if cfg!(debug_assertions) { 1 } else { 2 };
 
 pub(crate) fn rounds() -> usize {
     asked("SPRAWL_TEST_ROUNDS", ROUNDS)

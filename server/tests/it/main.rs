@@ -24,6 +24,7 @@ mod nodes;
 mod printed;
 mod process;
 mod recover;
+mod restart;
 mod s3;
 mod shutdown;
 mod sprawlctl;

@@ -27,7 +27,7 @@ use super::event::Event;
 use crate::chronicle::{Chronicle, Stand, elapsed};
 use crate::coverage::{Phase, Reached};
 use crate::invariants::{
-    BoundsHold, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
+    BoundsHold, FeatureLevels, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
 };
 use crate::story::{self, Kind, Lane, Story, machine_at};
 
@@ -528,6 +528,7 @@ impl Trace<Control> for NodeTrace {
                 | ControlEffect::Reply { .. } => {}
             }
         }
+        FeatureLevels::on_control_effects(effects, &watched.findings);
         BoundsHold::stepped(control, &watched.findings);
     }
 }
@@ -579,6 +580,7 @@ impl Trace<Shard> for NodeTrace {
             Phase::of_effect(effect, &newest.0, |phase| phases.passes(self.machine, phase));
         }
         story::shard_does(&watched.story, self.lane(), effects);
+        FeatureLevels::on_shard_effects(effects, &watched.findings);
         watched.findings.stepped(shard);
     }
 }

@@ -13,6 +13,7 @@ mod content;
 mod damage_stops_the_start;
 mod dead_letters;
 mod delivered;
+mod feature_levels;
 mod in_sync_holds_committed;
 mod key_order;
 mod light_load;
@@ -52,6 +53,7 @@ pub(crate) use content::check_seen;
 pub(crate) use damage_stops_the_start::Verdict;
 pub(crate) use dead_letters::{Buried, DeadLetter, check_letter};
 pub(crate) use delivered::{Delivered, Pulled};
+pub(crate) use feature_levels::{FeatureLevels, check_directory_format};
 pub(crate) use in_sync_holds_committed::Held;
 pub(crate) use key_order::{PullsUnderWay, check_order};
 pub(crate) use light_load::{Tried, check_served};
@@ -110,6 +112,7 @@ pub(crate) struct Noted {
     pub(crate) log: Log,
     /// Where there is an object store.
     pub(crate) tiers: Option<Tiers>,
+    levels: FeatureLevels,
     story: Story,
 }
 

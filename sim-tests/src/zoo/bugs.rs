@@ -152,6 +152,13 @@ pub(crate) const ZOO: &[Planted] = &[
     cluster(FailsWhenReplaced, "C2", "ServesAgainWithin", &["few-nodes"]),
     cluster(SilenceGrantsVote, "M1", "ElectionSafety", &["few-nodes"]),
     cluster(SilenceTakesEntries, "M1", "CommittedOnQuorum", &["few-nodes"]),
+    cluster(SnapshotAheadOfLevel, "U1", "FormsFitLevel", &["few-nodes", "snapshots"]),
+    cluster(
+        DirectoryFormatNotRaised,
+        "U2",
+        "DirectoryFormatCoversData",
+        &["few-nodes", "snapshots"],
+    ),
 ];
 
 const fn node(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {

@@ -20,6 +20,7 @@ use crate::ids::{
     BadNumber, Boot, ChangeIndex, DiskId, EntryIndex, Epoch, MessageId, Offset, PartitionId,
 };
 use crate::ids::{NUMBER_MAX, Priority, Sequence, Source, SubscriptionId, TopicName};
+use crate::level::{BASE_LEVEL, Versioned};
 use crate::machine::WallTime;
 use crate::wire::{self, BadFrame};
 
@@ -171,6 +172,23 @@ pub enum Note {
     },
 }
 
+impl Versioned for Note {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Start { .. }
+            | Self::CursorFixed { .. }
+            | Self::CursorDropped { .. }
+            | Self::Progress { .. }
+            | Self::Attempts { .. }
+            | Self::Trim { .. }
+            | Self::Archived { .. }
+            | Self::Released { .. }
+            | Self::Compacted { .. }
+            | Self::Forgotten { .. } => BASE_LEVEL,
+        }
+    }
+}
+
 /// A message that will be delivered again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Attempt {
@@ -276,6 +294,16 @@ impl From<BadFrame> for BadEntry {
 pub struct Record {
     header: Header,
     bytes: Bytes,
+}
+
+impl Versioned for Record {
+    fn level(&self) -> u32 {
+        // Messages have one form, so only notes are decoded.
+        match (!self.header.is_message).then(|| self.body()) {
+            Some(Ok(Body::Note(note))) => note.level(),
+            Some(Ok(Body::Message(_)) | Err(_)) | None => BASE_LEVEL,
+        }
+    }
 }
 
 impl Record {

@@ -313,7 +313,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(Config {
-            cases: 200,
+            cases: if cfg!(debug_assertions) { 20 } else { 200 },
             failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
             ..Config::default()
         })]

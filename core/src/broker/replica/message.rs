@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{EntryIndex, Epoch};
+use crate::level::{BASE_LEVEL, Versioned};
 
 /// An entry of a log: with its epoch its index names one content, whoever holds it.
 #[derive(
@@ -146,6 +147,25 @@ pub enum ReplicaMessage {
         /// The highest that this replica has accepted.
         accepted: Epoch,
     },
+}
+
+/// The entries and checkpoints that a message carries have their own levels, which held when their
+/// first replica stored them.
+impl Versioned for ReplicaMessage {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Match { .. }
+            | Self::MatchAnswer { .. }
+            | Self::Append { .. }
+            | Self::AppendAnswer { .. }
+            | Self::Lacks { .. }
+            | Self::Older { .. }
+            | Self::Install { .. }
+            | Self::InstallAnswer { .. }
+            | Self::Unmatched { .. }
+            | Self::Stale { .. } => BASE_LEVEL,
+        }
+    }
 }
 
 /// What came of a `Match`.

@@ -8,6 +8,7 @@
 
 mod archive;
 mod blocks;
+mod checkpoint;
 mod compaction;
 mod cursor;
 mod entry;
@@ -39,6 +40,7 @@ use std::time::Duration;
 
 pub use archive::{SEGMENTS_MAX, Seam};
 pub use blocks::BLOCKS_MAX;
+pub use checkpoint::Checkpoint;
 pub use compaction::{Compaction, CompactionTerms};
 pub use cursor::CURSOR_RUNS_MAX;
 pub(crate) use cursor::Cursor;
@@ -62,7 +64,7 @@ pub use restoring::Inheritance;
 pub(crate) use restoring::is_to_restore;
 pub(crate) use runs::Runs;
 pub use segment::Segment;
-pub use state::{Checkpoint, DELAYED_MAX, DUE_KEPT, RANKED_MAX};
+pub use state::{DELAYED_MAX, DUE_KEPT, RANKED_MAX};
 pub(crate) use state::{State, Step, What};
 pub use window::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
 

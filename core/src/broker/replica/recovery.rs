@@ -3,10 +3,11 @@
 use bytes::Bytes;
 
 use super::Replica;
+use super::checkpoint::seems_hollow;
 use super::entry::{BadEntry, Header, Record};
 use super::filling::{Filling, Reached};
 use super::producers::Producers;
-use super::state::{State, Step, What, seems_hollow};
+use super::state::{State, Step, What};
 use super::window::Window;
 use crate::ids::{EntryIndex, IdHash, PartitionId};
 use crate::machine::Unreadable;

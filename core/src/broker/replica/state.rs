@@ -1,24 +1,19 @@
-//! What a partition's committed entries have led to, and how it is stored.
+//! What a partition's committed entries have led to.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 use super::archive::{Archive, Seam};
 use super::blocks::Blocks;
+use super::checkpoint::Parts;
 use super::cursor::Cursor;
 use super::entry::{BadEntry, Body, Note, Record, Timing};
 use super::epochs::Epochs;
-use super::producers::{Newest, PRODUCERS_MAX, Producers};
+use super::producers::Producers;
 use super::window::Window;
-use crate::ids::{
-    EntryIndex, Epoch, IdHash, Offset, PartitionId, Priority, ProducerId, Sequence, SubscriptionId,
-};
+use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Priority, Sequence, SubscriptionId};
 use crate::machine::{Digest, WallTime};
-use crate::wire::{self, BadFrame};
 use crate::zoo::{Bug, planted};
 
 /// How many messages of a partition wait for their delay at most; publishes beyond are refused.
@@ -30,17 +25,6 @@ pub const DUE_KEPT: Duration = Duration::from_secs(600);
 const LATELY_MAX: usize = 10_000;
 /// How many messages a partition knows the priority of; beyond, the oldest are as any other.
 pub const RANKED_MAX: usize = 100_000;
-
-/// A partition's state in its stored form, with a checksum of its own.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Checkpoint {
-    /// The last entry whose consequences it contains.
-    pub applied: EntryIndex,
-    /// The first entry that recovery wants beside it.
-    pub from: EntryIndex,
-    /// The stored form.
-    pub bytes: Bytes,
-}
 
 /// What an entry does to the state when it is committed; made without the payload, so that the
 /// entries that wait for their commit cost little.
@@ -126,80 +110,8 @@ pub(crate) struct State {
     /// Entries that it was made from are missing in the log: it was given to this replica before
     /// them.
     pub(crate) is_hollow: bool,
-}
-
-/// The stored form of [`State`]: all but the window, which is read back from the log.
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    applied: EntryIndex,
-    epoch: Epoch,
-    epochs: Epochs,
-    time: WallTime,
-    start: Offset,
-    end: Offset,
-    chain: u64,
-    cursors: BTreeMap<SubscriptionId, Cursor>,
-    window_first: Option<EntryIndex>,
-    producers: BTreeMap<ProducerId, Newest>,
-    delayed: BTreeSet<(WallTime, Offset)>,
-    lately: VecDeque<(WallTime, Offset)>,
-    ranked: BTreeMap<Offset, Priority>,
-    blocks: Blocks,
-    archive: Archive,
-}
-
-/// What stands behind a stored state: whether its log may lack entries that it was made from. The
-/// log alone does not say, so this is to be read even where the state does not verify.
-const MARK_WHOLE: [u8; 8] = [0; 8];
-const MARK_HOLLOW: [u8; 8] = [0xff; 8];
-
-/// Splits a stored state into what its checksum is of, the mark at its end, and the checksum.
-fn split(bytes: &[u8]) -> Option<(&[u8], &[u8; 8], u32)> {
-    let (sealed, checksum) = bytes.split_last_chunk::<4>()?;
-    let (_, mark) = sealed.split_last_chunk::<8>()?;
-    Some((sealed, mark, u32::from_le_bytes(*checksum)))
-}
-
-/// Whether a state that does not verify was most likely stored as a hollow one, by most of the bits
-/// of its mark.
-pub(super) fn seems_hollow(bytes: &[u8]) -> bool {
-    let ones = |mark: &[u8; 8]| u64::from_le_bytes(*mark).count_ones();
-    split(bytes).is_none_or(|(_, mark, _)| ones(mark) > 32)
-}
-
-impl Stored {
-    /// The first entry that is retained on the disks.
-    fn first_kept(&self) -> Option<EntryIndex> {
-        first_kept(&self.blocks, &self.archive)
-    }
-
-    /// The first entry that recovery wants.
-    fn from(&self) -> EntryIndex {
-        self.window_first.unwrap_or(self.applied.next())
-    }
-
-    /// Checks what the rest of the program relies on and would end at, were it not so.
-    fn check(&self) -> Result<(), String> {
-        let begins = [self.window_first, self.blocks.first(), self.epochs.first()];
-        let (next, seam) = (self.applied.next(), self.archive.seam());
-        if seam.is_some_and(|seam| seam.first > next || seam.offset > self.end) {
-            return Err(format!("{seam:?} behind {next}"));
-        }
-        let is_there = |index: &EntryIndex| (EntryIndex(1)..=self.applied).contains(index);
-        if self.start > self.end || !begins.iter().flatten().all(is_there) {
-            let Self { start, end, applied, .. } = self;
-            return Err(format!("{start}..{end}, from entries {begins:?} to {applied}"));
-        }
-        let offsets = self.producers.values().map(|newest| newest.offset);
-        let distinct: BTreeSet<Offset> = offsets.filter(|offset| *offset < self.end).collect();
-        if distinct.len() != self.producers.len() || distinct.len() > PRODUCERS_MAX {
-            return Err(format!("{} producers at {}", self.producers.len(), distinct.len()));
-        }
-        self.epochs.check()?;
-        self.blocks.check()?;
-        self.archive.check()?;
-        self.cursors.values().try_for_each(Cursor::check)
-    }
+    /// State of features above the base level. It is empty until the cluster allows them.
+    pub(crate) parts: Parts,
 }
 
 impl State {
@@ -215,7 +127,10 @@ impl State {
         }
         self.time = step.time;
         let mut chain = Digest::default();
-        (self.chain, step.epoch, step.index, step.checksum).hash(&mut chain);
+        // The chain is stored and compared between nodes, so it does not go through `Hash`.
+        for word in [self.chain, step.epoch.0, step.index.0, step.checksum.into()] {
+            chain.write_u64(word);
+        }
         self.chain = chain.finish();
         self.blocks.add(step.index, step.offset, step.time, step.bytes.into());
         self.archive.committed(step.bytes.into());
@@ -338,16 +253,6 @@ impl State {
         }
     }
 
-    /// The stored form, sealed for its partition.
-    pub(crate) fn checkpoint(&self, partition: PartitionId) -> Checkpoint {
-        self.sealed(partition, self.is_hollow)
-    }
-
-    /// The stored form for a replica that has no entry of it yet.
-    pub(crate) fn hollow(&self, partition: PartitionId) -> Checkpoint {
-        self.sealed(partition, true)
-    }
-
     /// How many bytes of the entries that are retained gave way to newer messages, about.
     pub(crate) fn superseded_bytes(&self) -> u64 {
         if self.archive.compacted() == EntryIndex(0) {
@@ -373,76 +278,6 @@ impl State {
         first.unwrap_or(self.applied.next())
     }
 
-    fn sealed(&self, partition: PartitionId, is_hollow: bool) -> Checkpoint {
-        let stored = Stored {
-            applied: self.applied,
-            epoch: self.epoch,
-            epochs: self.epochs.clone(),
-            time: self.time,
-            start: self.start,
-            end: self.end,
-            chain: self.chain,
-            cursors: self.cursors.clone(),
-            window_first: self.window.first(),
-            producers: self.producers.to_stored(),
-            delayed: self.delayed.clone(),
-            lately: self.lately.clone(),
-            ranked: self.ranked.clone(),
-            blocks: self.blocks.clone(),
-            archive: self.archive.clone(),
-        };
-        let from = stored.from();
-        let mut bytes = wire::encode_state(&stored);
-        bytes.extend_from_slice(if is_hollow { &MARK_HOLLOW } else { &MARK_WHOLE });
-        let checksum = checksum(partition, &bytes);
-        bytes.extend_from_slice(&checksum.to_le_bytes());
-        Checkpoint { applied: self.applied, from, bytes: bytes.into() }
-    }
-
-    /// Reads a stored form back, and from which entry on the log completes it: that is where the
-    /// window begins, and where it is to be seen what is missing, the first one that is retained.
-    pub(crate) fn open(
-        partition: PartitionId,
-        bytes: &[u8],
-    ) -> Result<(Self, EntryIndex), BadCheckpoint> {
-        let (sealed, mark, sum) = split(bytes).ok_or(BadCheckpoint::Checksum)?;
-        if sum != checksum(partition, sealed) {
-            return Err(BadCheckpoint::Checksum);
-        }
-        let is_hollow = match *mark {
-            MARK_HOLLOW => true,
-            MARK_WHOLE => false,
-            mark => return Err(BadCheckpoint::Contradiction(format!("the mark {mark:?}"))),
-        };
-        let stored: Stored = wire::decode_state(&sealed[..sealed.len() - mark.len()])?;
-        stored.check().map_err(BadCheckpoint::Contradiction)?;
-        let retained = stored.first_kept().filter(|_| is_hollow);
-        let from = retained.map_or(stored.from(), |retained| retained.min(stored.from()));
-        let state = Self {
-            applied: stored.applied,
-            epoch: stored.epoch,
-            epochs: stored.epochs,
-            time: stored.time,
-            start: stored.start,
-            end: stored.end,
-            chain: if planted(Bug::ChainNotRebuilt) { 0 } else { stored.chain },
-            cursors: stored.cursors,
-            window: Window::after(stored.time),
-            producers: Producers::from_stored(stored.producers),
-            delayed: stored.delayed,
-            lately: stored.lately,
-            ranked: stored.ranked,
-            blocks: stored.blocks,
-            archive: if planted(Bug::ManifestNotRebuilt) {
-                Archive::default()
-            } else {
-                stored.archive
-            },
-            is_hollow,
-        };
-        Ok((state, from))
-    }
-
     pub(crate) fn digest(&self, hash: &mut Digest) {
         (self.applied, self.epoch, self.time, self.start, self.end, self.chain).hash(hash);
         self.cursors.hash(hash);
@@ -454,57 +289,15 @@ impl State {
 }
 
 /// The first entry that is retained and not in the object store alone.
-fn first_kept(blocks: &Blocks, archive: &Archive) -> Option<EntryIndex> {
+pub(super) fn first_kept(blocks: &Blocks, archive: &Archive) -> Option<EntryIndex> {
     blocks.first().max(archive.seam().map(|seam| seam.first))
-}
-
-/// Why stored bytes are not a partition's state. The log replaces it where it is whole.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadCheckpoint {
-    #[error("checksum mismatch: the state is not the one that was stored")]
-    Checksum,
-    #[error(transparent)]
-    Frame(#[from] BadFrame),
-    #[error("the state contradicts itself: {0}")]
-    Contradiction(String),
-}
-
-fn checksum(partition: PartitionId, frame: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&partition.0.to_le_bytes()), frame)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::broker::replica::Segment;
-    use crate::ids::{ChangeIndex, NUMBER_MAX};
-
-    const PARTITION: PartitionId = PartitionId(7);
-
-    #[track_caller]
-    fn refused(change: impl FnOnce(&mut State)) -> BadCheckpoint {
-        let mut state = State::default();
-        change(&mut state);
-        let stored = state.checkpoint(PARTITION).bytes;
-        State::open(PARTITION, &stored).map(|(state, _)| state).expect_err("a state that cannot be")
-    }
-
-    #[test]
-    fn a_number_that_is_never_reached_is_damage_whatever_the_checksum_says() {
-        let beyond = NUMBER_MAX + 1;
-        let cursor = Cursor::at(ChangeIndex(1), Offset(beyond));
-        let of_frame = [
-            refused(|state| state.applied = EntryIndex(beyond)),
-            refused(|state| state.end = Offset(beyond)),
-            refused(|state| state.time = WallTime(beyond)),
-            refused(|state| state.epoch = Epoch(beyond)),
-            refused(|state| state.delayed = [(WallTime(1), Offset(beyond))].into()),
-            refused(|state| drop(state.cursors.insert("s".parse().expect("a name"), cursor))),
-        ];
-        for found in of_frame {
-            assert!(matches!(found, BadCheckpoint::Frame(BadFrame::Malformed(_))), "{found:?}");
-        }
-    }
+    use crate::ids::ChangeIndex;
 
     #[test]
     fn a_subscription_begins_at_nothing_that_was_removed_meanwhile() {
@@ -543,26 +336,5 @@ mod tests {
         state.note(&Note::Compacted { segments: vec![segment(0, 10, 5), segment(10, 30, 5)] });
         assert_eq!(state.archive.segments().collect::<Vec<_>>(), [&segment(10, 30, 5)]);
         assert_eq!((state.archive.held(start).messages, state.archive.superseded(start)), (15, 0));
-    }
-
-    #[test]
-    fn a_state_that_contradicts_itself_is_damage() {
-        let found = [
-            refused(|state| state.start = Offset(1)),
-            refused(|state| {
-                let mut cursor = Cursor::at(ChangeIndex(1), Offset(5));
-                cursor.contradict();
-                state.cursors.insert("s".parse().expect("a name"), cursor);
-            }),
-            refused(|state| {
-                for number in [2, 1] {
-                    let (index, time) = (EntryIndex(number), WallTime(20_000 * number));
-                    state.blocks.add(index, Offset(0), time, 1 << 20);
-                }
-            }),
-        ];
-        for found in found {
-            assert!(matches!(found, BadCheckpoint::Contradiction(_)), "{found:?}");
-        }
     }
 }

@@ -8,6 +8,8 @@
 //! The frame says how long each of what follows it is, so that none of it passes through the
 //! codec, and is sliced out of what arrived without a copy.
 
+mod level;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -196,6 +198,12 @@ fn take<T: serde::de::DeserializeOwned>(mut bytes: Bytes) -> Result<(T, Rest), B
 /// When it is a request that is never handed on.
 #[must_use]
 pub fn encode_ask(ask: &Ask) -> Bytes {
+    let (head, rest) = split_ask(ask);
+    put(&head, &rest)
+}
+
+/// Splits a request into its frame and the payloads that follow it.
+fn split_ask(ask: &Ask) -> (AskHead, Vec<&Bytes>) {
     let Ask { hops, lasts, believed, request } = ask;
     let mut rest = Vec::new();
     let request = match &**request {
@@ -235,7 +243,7 @@ pub fn encode_ask(ask: &Ask) -> Bytes {
         Request::Describe => panic!("a shard describes itself to its own node only"),
     };
     let (left, taken, lasts, believed) = (hops.left, hops.taken, *lasts, believed.clone());
-    put(&AskHead { left, taken, lasts, believed, request }, &rest)
+    (AskHead { left, taken, lasts, believed, request }, rest)
 }
 
 /// Decodes what another node asks.
@@ -344,6 +352,12 @@ impl Token {
 /// When it answers what is never handed on.
 #[must_use]
 pub fn encode_answer(answer: &Answer) -> Bytes {
+    let (head, rest) = split_answer(answer);
+    put(&head, &rest)
+}
+
+/// Splits a response into its frame and the records that follow it.
+fn split_answer(answer: &Answer) -> (AnswerHead, Vec<&Bytes>) {
     let mut rest = Vec::new();
     let response = match &answer.response {
         &Response::Published { partition, offset, duplicate } => {
@@ -377,7 +391,7 @@ pub fn encode_answer(answer: &Answer) -> Bytes {
         Response::Described(_) => panic!("a shard describes itself to its own node only"),
     };
     let route = |told: &Told| (told.topic.clone(), told.number, told.route.clone());
-    put(&AnswerHead { routes: answer.routes.iter().map(route).collect(), response }, &rest)
+    (AnswerHead { routes: answer.routes.iter().map(route).collect(), response }, rest)
 }
 
 /// Decodes what another node answers. Messages are checked as if a disk had given them.
@@ -480,6 +494,8 @@ impl No {
             | Refused::TopicExists(_)
             | Refused::Changed(_)
             | Refused::NoNode(_)
+            | Refused::FeatureLevel { .. }
+            | Refused::Settings(_)
             | Refused::LastNode => Self::NotReady,
             Refused::DiskFull => Self::DiskFull,
             Refused::Frozen => Self::Frozen,

@@ -8,6 +8,7 @@ use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom, Subscription};
 use crate::cluster::topic::{ConfigPatch, Range, TopicConfig};
 use crate::ids::{RequestId, SubscriptionId, TopicName};
+use crate::level::Versioned as _;
 use crate::machine::{
     ControlEffect, ControlRequest, ControlResponse, ControlStatus, DiskSpace, Now, Refused, Report,
     Time,
@@ -141,6 +142,10 @@ impl Control {
             ControlRequest::Archive { store, instead_of } => {
                 self.change(id, Change::Archive { store, instead_of }, since, effects)
             }
+            ControlRequest::Set(updates) => match self.view.validate_settings(&updates) {
+                Ok(()) => self.change(id, Change::Set { updates }, since, effects),
+                Err(error) => Some(Refused::Settings(error)),
+            },
             ControlRequest::Rebalance => self.rebalance(id, now, effects),
             ControlRequest::Farewell => {
                 self.bid_farewell(id, now, effects);
@@ -193,6 +198,10 @@ impl Control {
         since: Time,
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
+        let (needed, current) = (change.level(), self.view.level);
+        if needed > current {
+            return Some(Refused::FeatureLevel { needed, current });
+        }
         // What makes room is agreed on with a full disk too.
         let makes_room = matches!(
             change,
@@ -313,6 +322,11 @@ impl Control {
             && self.view.nodes.get(disk).is_some_and(|node| node.leaving.is_none())
         {
             return ControlResponse::Refused(Refused::LastNode);
+        }
+        if let Change::Set { updates } = change
+            && let Err(error) = self.view.validate_settings(updates)
+        {
+            return ControlResponse::Refused(Refused::Settings(error));
         }
         ControlResponse::Done
     }

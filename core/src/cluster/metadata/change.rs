@@ -5,13 +5,16 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::partitions::Standing;
+use super::settings::{SettingUpdate, SettingValue};
 use crate::cluster::origin::{Origin, StoreMark};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, StartFrom};
 use crate::cluster::topic::{ConfigPatch, TopicConfig};
 use crate::ids::{
-    Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SubscriptionId, TopicName,
+    Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SettingName,
+    SubscriptionId, TopicName,
 };
+use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::machine::WallTime;
 
 /// Who waits for a change: a request to one run of a node.
@@ -19,7 +22,7 @@ pub type Asker = (DiskId, Boot, RequestId);
 
 /// The highest feature level that this version understands: it rises with each change, message
 /// or rule that older versions do not know.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 /// The capacity of a node that does not say.
 pub const CAPACITY_NORMAL: u32 = 100;
 
@@ -309,4 +312,48 @@ pub enum Change {
         /// What marks the one until now: where that is another one by now, nothing changes.
         instead_of: Option<StoreMark>,
     },
+    /// Writes or removes settings, all or none; see
+    /// [`View::validate_settings`](super::View::validate_settings).
+    Set {
+        /// The writes, applied in order.
+        updates: Vec<SettingUpdate>,
+    },
+    /// Creates a topic together with its settings. Does nothing if the topic exists.
+    CreateTopicWithSettings {
+        /// The topic's name.
+        name: TopicName,
+        /// The topic's configuration.
+        config: TopicConfig,
+        /// The topic's settings.
+        settings: Vec<(SettingName, SettingValue)>,
+    },
+}
+
+impl Versioned for Change {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Found { .. }
+            | Self::Register(..)
+            | Self::Replace { .. }
+            | Self::Retire { .. }
+            | Self::Decommission { .. }
+            | Self::Fail { .. }
+            | Self::Revive { .. }
+            | Self::Raise { .. }
+            | Self::CreateTopic { .. }
+            | Self::Subscribe { .. }
+            | Self::ConfigureTopic { .. }
+            | Self::RestoreTopic { .. }
+            | Self::DeleteTopic { .. }
+            | Self::Unsubscribe { .. }
+            | Self::Used { .. }
+            | Self::Rule { .. }
+            | Self::Adjust { .. }
+            | Self::Fill { .. }
+            | Self::Succeed { .. }
+            | Self::Regain { .. }
+            | Self::Archive { .. } => BASE_LEVEL,
+            Self::Set { .. } | Self::CreateTopicWithSettings { .. } => SETTINGS_LEVEL,
+        }
+    }
 }

@@ -25,6 +25,9 @@ impl View {
         if held != self.held {
             return Err("(7) who holds which partitions is not what the partitions say".to_owned());
         }
+        if let Some(key) = self.settings.keys().find(|key| !self.has_scope(&key.scope)) {
+            return Err(format!("(11) the owner of {key:?} does not exist"));
+        }
         self.check_subscriptions()
     }
 

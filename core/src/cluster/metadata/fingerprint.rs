@@ -12,24 +12,26 @@ use crate::machine::Digest;
 /// A view and its hash: all of it but what is derived.
 ///
 /// Each entry of a map is hashed by itself and a map is the sum of its entries, so that what comes
-/// and goes is added and taken away. It resists accidents, not adversaries.
+/// and goes is added and taken away. It resists accidents, not adversaries. The value depends on
+/// the build, so it must never be stored or sent.
 #[derive(Clone, Debug, Default)]
 pub struct Fingerprint {
     view: View,
-    /// Nodes, retired identities, topics, partitions, subscriptions.
-    sums: [u64; 5],
+    /// Nodes, retired identities, topics, partitions, subscriptions, settings.
+    sums: [u64; 6],
 }
 
 impl Fingerprint {
     /// The hash of this view, which is now the one that the next is compared with: any other, but
     /// the less they share, the longer it takes.
     pub fn of(&mut self, view: &View) -> u64 {
-        let [nodes, retired, topics, partitions, subscriptions] = &mut self.sums;
+        let [nodes, retired, topics, partitions, subscriptions, settings] = &mut self.sums;
         add(nodes, &self.view.nodes, &view.nodes);
         add(retired, &self.view.retired, &view.retired);
         add(topics, &self.view.topics, &view.topics);
         add(partitions, &self.view.partitions, &view.partitions);
         add(subscriptions, &self.view.subscriptions, &view.subscriptions);
+        add(settings, &self.view.settings, &view.settings);
         self.view = view.clone();
         let head = (view.version, view.cluster, view.level, view.store, view.last_partition);
         hash_of(&(head, &view.passed, &view.heirs, self.sums))

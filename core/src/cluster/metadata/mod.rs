@@ -6,9 +6,11 @@
 mod change;
 mod check;
 mod fingerprint;
+mod legacy_digest;
 mod nodes;
 mod partitions;
 mod salvage;
+mod settings;
 mod snapshot;
 mod subscriptions;
 mod topics;
@@ -24,7 +26,11 @@ pub use change::{
     RULINGS_MAX, Registration, RestoredTopic, Ruling, Subscriber,
 };
 pub use fingerprint::Fingerprint;
-pub use snapshot::BadSnapshot;
+pub use settings::{
+    CHANGE_SETTINGS_MAX, SETTING_BYTES_MAX, SETTINGS_MAX, SettingKey, SettingScope, SettingUpdate,
+    SettingValue, SettingsError,
+};
+pub use snapshot::{BadSnapshot, snapshot_level};
 
 pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, Retired, Unfit};
 
@@ -35,6 +41,7 @@ use super::topic::Topic;
 use crate::cluster::origin::StoreMark;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, NodeId, PartitionId};
 use crate::ids::{SubscriptionId, TopicName};
+use crate::level::Versioned as _;
 
 /// The metadata after the change at `version`: immutable for whoever it is shown to.
 ///
@@ -46,7 +53,7 @@ use crate::ids::{SubscriptionId, TopicName};
 /// (7) what is derived (`by_id`, `held`, `subscribers`, `plain`, `patterned`) is what the rest
 /// leads to; (8) only a member that is marked as lost is no node any more; (9) an in-sync set has
 /// as many members as it keeps at least, and that is no more than it is to keep; (10) a set is
-/// frozen only for a member that does not answer.
+/// frozen only for a member that does not answer; (11) the owner of every setting exists.
 #[derive(Clone, Default)]
 pub struct View {
     /// The last change that it contains.
@@ -69,6 +76,8 @@ pub struct View {
     pub subscriptions: OrdMap<SubscriptionId, Arc<Subscription>>,
     /// The subscriptions of each topic, ascending.
     pub subscribers: OrdMap<TopicName, Arc<Vec<SubscriptionId>>>,
+    /// Options of the cluster, of topics and of subscriptions that have no field of their own.
+    pub settings: OrdMap<SettingKey, Arc<SettingValue>>,
     /// Who means a topic by its plain name, whether it exists or not.
     plain: OrdSet<(TopicName, SubscriptionId)>,
     /// Who has a pattern.
@@ -96,6 +105,10 @@ impl View {
     pub fn apply(&mut self, index: ChangeIndex, change: &Change) {
         assert!(index > self.version, "change {index} comes after {}", self.version);
         self.version = index;
+        if change.level() > self.level {
+            // Proposers check the level first. Skipping keeps this view storable at its level.
+            return;
+        }
         match change {
             Change::Found { cluster } => self.cluster = self.cluster.or(Some(*cluster)),
             Change::Register(said) => self.register(said),
@@ -130,6 +143,10 @@ impl View {
                 if self.store == *instead_of {
                     self.store = Some(*store);
                 }
+            }
+            Change::Set { updates } => self.set(updates),
+            Change::CreateTopicWithSettings { name, config, settings } => {
+                self.create_topic_with_settings(name, config, settings);
             }
         }
     }

@@ -3,8 +3,8 @@
 //!
 //! A snapshot is a sequence of pieces, each a length and a frame of the codec, so that none is
 //! larger than a frame may be however much the cluster has agreed on. What can be found again from
-//! the rest (who means which topic) is not written. The last piece is the digest of the view, which
-//! whoever reads it has to arrive at.
+//! the rest (who means which topic) is not written. From feature level 3 on, the last piece is a
+//! CRC32C of all bytes before it. Below that level it is the [`legacy_digest`] of the view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,19 +12,23 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
-use super::{Member, Node, Partition, Retired, View};
+use super::{Member, Node, Partition, Retired, SettingKey, SettingValue, View, legacy_digest};
 use crate::cluster::origin::{Origin, StoreMark};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::cluster::topic::Topic;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, SubscriptionId, TopicName};
+use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::machine::WallTime;
 use crate::wire::{self, BadFrame};
+use crate::zoo::{Bug, planted};
 
 /// How many nodes, topics or partitions one piece holds at most.
 const PIECE_ITEMS_MAX: usize = 1_024;
 /// How many subscriptions; each may name a thousand topics.
 const PIECE_SUBSCRIPTIONS_MAX: usize = 64;
+/// The most settings in one piece; each may have 64 KiB.
+const PIECE_SETTINGS_MAX: usize = 256;
 /// How many bytes say how long a piece is.
 const LENGTH_BYTES: usize = 4;
 
@@ -48,6 +52,31 @@ enum Piece {
     End {
         digest: u64,
     },
+    Settings(Vec<(SettingKey, SettingValue)>),
+    Checksum {
+        crc: u32,
+    },
+}
+
+impl Versioned for Piece {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Head { .. }
+            | Self::Nodes(..)
+            | Self::Retired(..)
+            | Self::Topics(..)
+            | Self::Partitions(..)
+            | Self::Subscriptions(..)
+            | Self::End { .. } => BASE_LEVEL,
+            Self::Settings(_) | Self::Checksum { .. } => SETTINGS_LEVEL,
+        }
+    }
+}
+
+/// The value in a snapshot's last piece that verifies the rest.
+enum Trailer {
+    LegacyDigest(u64),
+    Crc(u32),
 }
 
 /// A partition without what its topic says.
@@ -90,6 +119,9 @@ pub enum BadSnapshot {
     /// The pieces do not fit together.
     #[error("the snapshot contradicts itself: {0}")]
     Contradiction(String),
+    /// The checksum or digest in the last piece does not match.
+    #[error("the snapshot is corrupt: its checksum does not match")]
+    Checksum,
 }
 
 impl View {
@@ -111,7 +143,14 @@ impl View {
         push_all(&mut bytes, partitions, PIECE_ITEMS_MAX, Piece::Partitions);
         let held = self.subscriptions.values().map(|subscription| Held::of(subscription));
         push_all(&mut bytes, held, PIECE_SUBSCRIPTIONS_MAX, Piece::Subscriptions);
-        push(&mut bytes, &Piece::End { digest: self.fingerprint() });
+        let settings = self.settings.iter().map(|(key, value)| (key.clone(), (**value).clone()));
+        push_all(&mut bytes, settings, PIECE_SETTINGS_MAX, Piece::Settings);
+        let last = if level >= SETTINGS_LEVEL || planted(Bug::SnapshotAheadOfLevel) {
+            Piece::Checksum { crc: crc32c::crc32c(&bytes) }
+        } else {
+            Piece::End { digest: legacy_digest::of(self) }
+        };
+        push(&mut bytes, &last);
         bytes
     }
 
@@ -124,16 +163,36 @@ impl View {
         let mut restoring = Restoring::default();
         let mut left = bytes;
         loop {
-            let (length, rest) =
-                left.split_first_chunk::<LENGTH_BYTES>().ok_or(BadSnapshot::CutOff)?;
-            let length = u32::from_le_bytes(*length) as usize;
-            let (frame, rest) = rest.split_at_checked(length).ok_or(BadSnapshot::CutOff)?;
-            left = rest;
-            if let Piece::End { digest } = restoring.take(wire::decode(frame)?) {
-                return restoring.finish(digest, left);
+            let before = &bytes[..bytes.len() - left.len()];
+            match restoring.take(next_piece(&mut left)?) {
+                None => {}
+                Some(Trailer::Crc(crc)) if crc == crc32c::crc32c(before) => {
+                    return restoring.finish(left);
+                }
+                Some(Trailer::Crc(_)) => return Err(BadSnapshot::Checksum),
+                Some(Trailer::LegacyDigest(digest)) => {
+                    let view = restoring.finish(left)?;
+                    let is_intact = view.settings.is_empty() && legacy_digest::of(&view) == digest;
+                    return if is_intact { Ok(view) } else { Err(BadSnapshot::Checksum) };
+                }
             }
         }
     }
+}
+
+/// The feature level that a node needs to read this snapshot, judged by its readable pieces.
+#[must_use]
+pub fn snapshot_level(mut snapshot: &[u8]) -> u32 {
+    let pieces = std::iter::from_fn(|| next_piece(&mut snapshot).ok());
+    pieces.map(|piece| piece.level()).max().unwrap_or(BASE_LEVEL)
+}
+
+fn next_piece(bytes: &mut &[u8]) -> Result<Piece, BadSnapshot> {
+    let (length, rest) = bytes.split_first_chunk::<LENGTH_BYTES>().ok_or(BadSnapshot::CutOff)?;
+    let length = u32::from_le_bytes(*length) as usize;
+    let (frame, rest) = rest.split_at_checked(length).ok_or(BadSnapshot::CutOff)?;
+    *bytes = rest;
+    Ok(wire::decode(frame)?)
 }
 
 fn push(bytes: &mut Vec<u8>, piece: &Piece) {
@@ -199,8 +258,8 @@ struct Restoring {
 }
 
 impl Restoring {
-    /// Takes a piece; gives it back when it is the last.
-    fn take(&mut self, piece: Piece) -> Piece {
+    /// Adds a piece to the view. Returns the trailer if it is the last piece.
+    fn take(&mut self, piece: Piece) -> Option<Trailer> {
         match piece {
             Piece::Head { version, cluster, level, store, last_partition, passed, heirs } => {
                 let (passed, heirs) = (Arc::new(passed), Arc::new(heirs));
@@ -227,12 +286,17 @@ impl Restoring {
                 self.partitions.extend(stored.into_iter().map(|stored| (stored.id, stored)));
             }
             Piece::Subscriptions(mut held) => self.held.append(&mut held),
-            end @ Piece::End { .. } => return end,
+            Piece::Settings(settings) => {
+                let shared = settings.into_iter().map(|(key, value)| (key, Arc::new(value)));
+                self.view.settings.extend(shared);
+            }
+            Piece::End { digest } => return Some(Trailer::LegacyDigest(digest)),
+            Piece::Checksum { crc } => return Some(Trailer::Crc(crc)),
         }
-        Piece::Partitions(Vec::new())
+        None
     }
 
-    fn finish(mut self, digest: u64, left: &[u8]) -> Result<View, BadSnapshot> {
+    fn finish(mut self, left: &[u8]) -> Result<View, BadSnapshot> {
         let contradiction = |what: String| Err(BadSnapshot::Contradiction(what));
         self.place_partitions()?;
         for held in std::mem::take(&mut self.held) {
@@ -243,9 +307,6 @@ impl Restoring {
         }
         if let Err(broken) = self.view.check() {
             return contradiction(broken);
-        }
-        if self.view.fingerprint() != digest {
-            return contradiction("it does not lead to the view that it was made of".to_owned());
         }
         Ok(self.view)
     }
@@ -313,8 +374,8 @@ impl Restoring {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::Change;
     use crate::cluster::metadata::{CAPACITY_NORMAL, FEATURE_LEVEL, Leaving, Registration};
+    use crate::cluster::metadata::{Change, SettingScope};
     use crate::cluster::topic::TopicConfig;
     use crate::ids::Boot;
 
@@ -365,9 +426,30 @@ mod tests {
         view
     }
 
+    /// The same view at the settings level, with a setting.
+    fn upgraded() -> View {
+        let mut view = view();
+        let key = SettingKey { scope: SettingScope::Cluster, name: "a".parse().expect("a name") };
+        let updates = vec![(key, Some(SettingValue::Number(7)))];
+        for change in [Change::Raise { level: SETTINGS_LEVEL }, Change::Set { updates }] {
+            view.apply(view.version.next(), &change);
+        }
+        assert_eq!(view.settings.len(), 1);
+        view
+    }
+
+    #[test]
+    fn a_snapshot_needs_no_higher_level_than_its_view_has() {
+        assert_eq!(snapshot_level(&view().snapshot()), BASE_LEVEL);
+        assert_eq!(snapshot_level(&upgraded().snapshot()), SETTINGS_LEVEL);
+    }
+
     #[test]
     fn a_view_comes_back_whole_and_goes_on_alike() {
-        let mut first = view();
+        [view(), upgraded()].into_iter().for_each(round_trip);
+    }
+
+    fn round_trip(mut first: View) {
         let mut second = View::restore(&first.snapshot()).expect("it was a snapshot");
         assert_eq!(second.fingerprint(), first.fingerprint());
         let again = Change::CreateTopic {
@@ -387,14 +469,17 @@ mod tests {
 
     #[test]
     fn what_is_cut_or_altered_is_never_a_view() {
-        let good = view().snapshot();
+        [view(), upgraded()].iter().for_each(corrupt_each_byte);
+    }
+
+    fn corrupt_each_byte(original: &View) {
+        let good = original.snapshot();
         for end in 0..good.len() {
             assert!(View::restore(&good[..end]).is_err(), "cut at {end}");
         }
         let mut longer = good.clone();
         longer.push(0);
         assert!(View::restore(&longer).is_err());
-        let original = view();
         for at in 0..good.len() {
             let mut bytes = good.clone();
             bytes[at] ^= 4;

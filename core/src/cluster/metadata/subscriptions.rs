@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
-use super::{Asker, Change, View};
+use super::{Asker, Change, SettingScope, View};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::cluster::topic::TopicConfig;
@@ -107,6 +107,7 @@ impl View {
         };
         self.subscriptions.remove(id);
         self.patterned.remove(id);
+        self.remove_settings(&SettingScope::Subscription(id.clone()));
         for name in subscription.topics.iter().filter_map(TopicPattern::plain) {
             self.plain.remove(&(name, id.clone()));
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Asker, Change, Member, Partition, RestoredTopic, Subscriber, View};
+use super::{Asker, Change, Member, Partition, RestoredTopic, SettingScope, Subscriber, View};
 use crate::cluster::dht;
 use crate::cluster::origin::Origin;
 use crate::cluster::placement::Candidates;
@@ -189,6 +189,7 @@ impl View {
             return;
         };
         self.topics.remove(name);
+        self.remove_settings(&SettingScope::Topic(name.clone()));
         for range in &topic.partitions {
             if let Some(partition) = self.partitions.remove(&range.partition) {
                 self.let_go(&partition);

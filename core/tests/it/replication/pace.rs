@@ -17,7 +17,7 @@ fn who_is_farther_away_than_the_others_comes_back_while_messages_come_without_a_
     cluster.work(Duration::from_secs(1));
     assert_eq!(cluster.partition().in_sync, [Member::whole(leader)]);
     cluster.restart(away);
-    for _ in 0..4_000 {
+    for _ in 0..if cfg!(debug_assertions) { 1_500 } else { 4_000 } {
         // The next message is on the leader's disk before this one is answered.
         let (packets, reads) = (cluster.packets.len(), cluster.reads.len());
         assert!(cluster.publish(at).is_some());

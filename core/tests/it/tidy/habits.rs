@@ -110,12 +110,8 @@ fn safe(source: &Source) -> Vec<String> {
 
 #[test]
 fn habits_are_kept() {
-    holds_everywhere(unfinished);
-    holds_everywhere(tests_run);
-    holds_everywhere(biased);
-    holds_everywhere(bounded);
-    holds_everywhere(reasons);
-    holds_everywhere(safe);
+    let checks = [unfinished, tests_run, biased, bounded, reasons, safe];
+    holds_everywhere(|source| checks.iter().flat_map(|check| check(source)).collect());
     for path in DOCS {
         none(&unfinished_in(path, &read(path)));
     }

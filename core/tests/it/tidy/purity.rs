@@ -17,7 +17,7 @@ const WORLD: [(&str, &str); 8] = [
 
 /// Where core may derive serde: what leaves the process, as it is stored or agreed on, and of the
 /// machines' time the wall's alone.
-const SERDE: [(&str, Option<&str>); 33] = [
+const SERDE: [(&str, Option<&str>); 34] = [
     ("core/src/wire.rs", None),
     ("core/src/ids.rs", None),
     ("core/src/machine/time.rs", Some("WallTime")),
@@ -26,6 +26,7 @@ const SERDE: [(&str, Option<&str>); 33] = [
     ("core/src/cluster/message.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
     ("core/src/cluster/metadata/nodes.rs", None),
+    ("core/src/cluster/metadata/settings.rs", None),
     ("core/src/cluster/metadata/partitions.rs", Some("Standing")),
     ("core/src/cluster/metadata/partitions.rs", Some("Member")),
     ("core/src/cluster/metadata/snapshot.rs", None),
@@ -45,7 +46,7 @@ const SERDE: [(&str, Option<&str>); 33] = [
     ("core/src/broker/replica/epochs.rs", Some("Epochs")),
     ("core/src/broker/replica/frame.rs", None),
     ("core/src/broker/replica/message.rs", None),
-    ("core/src/broker/replica/state.rs", None),
+    ("core/src/broker/replica/checkpoint.rs", None),
     ("core/src/broker/replica/archive.rs", None),
     ("core/src/broker/replica/segment.rs", None),
     ("core/src/broker/replica/blocks.rs", None),

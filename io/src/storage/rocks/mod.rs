@@ -6,11 +6,13 @@
 //! empty value in `state`, so that partitions are known without a look at their entries.
 
 mod freed;
+mod log_starts;
 mod note;
 mod opening;
 mod read;
 mod space;
 mod tuning;
+mod write;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,18 +21,18 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rocksdb::{ColumnFamily, DB, DBRawIterator, Range, WriteBatch};
+use rocksdb::{ColumnFamily, DB, DBRawIterator, Range};
 use sprawl_core::broker::replica::Record;
-use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId};
+use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::machine::{Store, Unreadable, WallTime};
 use tokio::time::timeout;
 
 use self::freed::{Freed, Keys};
+use self::log_starts::LogStarts;
 use self::note::Note;
 use self::tuning::{FAMILIES, LOG, METADATA, STATE, Sizes};
 use super::{
-    Batch, Cell, CommitError, MetadataWrite, OpenError, Progress, ReadError, ReadRange, Reclaim,
-    Storage, Usage,
+    Batch, Cell, CommitError, OpenError, Progress, ReadError, ReadRange, Reclaim, Storage, Usage,
 };
 
 /// How the database is kept.
@@ -44,8 +46,6 @@ pub struct RocksOptions {
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
 /// Of how many ranges tables are dropped while nobody writes.
 const DROPPED_TOGETHER: usize = 64;
-/// What a write takes in RocksDB's batch beside its value: the key, and the lengths of both.
-const WRITE_OVERHEAD: usize = 40;
 
 /// An open database. Clones are handles to the same one; it is closed for all of them at once.
 #[derive(Clone, Debug)]
@@ -76,6 +76,8 @@ struct Open {
     partitions: Mutex<BTreeSet<PartitionId>>,
     /// What was deleted and still takes room.
     freed: Mutex<Freed>,
+    /// The keys at which the next trims begin.
+    starts: Mutex<LogStarts>,
 }
 
 impl RocksStorage {
@@ -90,8 +92,8 @@ impl RocksStorage {
         let disk_max_bytes = options.disk_max_bytes;
         let sizes = Sizes::of(disk_max_bytes.map_or(disk.capacity, |max| max.min(disk.capacity)));
         let (db, note) = opening::open(path, sizes)?;
-        let (partitions, freed) = (Mutex::default(), Mutex::default());
-        let mut open = Open { db, note, partitions, freed };
+        let (partitions, freed, starts) = Default::default();
+        let mut open = Open { db, note, partitions, freed, starts };
         let known = open.known().map_err(|error| OpenError::Failed(error.to_string()))?;
         open.partitions = Mutex::new(known);
         let shared = Shared {
@@ -177,75 +179,6 @@ impl Open {
         }
         iterator.status().map_err(|error| ReadError::Failed(one_line(error)))?;
         Ok(found)
-    }
-
-    fn write(&self, batch: &Batch) -> Result<(), CommitError> {
-        let mut known = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut fresh = BTreeSet::new();
-        // A batch that outgrows its memory is copied.
-        let room = batch.bytes() + WRITE_OVERHEAD * batch.writes();
-        let mut write = WriteBatch::with_capacity_bytes(room);
-        let (log, state) = (self.family(LOG), self.family(STATE));
-        for store in &batch.stores {
-            let partition = store.partition;
-            if let Some(epoch) = store.accepted {
-                write.put_cf(state, accepted_key(partition), epoch.0.to_be_bytes());
-            }
-            if let Some(last) = store.cut_after {
-                let end = log_key(PartitionId(partition.0 + 1), EntryIndex(0));
-                write.delete_range_cf(log, log_key(partition, last.next()), end);
-            }
-            for record in &store.records {
-                write.put_cf(log, log_key(partition, record.header().index), record.bytes());
-            }
-            if let Some(checkpoint) = &store.checkpoint {
-                write.put_cf(state, partition.0.to_be_bytes(), &checkpoint.bytes);
-                fresh.insert(partition);
-                if let Some(cut) = store.cut {
-                    let from = log_key(partition, EntryIndex(0));
-                    write.delete_range_cf(log, from, log_key(partition, cut));
-                }
-            } else if (!store.records.is_empty() || store.accepted.is_some())
-                && !known.contains(&partition)
-                && fresh.insert(partition)
-            {
-                write.put_cf(state, partition.0.to_be_bytes(), b"");
-            }
-        }
-        for &partition in &batch.erased {
-            let from = log_key(partition, EntryIndex(0));
-            write.delete_range_cf(log, from, log_key(PartitionId(partition.0 + 1), EntryIndex(0)));
-            write.delete_cf(state, partition.0.to_be_bytes());
-            write.delete_cf(state, accepted_key(partition));
-        }
-        let metadata = self.family(METADATA);
-        for step in &batch.metadata {
-            match step {
-                MetadataWrite::Entry(index, bytes) => {
-                    write.put_cf(metadata, index.0.to_be_bytes(), bytes);
-                }
-                MetadataWrite::Truncate(from) => {
-                    let end = (NUMBER_MAX + 1).to_be_bytes();
-                    write.delete_range_cf(metadata, from.0.to_be_bytes(), end);
-                }
-                MetadataWrite::Purge(below) => {
-                    write.delete_range_cf(metadata, [0; 8], below.0.to_be_bytes());
-                }
-                MetadataWrite::Cell(cell, bytes) => {
-                    write.put_cf(metadata, cell_key(*cell), bytes);
-                }
-            }
-        }
-        if write.is_empty() {
-            return Ok(());
-        }
-        self.db.write(write).map_err(commit_error)?;
-        self.freed.lock().unwrap_or_else(PoisonError::into_inner).note(batch);
-        known.extend(fresh);
-        for partition in &batch.erased {
-            known.remove(partition);
-        }
-        Ok(())
     }
 
     fn sync(&self) -> Result<(), CommitError> {

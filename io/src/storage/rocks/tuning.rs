@@ -6,6 +6,7 @@ use rocksdb::{
     BlockBasedOptions, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
     DEFAULT_COLUMN_FAMILY_NAME, Options,
 };
+use rustix::process::{Resource, getrlimit};
 
 /// The column family of entries: partition ‖ index, big-endian → entry.
 pub(super) const LOG: &str = "log";
@@ -36,6 +37,14 @@ const RECYCLED_LOGS: usize = 4;
 const UNFLUSHED_BUFFERS: u64 = 2;
 /// How many tables a look for reading only holds open at once.
 const LOOK_TABLES_MAX: i32 = 64;
+/// The most tables that are open at once. Others are opened on demand.
+const OPEN_TABLES_MAX: u64 = 8_192;
+/// Tables take at most a quarter of the process's file descriptors.
+const DESCRIPTOR_SHARE: u64 = 4;
+/// The number of range deletions at which a memtable is flushed. Overlapping deletions take
+/// quadratic time and memory within one memtable. The limit also holds while the write-ahead log is
+/// replayed, so a log that is full of them still opens.
+const MEMTABLE_RANGE_DELETIONS_MAX: u32 = 500;
 
 /// The sizes that fit one disk.
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +81,7 @@ impl Sizes {
         opts.set_recycle_log_file_num(RECYCLED_LOGS);
         opts.set_track_and_verify_wals_in_manifest(true);
         opts.set_max_total_wal_size(UNFLUSHED_BUFFERS * self.log_buffer);
+        opts.set_max_open_files(open_tables_max());
         opts.set_max_background_jobs(2);
         opts.set_bytes_per_sync(1 << 20);
         opts.set_wal_bytes_per_sync(1 << 20);
@@ -85,7 +95,7 @@ impl Sizes {
     /// The options for a look at a database that changes nothing.
     pub(super) fn look(self) -> Options {
         let mut opts = self.database();
-        opts.set_max_open_files(LOOK_TABLES_MAX);
+        opts.set_max_open_files(LOOK_TABLES_MAX.min(open_tables_max()));
         opts.set_skip_stats_update_on_db_open(true);
         opts
     }
@@ -101,7 +111,9 @@ impl Sizes {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_size(64 << 10);
         blocks.set_format_version(5);
-        let mut opts = Options::default();
+        // The C API has no setter for this option.
+        let limit = format!("memtable_max_range_deletions={MEMTABLE_RANGE_DELETIONS_MAX}");
+        let mut opts = Options::default().get_options_from_string(limit).expect("a known option");
         opts.set_block_based_table_factory(&blocks);
         opts.set_compression_type(DBCompressionType::Lz4);
         let (bytes, number) = match name {
@@ -117,6 +129,12 @@ impl Sizes {
         opts.set_max_compaction_bytes(2 * LOG_BUFFERS * self.table());
         opts
     }
+}
+
+/// The most tables to keep open under the process's current descriptor limit.
+fn open_tables_max() -> i32 {
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    (descriptors / DESCRIPTOR_SHARE).min(OPEN_TABLES_MAX) as i32
 }
 
 #[cfg(test)]

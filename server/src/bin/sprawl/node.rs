@@ -37,6 +37,8 @@ const ACCEPT_QUEUE_MAX: u32 = 1_024;
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// How many threads read disks at most.
 const READERS_MAX: usize = 32;
+/// The descriptor limit to ask for where an unlimited one is rejected, as on macOS.
+const DESCRIPTORS_FALLBACK: u64 = 10_240;
 /// What a process answers that was told to stop twice.
 const STOPPED_TWICE: i32 = 130;
 
@@ -70,6 +72,7 @@ fn serve_until_told(config: Config) -> anyhow::Result<()> {
         "this processor lacks SSE 4.2 or PCLMULQDQ, which the database was built for"
     );
     start_log(&config)?;
+    raise_descriptor_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(READERS_MAX)
         .enable_all()
@@ -168,14 +171,24 @@ fn listen(what: &str, at: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
+/// Raises the soft limit of file descriptors as far as the system allows. The database and the
+/// listeners size themselves by it, so this comes first.
+fn raise_descriptor_limit() {
+    let Rlimit { current, maximum } = rustix::process::getrlimit(Resource::Nofile);
+    let raise = |current| rustix::process::setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    if raise(maximum).is_err()
+        && current.is_some_and(|current| current < DESCRIPTORS_FALLBACK)
+        && let Err(error) = raise(Some(DESCRIPTORS_FALLBACK))
+    {
+        tracing::warn!(%error, limit = current, "failed to raise the file descriptor limit");
+    }
+}
+
 /// What the configuration and the operating system allow. Half of the descriptors are left to the
 /// database: without them it would fail.
 fn limits(config: &Config) -> Limits {
     let default = Limits::default();
-    let had = rustix::process::getrlimit(Resource::Nofile);
-    let wanted = Rlimit { current: had.maximum, maximum: had.maximum };
-    let raised = rustix::process::setrlimit(Resource::Nofile, wanted).is_ok();
-    let descriptors = if raised { had.maximum } else { had.current };
+    let descriptors = rustix::process::getrlimit(Resource::Nofile).current;
     let half = descriptors.map_or(usize::MAX, |descriptors| descriptors as usize / 2);
     let connections_max = default.connections_max.min(half).max(1);
     Limits { body_bytes_max: config.body_max_bytes, connections_max, ..default }

@@ -1,0 +1,31 @@
+# shellcheck shell=bash
+# Shared by the test scripts: runs steps, keeps their output in TEST_LOG, and times them.
+
+TEST_LOG=${TEST_LOG:-target/test.log}
+mkdir -p "$(dirname "$TEST_LOG")"
+# Snapshots are compared, never written.
+export INSTA_UPDATE=no
+
+# step TITLE COMMAND...
+step() {
+  local title=$1 began=$SECONDS
+  shift
+  printf '\n== %s\n' "$title" | tee -a "$TEST_LOG"
+  "$@" | tee -a "$TEST_LOG"
+  printf '== time: %4d s  %s\n' $((SECONDS - began)) "$title" | tee -a "$TEST_LOG"
+}
+
+# nextest PROFILE ARGUMENT... runs the workspace's tests, and lists those that skipped themselves.
+nextest() {
+  local profile=$1
+  shift
+  .ci/cargo nextest run --profile "$profile" --workspace --lib --bins --tests "$@"
+  grep -o 'SKIPPED[^<]*' "target/nextest/$profile/report.xml" || true
+}
+
+# The simulator with the planted bugs compiled in. None is active unless a command selects it.
+simulate() { cargo sim-zoo "$@"; }
+
+# The first of a commit's own seeds: each commit explores new ones, the same on every machine.
+commit=$(git rev-parse --verify --quiet --short=8 HEAD || echo 0)
+NEW_SEEDS=${NEW_SEEDS:-$((16#${commit:0:8} * 1000000))}

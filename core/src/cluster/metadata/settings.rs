@@ -1,0 +1,250 @@
+//! The settings map: replicated values that have no field of their own in the metadata.
+//!
+//! Stored structs cannot gain fields, because bincode is positional. New options of the cluster, of
+//! a topic or of a subscription are entries of this map instead.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::View;
+use crate::cluster::topic::TopicConfig;
+use crate::ids::{SettingName, SubscriptionId, TopicName};
+
+/// The most settings that a cluster holds.
+pub const SETTINGS_MAX: usize = 1_000_000;
+/// The most settings in one change.
+pub const CHANGE_SETTINGS_MAX: usize = 256;
+/// The size of the largest value, in bytes.
+pub const SETTING_BYTES_MAX: usize = 64 << 10;
+
+/// The owner of a setting. Deleting a topic or a subscription deletes its settings.
+///
+/// This is a stored form: append new variants at the end.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum SettingScope {
+    /// The whole cluster.
+    Cluster,
+    /// One topic.
+    Topic(TopicName),
+    /// One subscription.
+    Subscription(SubscriptionId),
+}
+
+/// The key of a setting.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SettingKey {
+    /// The owner.
+    pub scope: SettingScope,
+    /// The name within the scope.
+    pub name: SettingName,
+}
+
+/// The value of a setting.
+///
+/// This is a stored form: append new variants at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum SettingValue {
+    /// A switch.
+    Flag(bool),
+    /// An unsigned number.
+    Number(u64),
+    /// UTF-8 text.
+    Text(String),
+    /// Opaque bytes.
+    Bytes(Bytes),
+}
+
+/// A write to the settings map. A value of `None` removes the key.
+pub type SettingUpdate = (SettingKey, Option<SettingValue>);
+
+/// The reason why a change of settings was rejected. A rejected change has no effect.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum SettingsError {
+    /// The change has too many settings.
+    #[error("a change has {0} settings; the limit is {CHANGE_SETTINGS_MAX}")]
+    TooManyInChange(usize),
+    /// A value is too large.
+    #[error("the value of setting '{0}' is larger than {SETTING_BYTES_MAX} bytes")]
+    ValueTooLarge(SettingName),
+    /// The map is full.
+    #[error("the cluster would exceed its limit of {SETTINGS_MAX} settings")]
+    Full,
+    /// The topic or subscription does not exist.
+    #[error("the topic or subscription of setting '{0}' does not exist")]
+    NoOwner(SettingName),
+}
+
+impl SettingValue {
+    fn size(&self) -> usize {
+        match self {
+            Self::Flag(_) | Self::Number(_) => size_of::<u64>(),
+            Self::Text(text) => text.len(),
+            Self::Bytes(bytes) => bytes.len(),
+        }
+    }
+}
+
+impl View {
+    /// Checks that the updates can be applied to this view.
+    ///
+    /// # Errors
+    ///
+    /// [`SettingsError`] names the first limit or rule that they break.
+    pub fn validate_settings(&self, updates: &[SettingUpdate]) -> Result<(), SettingsError> {
+        if updates.len() > CHANGE_SETTINGS_MAX {
+            return Err(SettingsError::TooManyInChange(updates.len()));
+        }
+        let mut count = self.settings.len();
+        for (key, value) in updates {
+            if !self.has_scope(&key.scope) {
+                return Err(SettingsError::NoOwner(key.name.clone()));
+            }
+            let Some(value) = value else { continue };
+            if value.size() > SETTING_BYTES_MAX {
+                return Err(SettingsError::ValueTooLarge(key.name.clone()));
+            }
+            count += usize::from(!self.settings.contains_key(key));
+        }
+        if count > SETTINGS_MAX { Err(SettingsError::Full) } else { Ok(()) }
+    }
+
+    /// Applies all updates, or none if they are invalid.
+    pub(super) fn set(&mut self, updates: &[SettingUpdate]) {
+        if self.validate_settings(updates).is_err() {
+            return;
+        }
+        for (key, value) in updates {
+            match value {
+                Some(value) => self.settings.insert(key.clone(), Arc::new(value.clone())),
+                None => self.settings.remove(key),
+            };
+        }
+    }
+
+    /// Creates a topic together with its settings. Does nothing if the topic exists or the settings
+    /// are invalid.
+    pub(super) fn create_topic_with_settings(
+        &mut self,
+        name: &TopicName,
+        config: &TopicConfig,
+        settings: &[(SettingName, SettingValue)],
+    ) {
+        if self.topics.contains_key(name) {
+            return;
+        }
+        let update = |(setting, value): &(SettingName, SettingValue)| {
+            let scope = SettingScope::Topic(name.clone());
+            (SettingKey { scope, name: setting.clone() }, Some(value.clone()))
+        };
+        let updates: Vec<_> = settings.iter().map(update).collect();
+        let mut next = self.clone();
+        next.create_topic(name, config);
+        if next.validate_settings(&updates).is_ok() {
+            next.set(&updates);
+            *self = next;
+        }
+    }
+
+    /// Removes the settings of a deleted topic or subscription.
+    pub(super) fn remove_settings(&mut self, scope: &SettingScope) {
+        let name = "-".parse().expect("the smallest valid name");
+        let from_first = self.settings.range(SettingKey { scope: scope.clone(), name }..);
+        let owned = from_first.map(|(key, _)| key).take_while(|key| key.scope == *scope);
+        for key in owned.cloned().collect::<Vec<_>>() {
+            self.settings.remove(&key);
+        }
+    }
+
+    pub(super) fn has_scope(&self, scope: &SettingScope) -> bool {
+        match scope {
+            SettingScope::Cluster => true,
+            SettingScope::Topic(name) => self.topics.contains_key(name),
+            SettingScope::Subscription(id) => self.subscriptions.contains_key(id),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::{Change, founded};
+    use crate::level::SETTINGS_LEVEL;
+
+    fn apply(view: &mut View, change: Change) {
+        view.apply(view.version.next(), &change);
+        assert_eq!(view.check(), Ok(()));
+    }
+
+    fn upgraded() -> View {
+        let mut view = founded();
+        apply(&mut view, Change::Raise { level: SETTINGS_LEVEL });
+        view
+    }
+
+    fn flag(scope: SettingScope, name: &str) -> SettingUpdate {
+        let name = name.parse().expect("a name");
+        (SettingKey { scope, name }, Some(SettingValue::Flag(true)))
+    }
+
+    fn create(topic: &str, value: SettingValue) -> Change {
+        let (name, config) = (topic.parse().expect("a name"), TopicConfig::default());
+        let settings = vec![("option".parse().expect("a name"), value)];
+        Change::CreateTopicWithSettings { name, config, settings }
+    }
+
+    #[test]
+    fn settings_are_ignored_below_their_level() {
+        let mut view = founded();
+        apply(&mut view, Change::Raise { level: SETTINGS_LEVEL - 1 });
+        apply(&mut view, Change::Set { updates: vec![flag(SettingScope::Cluster, "a")] });
+        apply(&mut view, create("t", SettingValue::Number(1)));
+        assert!(view.settings.is_empty() && view.topics.is_empty());
+    }
+
+    #[test]
+    fn a_change_is_applied_whole_or_not_at_all() {
+        let mut view = upgraded();
+        let missing = SettingScope::Topic("missing".parse().expect("a name"));
+        let (good, bad) = (flag(SettingScope::Cluster, "a"), flag(missing, "b"));
+        apply(&mut view, Change::Set { updates: vec![good.clone(), bad] });
+        apply(&mut view, Change::Set { updates: vec![good.clone(); CHANGE_SETTINGS_MAX + 1] });
+        apply(&mut view, create("t", SettingValue::Text("x".repeat(SETTING_BYTES_MAX + 1))));
+        assert!(view.settings.is_empty() && view.topics.is_empty());
+
+        apply(&mut view, Change::Set { updates: vec![good.clone()] });
+        assert_eq!(view.settings.get(&good.0).map(|value| (**value).clone()), good.1);
+        apply(&mut view, Change::Set { updates: vec![(good.0, None)] });
+        assert!(view.settings.is_empty());
+    }
+
+    #[test]
+    fn settings_live_as_long_as_their_owner() {
+        let mut view = upgraded();
+        for topic in ["a", "b", "c"] {
+            apply(&mut view, create(topic, SettingValue::Number(1)));
+        }
+        apply(&mut view, create("a", SettingValue::Number(2)));
+        assert!(view.settings.values().all(|value| **value == SettingValue::Number(1)));
+        let id: SubscriptionId = "s".parse().expect("a name");
+        let subscribe = Change::Subscribe {
+            id: id.clone(),
+            topics: vec!["a".parse().expect("a pattern")],
+            from: crate::cluster::subscription::StartFrom::Latest,
+            delivery: Default::default(),
+            at: Default::default(),
+        };
+        apply(&mut view, subscribe);
+        let updates = vec![flag(SettingScope::Subscription(id.clone()), "x")];
+        apply(&mut view, Change::Set { updates });
+        assert_eq!(view.settings.len(), 4);
+
+        let deletion = view.deletion(&"b".parse().expect("a name"), None).expect("it exists");
+        apply(&mut view, deletion);
+        let removal = view.unsubscription(&id, None, None).expect("it exists");
+        apply(&mut view, removal);
+        let left = ["a", "c"].map(|name| SettingScope::Topic(name.parse().expect("a name")));
+        assert!(view.settings.keys().map(|key| &key.scope).eq(&left));
+    }
+}

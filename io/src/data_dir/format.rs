@@ -1,0 +1,79 @@
+//! The format number of a data directory, which keeps an older version from opening it.
+//!
+//! An older version would take a newer form for corruption. So the number is raised durably just
+//! before the first such form is stored, and not earlier: until then a downgrade is possible.
+
+use std::io;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use sprawl_core::level::{BASE_LEVEL, SETTINGS_LEVEL};
+use sprawl_core::zoo::{Bug, planted};
+
+use super::{FORMAT, IDENTITY_FILE, Identity, IdentityError, Name, next_boot, parse, render};
+use crate::storage::{Disk, Files as _};
+
+/// The highest feature level that each format may hold, starting with format 1.
+const FORMAT_LEVELS: [u32; FORMAT as usize] = [BASE_LEVEL, SETTINGS_LEVEL];
+
+/// The lowest directory format that may hold forms of this feature level.
+///
+/// # Panics
+///
+/// If the level is above that of the newest format.
+#[must_use]
+pub fn format_of_level(level: u32) -> u32 {
+    let found = (1..).zip(FORMAT_LEVELS).find(|(_, highest)| level <= *highest);
+    found.expect("every stored form has a directory format").0
+}
+
+/// The format that the contents of an identity file declare, if they are valid.
+#[must_use]
+pub fn format_of(identity_file: &[u8]) -> Option<u32> {
+    parse(identity_file).ok().map(|(_, format)| format)
+}
+
+/// The data directory of a running node, with the contents of its identity file.
+pub(crate) struct Directory<D> {
+    pub(crate) disk: D,
+    pub(crate) identity: Identity,
+    format: AtomicU32,
+}
+
+impl<D: Disk> Directory<D> {
+    /// Takes over a directory; see [`enter`](super::enter).
+    pub(crate) async fn enter(disk: D, name: &Name, fresh: u128) -> Result<Self, IdentityError> {
+        let (identity, format) = next_boot(disk.files(), name, fresh).await?;
+        Ok(Self { disk, identity, format: format.into() })
+    }
+
+    /// Raises the format, if necessary, before forms of `level` are stored. Only the writer calls
+    /// this. The level is computed only while the format can still rise.
+    pub(crate) async fn allow(&self, level: impl FnOnce() -> u32) -> io::Result<()> {
+        let current = self.format.load(Ordering::Relaxed);
+        if current == FORMAT || planted(Bug::DirectoryFormatNotRaised) {
+            return Ok(());
+        }
+        let format = format_of_level(level());
+        if format > current {
+            self.write_identity(format, false).await?;
+            self.format.store(format, Ordering::Relaxed);
+            tracing::info!(
+                format,
+                "raised the data directory format; older versions cannot open it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Records a clean shutdown: everything that the node received is durable.
+    pub(crate) async fn leave(&self) {
+        if let Err(error) = self.write_identity(self.format.load(Ordering::Relaxed), true).await {
+            tracing::warn!(%error, "failed to record the clean shutdown");
+        }
+    }
+
+    async fn write_identity(&self, format: u32, clean: bool) -> io::Result<()> {
+        let content = render(&self.identity, format, clean);
+        self.disk.files().replace(IDENTITY_FILE, content.as_bytes()).await
+    }
+}

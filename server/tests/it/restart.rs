@@ -1,0 +1,83 @@
+//! A node restarts from a data directory that has grown, or that another version wrote.
+
+use std::path::Path;
+
+use rocksdb::{DB, Options};
+use serde_json::json;
+use sprawl_io::data_dir::{FORMAT, IDENTITY_FILE, format_of};
+use sprawl_io::raft::SNAPSHOT_ENTRIES;
+
+use crate::http::{self, Connection};
+use crate::process::{Node, SPRAWL, command, eventually};
+
+const DESCRIPTORS: usize = 128;
+const CLIENTS: u64 = 32;
+
+fn tables(database: &Path) -> usize {
+    let files = std::fs::read_dir(database).expect("a database");
+    let paths = files.map(|file| file.expect("a file").path());
+    paths.filter(|path| path.extension().is_some_and(|suffix| suffix == "sst")).count()
+}
+
+/// Adds tables with disjoint keys, which compaction moves but does not merge.
+fn add_tables(database: &Path, count: usize) {
+    let db = DB::open_cf(&Options::default(), database, ["log", "state", "metadata"]);
+    let db = db.expect("the database opens");
+    for number in 0..count {
+        db.put(number.to_be_bytes(), b"filler").expect("a write");
+        db.flush().expect("a flush");
+    }
+}
+
+#[test]
+fn a_node_with_more_tables_than_descriptors_restarts() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let data = folder.path().join("data");
+    let node = Node::start(&data);
+    let published =
+        http::request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"kept"}"#);
+    assert_eq!(published.status, 200, "{published:?}");
+    assert!(node.stop().success());
+    add_tables(&data.join("db"), 2 * DESCRIPTORS);
+
+    // The node can raise a soft limit. Under a hard limit it has to close tables.
+    for limit in ["-Sn", "-n"] {
+        assert!(tables(&data.join("db")) > DESCRIPTORS);
+        let mut shell = command("sh");
+        shell.args(["-c", &format!("ulimit {limit} {DESCRIPTORS} && exec \"$@\""), "sh", SPRAWL]);
+        shell.args(["--http-port", "0", "--data-dir"]).arg(&data);
+        let node = Node::spawn(shell, data.with_extension("log"));
+        let page = http::get(&node.address, "/topics/t/messages?offset=0").json();
+        assert_eq!(page["messages"][0]["payload"], "kept", "ulimit {limit}");
+        assert!(node.stop().success());
+    }
+}
+
+#[test]
+fn the_directory_format_rises_with_the_first_newer_form() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let data = folder.path().join("data");
+    let format = || format_of(&std::fs::read(data.join(IDENTITY_FILE)).expect("an identity file"));
+    assert!(Node::start(&data).stop().success());
+    assert_eq!(format(), Some(1), "nothing that release 0.1.0 cannot read is stored yet");
+
+    // Enough metadata changes for a snapshot, which ends in a CRC.
+    let node = Node::start(&data);
+    let address = &node.address;
+    std::thread::scope(|scope| {
+        for client in 1..=CLIENTS {
+            scope.spawn(move || {
+                let mut connection = Connection::open(address).expect("the node listens");
+                for change in 0..SNAPSHOT_ENTRIES.div_ceil(CLIENTS) {
+                    let body = json!({"retention": format!("{client}{change:04}s")}).to_string();
+                    let reply = connection.send("PUT", "/topics/t", body.as_bytes());
+                    assert!(reply.expect("a response").status < 300);
+                }
+            });
+        }
+    });
+    eventually("a raised format", || (format() == Some(FORMAT)).then_some(()));
+    assert!(node.stop().success());
+    let node = Node::start(&data);
+    assert_eq!((format(), http::get(&node.address, "/topics/t").status), (Some(FORMAT), 200));
+}

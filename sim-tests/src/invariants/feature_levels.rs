@@ -1,0 +1,122 @@
+//! FormsFitLevel: nothing is stored or sent above the cluster's feature level.
+//! DirectoryFormatCoversData: a directory's format is raised before it holds a newer form.
+//!
+//! Simulated old nodes run today's code and read every form, so only these checks notice a form
+//! that a real old node could not read.
+
+use sprawl_core::cluster::metadata::Change;
+use sprawl_core::level::{BASE_LEVEL, Versioned as _};
+use sprawl_core::machine::{ControlEffect, ShardEffect};
+use sprawl_io::data_dir::{format_of, format_of_level};
+
+use super::Findings;
+
+/// The highest feature levels seen in a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct FeatureLevels {
+    /// The highest level of any view.
+    committed: u32,
+    /// The highest level that a controller has proposed. Raft may snapshot a view before the
+    /// control machine has seen it, so disk writes are compared with this.
+    proposed: u32,
+}
+
+impl FeatureLevels {
+    pub(crate) fn on_control_effects(effects: &[ControlEffect], findings: &Findings) {
+        let mut used = BASE_LEVEL;
+        let mut noted = findings.lock();
+        let Self { committed, proposed } = &mut noted.levels;
+        for effect in effects {
+            match effect {
+                ControlEffect::Show(view) | ControlEffect::Meet(view) => {
+                    *committed = view.level.max(*committed);
+                }
+                ControlEffect::Propose(change) | ControlEffect::Decide(change) => {
+                    used = change.level().max(used);
+                    if let Change::Raise { level } = change {
+                        *proposed = (*level).max(*proposed);
+                    }
+                }
+                ControlEffect::Send { message, .. } => used = message.level().max(used),
+                ControlEffect::AskShards { .. }
+                | ControlEffect::Reconfigure(_)
+                | ControlEffect::Joined(_)
+                | ControlEffect::Tell(_)
+                | ControlEffect::Halt(_)
+                | ControlEffect::Reply { .. } => {}
+            }
+        }
+        let allowed = *committed;
+        drop(noted);
+        check("a control machine", used, allowed, findings);
+    }
+
+    pub(crate) fn on_shard_effects(effects: &[ShardEffect], findings: &Findings) {
+        let level = |effect: &ShardEffect| match effect {
+            ShardEffect::Store(store) => store.level(),
+            ShardEffect::Call { ask, .. } => ask.level(),
+            ShardEffect::Answer { answer, .. } => answer.level(),
+            ShardEffect::Tell { message, .. } => message.level(),
+            ShardEffect::Read { .. }
+            | ShardEffect::Scan { .. }
+            | ShardEffect::Seek { .. }
+            | ShardEffect::Archive { .. }
+            | ShardEffect::Recall { .. }
+            | ShardEffect::Erase { .. }
+            | ShardEffect::Send { .. }
+            | ShardEffect::Reply { .. }
+            | ShardEffect::Report(_) => BASE_LEVEL,
+        };
+        if let Some(used) = effects.iter().map(level).max().filter(|used| *used > BASE_LEVEL) {
+            let allowed = findings.lock().levels.committed;
+            check("a shard", used, allowed, findings);
+        }
+    }
+
+    /// Checks a disk write of forms up to `level` against the cluster's level.
+    pub(crate) fn on_cluster_write(level: u32, findings: &Findings) {
+        let allowed = findings.lock().levels.proposed;
+        check("a disk write", level, allowed, findings);
+    }
+}
+
+fn check(source: &str, used: u32, allowed: u32, findings: &Findings) {
+    if used > allowed {
+        let detail = format!("{source} used a form of level {used} at cluster level {allowed}");
+        findings.violated("FormsFitLevel", detail);
+    }
+}
+
+/// Checks a disk write of forms up to `level` against the directory's identity file.
+pub(crate) fn check_directory_format(level: u32, identity_file: &[u8], findings: &Findings) {
+    let needed = format_of_level(level);
+    // A fault may have corrupted the file since the start.
+    if let Some(format) = format_of(identity_file).filter(|format| *format < needed) {
+        let detail = format!("a directory of format {format} stored a form of format {needed}");
+        findings.violated("DirectoryFormatCoversData", detail);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use sprawl_core::cluster::metadata::View;
+    use sprawl_core::level::SETTINGS_LEVEL;
+
+    use super::super::samples::{HOLDS, broken};
+    use super::*;
+
+    #[test]
+    fn a_change_needs_a_view_of_its_level() {
+        let propose_at = |level| {
+            let mut view = View::default();
+            view.level = level;
+            let change = Change::Set { updates: Vec::new() };
+            let effects = [ControlEffect::Show(Arc::new(view)), ControlEffect::Propose(change)];
+            broken(|findings| FeatureLevels::on_control_effects(&effects, findings))
+        };
+        assert_eq!(propose_at(SETTINGS_LEVEL), HOLDS);
+        assert_eq!(propose_at(SETTINGS_LEVEL - 1), ["FormsFitLevel"]);
+    }
+}
