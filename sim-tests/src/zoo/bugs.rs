@@ -152,7 +152,7 @@ pub(crate) const ZOO: &[Planted] = &[
     cluster(FailsWhenReplaced, "C2", "ServesAgainWithin", &["few-nodes"]),
     cluster(SilenceGrantsVote, "M1", "ElectionSafety", &["few-nodes"]),
     cluster(SilenceTakesEntries, "M1", "CommittedOnQuorum", &["few-nodes"]),
-    cluster(SnapshotAheadOfLevel, "U1", "FormsFitLevel", &["few-nodes", "snapshots"]),
+    cluster(SnapshotAheadOfLevel, "U1", "FormsFitLevel", &["few-nodes", "snapshots", "upgrade"]),
     cluster(
         DirectoryFormatNotRaised,
         "U2",
