@@ -1,4 +1,6 @@
 //! The hash over states and traces.
+//!
+//! Its arithmetic is frozen: checkpoints and older metadata snapshots store its results.
 
 use std::hash::Hasher;
 

@@ -1,7 +1,8 @@
 //! The format number of a data directory, which keeps an older version from opening it.
 //!
 //! An older version would take a newer form for corruption. So the number is raised durably just
-//! before the first such form is stored, and not earlier: until then a downgrade is possible.
+//! before the first such form is stored. It is not raised at the first start of a new version,
+//! because a node may be downgraded until the cluster raises its feature level.
 
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -434,12 +434,14 @@ impl Machine {
         let seeds = if self.founds { 0 } else { self.plan.starts_ms.len() };
         let seeds: BTreeSet<SocketAddr> = (0..seeds).map(|seed| (ip(seed), PORT).into()).collect();
         let alone = Cluster::alone(address, (ip(self.number), HTTP_PORT).into());
+        // Each earlier level is the starting point of some upgrades.
+        let old_level = 1 + (self.plan.seed % u64::from(FEATURE_LEVEL - 1)) as u32;
         let cluster = Cluster {
             seeds,
             zone: format!("z{}", self.number % self.plan.zones.max(1) as usize),
             snapshot_entries: self.plan.snapshot_entries,
             packs: self.plan.packs,
-            level: if self.is_old() { FEATURE_LEVEL - 1 } else { FEATURE_LEVEL },
+            level: if self.is_old() { old_level } else { FEATURE_LEVEL },
             ..alone
         };
         let name = Name::Given(self.name());

@@ -5,7 +5,7 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::partitions::Standing;
-use super::settings::{SettingUpdate, SettingValue};
+use super::settings::{self, SettingUpdate, SettingValue};
 use crate::cluster::origin::{Origin, StoreMark};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, StartFrom};
@@ -14,7 +14,7 @@ use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SettingName,
     SubscriptionId, TopicName,
 };
-use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, Versioned};
 use crate::machine::WallTime;
 
 /// Who waits for a change: a request to one run of a node.
@@ -353,7 +353,13 @@ impl Versioned for Change {
             | Self::Succeed { .. }
             | Self::Regain { .. }
             | Self::Archive { .. } => BASE_LEVEL,
-            Self::Set { .. } | Self::CreateTopicWithSettings { .. } => SETTINGS_LEVEL,
+            Self::Set { updates } => settings::level_of(
+                updates.iter().map(|(key, _)| &key.scope),
+                updates.iter().filter_map(|(_, value)| value.as_ref()),
+            ),
+            Self::CreateTopicWithSettings { settings, .. } => {
+                settings::level_of([].iter(), settings.iter().map(|(_, value)| value))
+            }
         }
     }
 }

@@ -27,8 +27,8 @@ pub use change::{
 };
 pub use fingerprint::Fingerprint;
 pub use settings::{
-    CHANGE_SETTINGS_MAX, SETTING_BYTES_MAX, SETTINGS_MAX, SettingKey, SettingScope, SettingUpdate,
-    SettingValue, SettingsError,
+    CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX, SettingKey, SettingScope,
+    SettingUpdate, SettingValue, SettingsError,
 };
 pub use snapshot::{BadSnapshot, snapshot_level};
 
@@ -78,6 +78,8 @@ pub struct View {
     pub subscribers: OrdMap<TopicName, Arc<Vec<SubscriptionId>>>,
     /// Options of the cluster, of topics and of subscriptions that have no field of their own.
     pub settings: OrdMap<SettingKey, Arc<SettingValue>>,
+    /// The encoded size of `settings`.
+    settings_bytes: usize,
     /// Who means a topic by its plain name, whether it exists or not.
     plain: OrdSet<(TopicName, SubscriptionId)>,
     /// Who has a pattern.

@@ -11,12 +11,14 @@ use serde::{Deserialize, Serialize};
 use super::View;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{SettingName, SubscriptionId, TopicName};
+use crate::level::{SETTINGS_LEVEL, Versioned};
+use crate::wire;
 
-/// The most settings that a cluster holds.
-pub const SETTINGS_MAX: usize = 1_000_000;
-/// The most settings in one change.
-pub const CHANGE_SETTINGS_MAX: usize = 256;
-/// The size of the largest value, in bytes.
+/// The size of all settings together, in bytes. It keeps snapshots small enough to be sent.
+pub const SETTINGS_BYTES_MAX: usize = 256 << 20;
+/// The size of the settings in one change, in bytes. It keeps Raft entries small enough to be sent.
+pub const CHANGE_SETTINGS_BYTES_MAX: usize = 1 << 20;
+/// The size of one setting with its key, in bytes.
 pub const SETTING_BYTES_MAX: usize = 64 << 10;
 
 /// The owner of a setting. Deleting a topic or a subscription deletes its settings.
@@ -62,28 +64,46 @@ pub type SettingUpdate = (SettingKey, Option<SettingValue>);
 /// The reason why a change of settings was rejected. A rejected change has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum SettingsError {
-    /// The change has too many settings.
-    #[error("a change has {0} settings; the limit is {CHANGE_SETTINGS_MAX}")]
-    TooManyInChange(usize),
+    /// The change is too large.
+    #[error("a change has {0} bytes of settings; the limit is {CHANGE_SETTINGS_BYTES_MAX}")]
+    ChangeTooLarge(usize),
     /// A value is too large.
-    #[error("the value of setting '{0}' is larger than {SETTING_BYTES_MAX} bytes")]
+    #[error("setting '{0}' is larger than {SETTING_BYTES_MAX} bytes")]
     ValueTooLarge(SettingName),
     /// The map is full.
-    #[error("the cluster would exceed its limit of {SETTINGS_MAX} settings")]
+    #[error("the cluster would exceed its limit of {SETTINGS_BYTES_MAX} bytes of settings")]
     Full,
     /// The topic or subscription does not exist.
     #[error("the topic or subscription of setting '{0}' does not exist")]
     NoOwner(SettingName),
 }
 
-impl SettingValue {
-    fn size(&self) -> usize {
+impl Versioned for SettingScope {
+    fn level(&self) -> u32 {
         match self {
-            Self::Flag(_) | Self::Number(_) => size_of::<u64>(),
-            Self::Text(text) => text.len(),
-            Self::Bytes(bytes) => bytes.len(),
+            Self::Cluster | Self::Topic(_) | Self::Subscription(_) => SETTINGS_LEVEL,
         }
     }
+}
+
+impl Versioned for SettingValue {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Flag(_) | Self::Number(_) | Self::Text(_) | Self::Bytes(_) => SETTINGS_LEVEL,
+        }
+    }
+}
+
+/// The level of a change or a snapshot piece with these scopes and values.
+pub(super) fn level_of<'a>(
+    scopes: impl Iterator<Item = &'a SettingScope>,
+    values: impl Iterator<Item = &'a SettingValue>,
+) -> u32 {
+    scopes.map(Versioned::level).chain(values.map(Versioned::level)).fold(SETTINGS_LEVEL, u32::max)
+}
+
+fn size(key: &SettingKey, value: &SettingValue) -> usize {
+    wire::length(&(key, value))
 }
 
 impl View {
@@ -93,21 +113,23 @@ impl View {
     ///
     /// [`SettingsError`] names the first limit or rule that they break.
     pub fn validate_settings(&self, updates: &[SettingUpdate]) -> Result<(), SettingsError> {
-        if updates.len() > CHANGE_SETTINGS_MAX {
-            return Err(SettingsError::TooManyInChange(updates.len()));
+        let change_bytes = wire::length(&updates);
+        if change_bytes > CHANGE_SETTINGS_BYTES_MAX {
+            return Err(SettingsError::ChangeTooLarge(change_bytes));
         }
-        let mut count = self.settings.len();
+        // An upper bound: replaced values are not subtracted.
+        let mut total = self.settings_bytes;
         for (key, value) in updates {
             if !self.has_scope(&key.scope) {
                 return Err(SettingsError::NoOwner(key.name.clone()));
             }
             let Some(value) = value else { continue };
-            if value.size() > SETTING_BYTES_MAX {
+            if size(key, value) > SETTING_BYTES_MAX {
                 return Err(SettingsError::ValueTooLarge(key.name.clone()));
             }
-            count += usize::from(!self.settings.contains_key(key));
+            total += size(key, value);
         }
-        if count > SETTINGS_MAX { Err(SettingsError::Full) } else { Ok(()) }
+        if total > SETTINGS_BYTES_MAX { Err(SettingsError::Full) } else { Ok(()) }
     }
 
     /// Applies all updates, or none if they are invalid.
@@ -116,10 +138,18 @@ impl View {
             return;
         }
         for (key, value) in updates {
-            match value {
-                Some(value) => self.settings.insert(key.clone(), Arc::new(value.clone())),
-                None => self.settings.remove(key),
-            };
+            self.put_setting(key.clone(), value.clone());
+        }
+    }
+
+    /// Writes or removes one setting, without validation.
+    pub(super) fn put_setting(&mut self, key: SettingKey, value: Option<SettingValue>) {
+        if let Some(old) = self.settings.remove(&key) {
+            self.settings_bytes -= size(&key, &old);
+        }
+        if let Some(value) = value {
+            self.settings_bytes += size(&key, &value);
+            self.settings.insert(key, Arc::new(value));
         }
     }
 
@@ -153,7 +183,7 @@ impl View {
         let from_first = self.settings.range(SettingKey { scope: scope.clone(), name }..);
         let owned = from_first.map(|(key, _)| key).take_while(|key| key.scope == *scope);
         for key in owned.cloned().collect::<Vec<_>>() {
-            self.settings.remove(&key);
+            self.put_setting(key, None);
         }
     }
 
@@ -170,7 +200,6 @@ impl View {
 mod tests {
     use super::*;
     use crate::cluster::metadata::{Change, founded};
-    use crate::level::SETTINGS_LEVEL;
 
     fn apply(view: &mut View, change: Change) {
         view.apply(view.version.next(), &change);
@@ -209,14 +238,17 @@ mod tests {
         let missing = SettingScope::Topic("missing".parse().expect("a name"));
         let (good, bad) = (flag(SettingScope::Cluster, "a"), flag(missing, "b"));
         apply(&mut view, Change::Set { updates: vec![good.clone(), bad] });
-        apply(&mut view, Change::Set { updates: vec![good.clone(); CHANGE_SETTINGS_MAX + 1] });
+        apply(
+            &mut view,
+            Change::Set { updates: vec![good.clone(); CHANGE_SETTINGS_BYTES_MAX / 4] },
+        );
         apply(&mut view, create("t", SettingValue::Text("x".repeat(SETTING_BYTES_MAX + 1))));
         assert!(view.settings.is_empty() && view.topics.is_empty());
 
         apply(&mut view, Change::Set { updates: vec![good.clone()] });
         assert_eq!(view.settings.get(&good.0).map(|value| (**value).clone()), good.1);
         apply(&mut view, Change::Set { updates: vec![(good.0, None)] });
-        assert!(view.settings.is_empty());
+        assert!(view.settings.is_empty() && view.settings_bytes == 0);
     }
 
     #[test]

@@ -68,7 +68,11 @@ impl Versioned for Piece {
             | Self::Partitions(..)
             | Self::Subscriptions(..)
             | Self::End { .. } => BASE_LEVEL,
-            Self::Settings(_) | Self::Checksum { .. } => SETTINGS_LEVEL,
+            Self::Settings(entries) => super::settings::level_of(
+                entries.iter().map(|(key, _)| &key.scope),
+                entries.iter().map(|(_, value)| value),
+            ),
+            Self::Checksum { .. } => SETTINGS_LEVEL,
         }
     }
 }
@@ -287,8 +291,9 @@ impl Restoring {
             }
             Piece::Subscriptions(mut held) => self.held.append(&mut held),
             Piece::Settings(settings) => {
-                let shared = settings.into_iter().map(|(key, value)| (key, Arc::new(value)));
-                self.view.settings.extend(shared);
+                for (key, value) in settings {
+                    self.view.put_setting(key, Some(value));
+                }
             }
             Piece::End { digest } => return Some(Trailer::LegacyDigest(digest)),
             Piece::Checksum { crc } => return Some(Trailer::Crc(crc)),

@@ -236,6 +236,8 @@ impl Open {
         let log = self.family(LOG);
         // First what takes no room: a flush may wait for a rewrite that finds none.
         if let Err(error) = self.drop_tables(&parts) {
+            // A dropped table may have held range deletions, so the next trims start at index 0.
+            *self.starts.lock().unwrap_or_else(PoisonError::into_inner) = LogStarts::default();
             tracing::warn!(%error, "tables of what was deleted are rewritten, not dropped");
         }
         // That something was deleted stands in a buffer at first.
