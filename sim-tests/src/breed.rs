@@ -114,7 +114,7 @@ mod tests {
     use crate::coverage::{Coverage, Phase};
 
     fn case(seed: u64, kind: Kind) -> Case {
-        Origin { seed, kind, calm: false, nodes: None, chaos: None }.case()
+        Origin::new(seed, kind).case()
     }
 
     fn reached(times: u64) -> Reached {

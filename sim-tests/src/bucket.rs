@@ -91,6 +91,15 @@ impl BucketPlan {
         }
         Some(plan)
     }
+
+    /// Divides the upload age, the deletion delay and the outages by `factor`, for a short plan.
+    pub(crate) fn compress(&mut self, factor: u64) {
+        self.segment_age_ms = (self.segment_age_ms / factor).max(500);
+        self.linger_ms = (self.linger_ms / factor).max(1_000);
+        for (at_ms, for_ms) in &mut self.away_ms {
+            (*at_ms, *for_ms) = (*at_ms / factor, *for_ms / factor);
+        }
+    }
 }
 
 /// The store. A clone is the same one.

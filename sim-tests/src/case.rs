@@ -35,6 +35,8 @@ pub(crate) struct Origin {
     pub(crate) nodes: Option<u16>,
     /// For how long faults befall a cluster, where that is not as long as by default.
     pub(crate) chaos: Option<Duration>,
+    /// Whether the seed expands to its short plan.
+    pub(crate) short: bool,
 }
 
 /// How many nodes lose a third, where nobody says otherwise.
@@ -43,11 +45,22 @@ const NODES: u16 = 9;
 const CHAOS_MAX: Duration = Duration::from_millis(cluster::CHAOS_MS);
 
 impl Origin {
+    /// Returns the origin of a seed's full plan, with faults and default options.
+    pub(crate) fn new(seed: u64, kind: Kind) -> Self {
+        Self { seed, kind, calm: false, nodes: None, chaos: None, short: false }
+    }
+
     /// Itself, where there is such a run; why not.
     pub(crate) fn checked(self) -> Result<Self, String> {
         match (self.kind, self.nodes) {
             (Kind::Third(_), Some(nodes)) if nodes < 3 => {
                 Err(format!("a third of {nodes} nodes is nobody; name 3 or more"))
+            }
+            (Kind::Third(_), _) if self.short => {
+                Err("--short is for --world node or cluster".to_owned())
+            }
+            _ if self.short && self.chaos.is_some() => {
+                Err("--chaos cannot be combined with --short".to_owned())
             }
             (Kind::Third(_) | Kind::Node, _) if self.chaos.is_some() => {
                 Err("--chaos is for --world cluster".to_owned())
@@ -63,8 +76,12 @@ impl Origin {
 
     /// The plan.
     pub(crate) fn case(self) -> Case {
-        let Self { seed, kind, calm, nodes, chaos } = self;
+        let Self { seed, kind, calm, nodes, chaos, short } = self;
         match kind {
+            Kind::Node if short => Case::Node(Plan::short_of_seed(seed, calm)),
+            Kind::Cluster if short => {
+                Case::Cluster(ClusterPlan::short_of_seed(seed, nodes.map(u32::from), calm))
+            }
             Kind::Node => Case::Node(Plan::of_seed(seed, calm)),
             Kind::Cluster => {
                 let plan = ClusterPlan::of_seed(seed, nodes.map(u32::from), calm);
@@ -94,6 +111,9 @@ impl fmt::Display for Origin {
         }
         if let Some(span) = self.chaos {
             write!(f, " --chaos {}s", span.as_secs())?;
+        }
+        if self.short {
+            f.write_str(" --short")?;
         }
         if self.calm {
             f.write_str(" --profile calm")?;

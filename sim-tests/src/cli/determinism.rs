@@ -36,6 +36,9 @@ pub(super) struct Determinism {
     /// Keep what the first seeds give now in sim-tests/golden.txt, because it is meant to be new
     #[arg(long, conflicts_with = "with")]
     bless: bool,
+    /// Compare short plans, which have no golden hashes
+    #[arg(long, conflicts_with = "bless")]
+    short: bool,
 }
 
 impl Determinism {
@@ -62,12 +65,16 @@ impl Determinism {
         let (mut different, mut golden) = (0, Golden::read()?);
         for (seed, runs) in all {
             for (world, (first, second)) in runs? {
-                golden.ran(world, seed, &first);
+                if !self.short {
+                    golden.ran(world, seed, &first);
+                }
                 different += u64::from(first != second);
             }
         }
         println!("seeds: {}, different: {different}", self.seeds);
-        let run = ["replay", &self.from.to_string()];
+        let from = self.from.to_string();
+        let mut run = vec!["replay", &from];
+        run.extend(self.short.then_some("--short"));
         let (plain, tampered) = pair(with, &run, &["--tamper"])?;
         let noticed = plain != tampered;
         let said = if noticed { "noticed" } else { "NOT NOTICED" };
@@ -88,8 +95,10 @@ impl Determinism {
         let after = ["--after", &before];
         let worlds = [("node", &after[..]), ("cluster", &[]), ("third", &[])];
         let mut runs = Vec::new();
-        for (world, more) in worlds.into_iter().take(if seed == self.from { 3 } else { 2 }) {
-            let run = ["replay", &number, "--world", world];
+        let count = if seed == self.from && !self.short { 3 } else { 2 };
+        for (world, more) in worlds.into_iter().take(count) {
+            let mut run = vec!["replay", &number, "--world", world];
+            run.extend(self.short.then_some("--short"));
             let (first, second) = pair(with, &run, more)?;
             if first != second {
                 let parting = parting(with, &run, more)?;

@@ -63,7 +63,7 @@ impl Replay {
     fn try_run(&self) -> Result<u8, u8> {
         let (case, plant) = (self.which.case()?, self.which.bug.plant());
         if let Some(seed) = self.after {
-            let before = Origin { seed, kind: Kind::Node, calm: false, nodes: None, chaos: None };
+            let before = Origin { short: self.which.is_short(), ..Origin::new(seed, Kind::Node) };
             before.case().run(Watch::none(), plant);
         }
         if !self.hash && self.log != Shown::None && !matches!(case, Case::Node(_)) {

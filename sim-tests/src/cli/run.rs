@@ -97,6 +97,9 @@ pub(super) struct Run {
     /// For how long faults befall a cluster, 40s at most; with --world cluster [default: 40s]
     #[arg(long, value_parser = span)]
     chaos: Option<Duration>,
+    /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
+    #[arg(long)]
+    short: bool,
     /// Leave out the seeds whose plans lack this, as in object-store or clock-jump
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::named)]
     with: Vec<String>,
@@ -111,8 +114,8 @@ impl Run {
     /// The seeds of a sweep, as they are by default, to see what faults have met.
     pub(super) fn measured(sweep: Sweep, world: World, nodes: Option<Nodes>, bug: Bug) -> Self {
         let (profile, scenario) = (Profile::Swarm, None);
-        let (with, chaos) = (Vec::new(), None);
-        Self { sweep, profile, world, scenario, nodes, chaos, with, bug, is_measured: true }
+        let (with, chaos, short) = (Vec::new(), None, false);
+        Self { sweep, profile, world, scenario, nodes, chaos, short, with, bug, is_measured: true }
     }
 
     pub(super) fn run(self) -> u8 {
@@ -164,7 +167,8 @@ impl Run {
         let (calm, chaos) = (self.profile == Profile::Calm, self.chaos);
         // Of both worlds it is meant for the clusters.
         let nodes = |kind| nodes.filter(|_| kind != Kind::Node || self.world == World::Node);
-        let origin = |kind| Origin { seed, kind, calm, nodes: nodes(kind), chaos };
+        let origin =
+            |kind| Origin { seed, kind, calm, nodes: nodes(kind), chaos, short: self.short };
         kinds.into_iter().map(origin).collect()
     }
 }

@@ -85,7 +85,7 @@ impl Soak {
 fn next((kind, pool): &Shared, seed: u64) -> (Option<Origin>, Case) {
     let bred = (seed % 2 == 1).then(|| lock(pool).bred(seed)).flatten();
     bred.map(|case| (None, case)).unwrap_or_else(|| {
-        let origin = Origin { seed, kind: *kind, calm: false, nodes: None, chaos: None };
+        let origin = Origin::new(seed, *kind);
         (Some(origin), origin.case())
     })
 }

@@ -40,6 +40,9 @@ pub(super) struct Expansion {
     /// For how long faults befall a cluster, 40s at most [default: 40s]
     #[arg(long, value_parser = span)]
     chaos: Option<Duration>,
+    /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
+    #[arg(long)]
+    short: bool,
 }
 
 impl Expansion {
@@ -68,7 +71,7 @@ impl Expansion {
             World::Third => Kind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;
-        Origin { seed, kind, calm, nodes: self.nodes, chaos: self.chaos }
+        Origin { seed, kind, calm, nodes: self.nodes, chaos: self.chaos, short: self.short }
     }
 }
 
@@ -95,6 +98,11 @@ impl Which {
     /// The plan; the exit code where there is none that this build runs, and that was said.
     pub(super) fn case(&self) -> Result<Case, u8> {
         self.expansion.case(&self.what)
+    }
+
+    /// Reports whether seeds expand to short plans.
+    pub(super) fn is_short(&self) -> bool {
+        self.expansion.short
     }
 }
 

@@ -13,6 +13,7 @@ mod machine;
 mod mail;
 mod plan;
 mod replicas;
+mod short;
 mod subscribers;
 mod third;
 mod trap;
@@ -54,6 +55,8 @@ pub(crate) struct Outcome {
     pub(crate) compared: u64,
     /// How often clients did or saw something before all healed.
     pub(crate) operations: u64,
+    /// Messages acknowledged before the faults were healed.
+    pub(crate) stored_before_healing: u64,
     /// Changes that were acknowledged, and those of which nobody knows.
     pub(crate) agreed: u64,
     pub(crate) unknown: u64,

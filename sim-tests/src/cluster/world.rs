@@ -238,6 +238,7 @@ impl World {
     fn heal(&mut self) {
         self.watch.world("all heals");
         self.outcome.operations = self.operations();
+        self.outcome.stored_before_healing = self.mail.counts().0;
         self.crowd.close();
         self.weather.drain(..).for_each(|fault| fault.abort());
         self.net.heal();

@@ -7,7 +7,7 @@ use super::{What, features, schedule};
 use crate::bucket::BucketPlan;
 
 /// How long faults and work last.
-const CHAOS_MS: u64 = 60_000;
+pub(super) const CHAOS_MS: u64 = 60_000;
 /// For how long the disks keep at most what an object store has.
 const KEEP_MS_MAX: u64 = 10_000;
 /// The first fault comes after the clients have had a moment.
@@ -160,7 +160,7 @@ fn pace(dice: &mut Draw) -> DiskPace {
     DiskPace { sync_us_min, sync_us_max, read_us_max: dice.log_range(50, 20_000) }
 }
 
-fn faults(seed: u64) -> Vec<Fault> {
+pub(super) fn faults(seed: u64) -> Vec<Fault> {
     let times = (FIRST_FAULT_MS, CHAOS_MS);
     let faults = schedule(seed, Purpose::Faults as u64, &CLASSES, times);
     faults.into_iter().map(|(at_ms, what)| Fault { at_ms, what }).collect()

@@ -4,6 +4,7 @@ mod classes;
 mod draw;
 mod expand;
 mod features;
+mod short;
 
 use std::time::Duration;
 

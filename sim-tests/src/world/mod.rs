@@ -48,6 +48,8 @@ const WRITABLE_LIMIT: Duration = Duration::from_secs(15);
 /// A run in which fewer messages were stored, or seen, says nothing.
 const STORED_MIN: usize = 50;
 const SEEN_MIN: u64 = 50;
+/// The same minimums for a short plan, which runs for a sixth of the time.
+const SHORT_MIN: (usize, u64) = (8, 8);
 
 /// How a run is watched.
 #[derive(Clone, Debug)]
@@ -385,7 +387,9 @@ impl World {
         self.outcome.starts = self.process.starts().load(Ordering::Relaxed);
         self.outcome.simulated = self.began.elapsed();
         let (stored, seen) = (self.outcome.stored, self.outcome.seen);
-        if (stored < STORED_MIN || seen < SEEN_MIN)
+        let (stored_min, seen_min) =
+            if self.plan.is_short() { SHORT_MIN } else { (STORED_MIN, SEEN_MIN) };
+        if (stored < stored_min || seen < seen_min)
             && (0..self.plan.topics).all(|topic| !self.is_damaged(topic))
         {
             self.outcome.vacuous = Some(format!("{stored} messages stored, {seen} seen"));

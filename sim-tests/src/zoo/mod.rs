@@ -2,11 +2,13 @@
 
 mod bugs;
 mod record;
+mod short_seeds;
 
 use sprawl_core::zoo::Bug;
 
 pub(crate) use bugs::ZOO;
 pub(crate) use record::{Measured, Record};
+pub(crate) use short_seeds::ShortSeeds;
 
 /// Conditions of plans, by their names (`condition.rs`).
 type Needs = &'static [&'static str];

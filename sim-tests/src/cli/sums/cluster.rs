@@ -16,6 +16,8 @@ const LOST: &str = "messages lost with all their disks";
 const EXCUSED: &str = "deliveries excused";
 /// Runs that say nothing of subscriptions.
 const MEAGRE: &str = "runs with few deliveries";
+/// Runs in which only the post-recovery checks stored messages, so that faults threatened no data.
+const IDLE: &str = "runs with nothing stored before healing";
 /// Within what time somebody leads again, in 99 of 100 seeds.
 const LED_P99_MAX: Duration = Duration::from_secs(2);
 /// Within what time every topic takes a message after healing, in 99 of 100 seeds.
@@ -67,6 +69,8 @@ impl Clusters {
             ("elections", raft.elections),
             ("entries committed", raft.commits),
             ("messages stored", outcome.mail.0),
+            ("messages stored before healing", outcome.stored_before_healing),
+            (IDLE, u64::from(outcome.stored_before_healing == 0)),
             ("messages read meanwhile", outcome.observed),
             ("messages read back", outcome.mail.1),
             ("messages removed", outcome.removed),
@@ -109,17 +113,20 @@ impl Clusters {
             return Vec::new();
         }
         // That nothing is lost is no want.
-        let rare = [LOST, EXCUSED, MEAGRE];
+        let rare = [LOST, EXCUSED, MEAGRE, IDLE];
         let wanted = self.counts.iter().filter(|(what, _)| !rare.contains(what));
         let never = wanted.filter(|(_, count)| **count == 0).map(|(what, _)| *what);
         let not_one = |class: &&'static str| self.faults.get(class).is_none_or(|count| *count == 0);
         never.chain(classes().into_iter().filter(not_one)).collect()
     }
 
-    /// Whether more than one run of ten says nothing of subscriptions.
-    fn is_meagre(&self) -> bool {
-        let too_many = |count: &u64| count * 10 > self.seeds;
-        self.seeds >= SEEDS_FOR_ALL && self.counts.get(MEAGRE).is_some_and(too_many)
+    /// The kinds of uninformative runs that make up more than a tenth of all runs.
+    fn too_frequent(&self) -> Vec<&'static str> {
+        let too_many = |count: &u64| self.seeds >= SEEDS_FOR_ALL && count * 10 > self.seeds;
+        [MEAGRE, IDLE]
+            .into_iter()
+            .filter(|kind| self.counts.get(kind).is_some_and(too_many))
+            .collect()
     }
 
     pub(super) fn seeds(&self) -> u64 {
@@ -159,8 +166,8 @@ impl Clusters {
         for what in self.missing() {
             println!("vacuous: in no seed was there any of: {what}");
         }
-        if self.is_meagre() {
-            println!("vacuous: more than one of ten are {MEAGRE}");
+        for kind in self.too_frequent() {
+            println!("vacuous: more than one of ten are {kind}");
         }
         println!("vacuous: {}", self.vacuous);
         println!("violated: {}", list(&self.violations));
@@ -200,7 +207,10 @@ impl Clusters {
     pub(super) fn code(&self) -> u8 {
         match exit::of_violations(self.violations.keys().copied()) {
             0 if !self.late().is_empty() => exit::LIVENESS,
-            0 if self.vacuous > 0 || self.is_meagre() || !self.missing().is_empty() => {
+            0 if self.vacuous > 0
+                || !self.too_frequent().is_empty()
+                || !self.missing().is_empty() =>
+            {
                 exit::COVERAGE
             }
             code => code,
@@ -217,7 +227,8 @@ mod tests {
         let mut sums = Clusters::default();
         for seed in 0..100 {
             let (writable_after, mail) = (WRITABLE_P99_MAX, (100, 100, 0));
-            let mut outcome = Outcome { writable_after, mail, ..Outcome::default() };
+            let mut outcome =
+                Outcome { writable_after, mail, stored_before_healing: 50, ..Outcome::default() };
             if seed < changed {
                 change(&mut outcome);
             }
@@ -237,6 +248,8 @@ mod tests {
     fn runs_that_say_nothing_fail() {
         let meagre = |outcome: &mut Outcome| outcome.subscribers.meagre = 1;
         assert_eq!([code(10, meagre), code(11, meagre)], [0, exit::COVERAGE]);
+        let idle = |outcome: &mut Outcome| outcome.stored_before_healing = 0;
+        assert_eq!([code(10, idle), code(11, idle)], [0, exit::COVERAGE]);
         assert_eq!(code(1, |outcome| outcome.mail.1 = 0), exit::COVERAGE);
         assert_eq!(code(1, |outcome| outcome.has_faults = true), exit::COVERAGE, "none struck");
     }

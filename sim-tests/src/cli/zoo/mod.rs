@@ -1,26 +1,22 @@
 //! `zoo`: each planted bug must be caught by the invariant that it breaks, within its budget, and
 //! not much later than it used to be.
 
+mod quick;
+mod search;
+mod short;
+
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use sprawl_core::zoo::plant;
+use search::{Caught, RUNS_MAX, STRIDE, Search};
 
-use super::determinism::pair;
 use super::sweep::side_by_side;
 use super::{exit, span};
-use crate::case::{Kind, Origin};
 use crate::condition;
-use crate::gossip::{self, Profile, Settings};
-use crate::world::apart;
-use crate::zoo::{self, Measured, Planted, Record, World, ZOO};
+use crate::zoo::{self, Measured, Planted, Record, ZOO};
 
-/// Within how many runs each is caught.
-const RUNS_MAX: usize = 200;
 /// How many times each bug is sought, from other seeds each time, for the median.
 const STARTS: u64 = 10;
-/// How far apart the starts are.
-const STRIDE: u64 = 100_000;
 
 #[derive(Args)]
 pub(super) struct Zoo {
@@ -36,30 +32,46 @@ pub(super) struct Zoo {
     /// How many searches at once [default: one a core]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Keep the medians in sim-tests/zoo.txt, because they are meant to be new
+    /// Record the results: medians in sim-tests/zoo.txt, or seeds with --quick and --short
     #[arg(long, conflicts_with_all = ["budget", "with"])]
     bless: bool,
-}
-
-/// A search that was not in vain.
-#[derive(Clone, Copy)]
-struct Caught {
-    by: u64,
-    /// After how many seeds, and how many of them were run.
-    seeds: u64,
-    runs: u64,
+    /// Catch each bug once: try its recorded seed, and search only if that fails
+    #[arg(long, conflicts_with_all = ["budget", "with", "short"])]
+    quick: bool,
+    /// Search short plans once for each bug, ignoring the recorded seeds
+    #[arg(long, conflicts_with = "budget")]
+    short: bool,
+    /// First seed of each search; with --short [default: 0]
+    #[arg(long, requires = "short")]
+    from: Option<u64>,
+    /// Maximum number of runs per bug; with --short [default: 20]
+    #[arg(long, requires = "short")]
+    runs: Option<usize>,
+    /// Number of bugs that must be caught; with --short [default: all]
+    #[arg(long, value_name = "BUGS", requires = "short")]
+    at_least: Option<usize>,
 }
 
 impl Zoo {
     pub(super) fn run(self) -> u8 {
-        self.try_run().unwrap_or_else(|error| {
-            eprintln!("the medians could not be read or kept: {error}");
+        let result = match self {
+            Self { quick: true, .. } => self.run_quick(),
+            Self { short: true, .. } => self.run_short(),
+            _ => self.try_run(),
+        };
+        result.unwrap_or_else(|error| {
+            eprintln!("failed to read or write the recorded medians and seeds: {error}");
             exit::USAGE
         })
     }
 
+    /// Returns the selected bugs: all of them by default.
+    fn bugs(&self) -> Vec<&'static Planted> {
+        if self.bug.is_empty() { ZOO.iter().collect() } else { self.bug.clone() }
+    }
+
     fn try_run(&self) -> std::io::Result<u8> {
-        let bugs = if self.bug.is_empty() { ZOO.iter().collect() } else { self.bug.clone() };
+        let bugs = self.bugs();
         let (mut record, began) = (Record::read()?, Instant::now());
         let known = |bug: &Planted, _| record.0.get(&bug.id()).map_or(0, |known| known.shown_by);
         let again = self.seek_all(&bugs, u64::from(self.budget.is_some()), None, known);
@@ -106,7 +118,7 @@ impl Zoo {
         let seek = |number: u64| {
             let (bug, began) = (bugs[(number % count) as usize], Instant::now());
             let from = from(bug, number / count);
-            let caught = self.seek(bug, from);
+            let caught = Search { bug, short: false, with: &self.with }.run(from, RUNS_MAX);
             let what = match caught {
                 Some(Caught { by, runs, .. }) => format!("caught by seed {by}, run {runs}"),
                 None => format!("not caught within {RUNS_MAX} runs"),
@@ -119,40 +131,6 @@ impl Zoo {
             true
         });
         found
-    }
-
-    /// Runs seeds from `from` on until the bug's invariant speaks.
-    fn seek(&self, bug: &Planted, from: u64) -> Option<Caught> {
-        let shown = (from..from + STRIDE).filter_map(|seed| Some((seed, self.shows(bug, seed)?)));
-        let (runs, (by, _)) = (1..).zip(shown.take(RUNS_MAX)).find(|(_, (_, shows))| *shows)?;
-        Some(Caught { by, seeds: by - from + 1, runs })
-    }
-
-    /// Whether a seed shows a bug; nothing where it is not worth a run.
-    fn shows(&self, bug: &Planted, seed: u64) -> Option<bool> {
-        let plant = || plant(Some(bug.bug));
-        let worthy = |kind| {
-            let case = Origin { seed, kind, calm: false, nodes: None, chaos: None }.case();
-            let has_all = match self.with.is_empty() {
-                true => bug.needs.iter().all(|name| case.has(name)),
-                false => self.with.iter().all(|name| case.has(name)),
-            };
-            has_all.then_some(case)
-        };
-        Some(match bug.world {
-            World::Node => worthy(Kind::Node)?.breaks(bug.invariant, plant),
-            World::Cluster => worthy(Kind::Cluster)?.breaks(bug.invariant, plant),
-            World::Churn if Settings::of_seed(seed).profile != Profile::Churn => return None,
-            World::Gossip | World::Churn => apart(|| {
-                plant();
-                gossip::run(&Settings::of_seed(seed)).violations.contains_key(bug.invariant)
-            }),
-            World::Twice => {
-                worthy(Kind::Cluster)?;
-                let run = ["replay", &seed.to_string(), "--world", "cluster", "--bug", &bug.id()];
-                pair(None, &run, &[]).is_ok_and(|(first, second)| first != second)
-            }
-        })
     }
 }
 
