@@ -36,7 +36,7 @@ pub(super) struct Zoo {
     #[arg(long, conflicts_with_all = ["budget", "with"])]
     bless: bool,
     /// Catch each bug once: try its recorded seed, and search only if that fails
-    #[arg(long, conflicts_with_all = ["budget", "with", "short"])]
+    #[arg(long, conflicts_with_all = ["budget", "with", "short", "from", "runs", "at_least"])]
     quick: bool,
     /// Search short plans once for each bug, ignoring the recorded seeds
     #[arg(long, conflicts_with = "budget")]
