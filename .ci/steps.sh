@@ -26,6 +26,15 @@ nextest() {
 # The simulator with the planted bugs compiled in. None is active unless a command selects it.
 simulate() { cargo sim-zoo "$@"; }
 
+# thirds SEEDS runs each way of losing a third of nine nodes.
+thirds() {
+  local scenario
+  for scenario in by-zone at-random restarts; do
+    step "a third of nine nodes: $scenario" \
+      simulate run --world third --scenario "$scenario" --seeds "$1"
+  done
+}
+
 # The first of a commit's own seeds: each commit explores new ones, the same on every machine.
 commit=$(git rev-parse --verify --quiet --short=8 HEAD || echo 0)
 NEW_SEEDS=${NEW_SEEDS:-$((16#${commit:0:8} * 1000000))}
