@@ -1,8 +1,10 @@
-//! Spans and moments as people write them: `250ms`, `10s`, `2h`, seconds as a number; RFC 3339.
+//! The duration and time grammar of flags, variables, files and requests: `90`, `1h30m`, `PT10S`;
+//! RFC 3339 or a date.
 
 use std::num::NonZero;
 use std::time::Duration;
 
+use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sprawl_core::machine::WallTime;
 use time::OffsetDateTime;
@@ -12,32 +14,113 @@ use time::format_description::well_known::{Iso8601, Rfc3339};
 /// The longest span that is read: a hundred years, so that sums of spans stay in range.
 pub const SPAN_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// A text that is no span. Nothing was done with it.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no duration: write seconds as a number, or 250ms, 10s, 5m, 2h or 7d")]
-pub struct BadSpan(String);
+const SECOND_NANOS: u64 = 1_000_000_000;
+const MINUTE_NANOS: u64 = 60 * SECOND_NANOS;
+/// The spellings of each unit, and its length in nanoseconds.
+const UNITS: [(&[&str], u64); 8] = [
+    (&["w", "week", "weeks"], 7 * 24 * 60 * MINUTE_NANOS),
+    (&["d", "day", "days"], 24 * 60 * MINUTE_NANOS),
+    (&["h", "hr", "hrs", "hour", "hours"], 60 * MINUTE_NANOS),
+    (&["m", "min", "mins", "minute", "minutes"], MINUTE_NANOS),
+    (&["s", "sec", "secs", "second", "seconds"], SECOND_NANOS),
+    (&["ms", "msec", "millis", "millisecond", "milliseconds"], 1_000_000),
+    (&["us", "µs", "μs"], 1_000),
+    (&["ns"], 1),
+];
+/// Units without a fixed length.
+const CALENDAR_UNITS: [&str; 6] = ["y", "year", "years", "mo", "month", "months"];
 
-/// Reads a span: a number of seconds, or a number with one of the units ms, s, m, h, d.
+const SPAN_FORMS: &str = "write seconds as a number, or 250ms, 10s, 1h30m, 7d or PT10S";
+const NO_FIXED_LENGTH: &str = "months and years have no fixed length; write days, such as 30d";
+const TOO_LONG: &str = "it is longer than 100 years";
+
+/// A text that is not a duration, and the reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("'{0}' is no duration: {1}")]
+pub struct BadSpan(String, &'static str);
+
+/// Parses a duration: a number of seconds, numbers with units in descending order (`1h30m`,
+/// `2 days`), or ISO 8601 without years and months (`PT10S`, `P1DT12H`).
 ///
 /// # Errors
 ///
 /// [`BadSpan`] for anything else, negative numbers and spans above [`SPAN_MAX`].
 pub fn parse(text: &str) -> Result<Duration, BadSpan> {
-    let bad = || BadSpan(text.chars().take(32).collect());
-    let text = text.trim();
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let number: f64 = number.parse().map_err(|_| bad())?;
-    let seconds = match unit {
-        "ms" => number / 1_000.0,
-        "" | "s" => number,
-        "m" => number * 60.0,
-        "h" => number * 3_600.0,
-        "d" => number * 86_400.0,
-        _ => return Err(bad()),
+    let trimmed = text.trim();
+    let span = match trimmed.strip_prefix(['P', 'p']) {
+        Some(iso) => parse_iso(iso),
+        None => parse_plain(trimmed),
     };
-    let span = Duration::try_from_secs_f64(seconds).map_err(|_| bad())?;
-    if span > SPAN_MAX { Err(bad()) } else { Ok(span) }
+    let span = span.and_then(|span| if span > SPAN_MAX { Err(TOO_LONG) } else { Ok(span) });
+    span.map_err(|why| BadSpan(text.chars().take(32).collect(), why))
+}
+
+fn parse_plain(text: &str) -> Result<Duration, &'static str> {
+    if text.contains(',') {
+        return Err("a comma is ambiguous; write 1.5h or 1500s, without separators");
+    }
+    match split_term(text)? {
+        (seconds, "", "") => term(seconds, SECOND_NANOS),
+        (_, "M", _) => Err("M may mean minutes or months; write m for minutes, or days as 30d"),
+        _ => sum_terms(text, |_| true),
+    }
+}
+
+/// Parses an ISO 8601 duration after its `P`.
+fn parse_iso(text: &str) -> Result<Duration, &'static str> {
+    let (days, clock) = match text.split_once(['T', 't']) {
+        Some((days, clock)) => (days, Some(clock)),
+        None => (text, None),
+    };
+    if days.contains(['M', 'm']) {
+        return Err(NO_FIXED_LENGTH);
+    }
+    let days = match (days, clock) {
+        ("", Some(_)) => Duration::ZERO,
+        _ => sum_terms(days, |unit| matches!(unit, "w" | "d"))?,
+    };
+    let clock = clock.map(|clock| sum_terms(clock, |unit| matches!(unit, "h" | "m" | "s")));
+    Ok(days.saturating_add(clock.transpose()?.unwrap_or_default()))
+}
+
+/// Adds up one or more numbers with units, each unit smaller than the one before.
+fn sum_terms(mut text: &str, allowed: fn(&str) -> bool) -> Result<Duration, &'static str> {
+    let (mut sum, mut previous) = (Duration::ZERO, u64::MAX);
+    loop {
+        let (number, unit, rest) = split_term(text)?;
+        let unit = unit.to_ascii_lowercase();
+        if CALENDAR_UNITS.contains(&unit.as_str()) {
+            return Err(NO_FIXED_LENGTH);
+        }
+        let found = UNITS.iter().find(|(names, _)| names.contains(&unit.as_str()));
+        let &(_, nanos) = found.filter(|_| allowed(&unit)).ok_or(SPAN_FORMS)?;
+        if nanos >= previous {
+            return Err("write each unit once, from the largest to the smallest, as in 1h30m");
+        }
+        sum = sum.saturating_add(term(number, nanos)?);
+        if rest.is_empty() {
+            return Ok(sum);
+        }
+        (text, previous) = (rest, nanos);
+    }
+}
+
+/// Splits a text into its first number, the letters after it, and the rest.
+fn split_term(text: &str) -> Result<(f64, &str, &str), &'static str> {
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, rest) = (&text[..end], text[end..].trim_start());
+    let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
+    Ok((number.parse().map_err(|_| SPAN_FORMS)?, unit, rest.trim_start()))
+}
+
+fn term(number: f64, unit_nanos: u64) -> Result<Duration, &'static str> {
+    // Both factors are exact, so that whole numbers of any unit give exact results.
+    let seconds = if unit_nanos < SECOND_NANOS {
+        number / (SECOND_NANOS / unit_nanos) as f64
+    } else {
+        number * (unit_nanos / SECOND_NANOS) as f64
+    };
+    Duration::try_from_secs_f64(seconds).map_err(|_| TOO_LONG)
 }
 
 /// A span within JSON: a number of seconds, or text; written as a number of seconds.
@@ -52,35 +135,81 @@ impl Serialize for Span {
 
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(untagged, expecting = "a number of seconds, or text such as 250ms, 10s or 2h")]
-        enum Written {
-            Seconds(f64),
-            Text(String),
-        }
-        let text = match Written::deserialize(deserializer)? {
-            Written::Seconds(seconds) => seconds.to_string(),
-            Written::Text(text) => text,
-        };
-        parse(&text).map(Self).map_err(serde::de::Error::custom)
+        deserializer.deserialize_any(SpanVisitor)
     }
 }
 
-/// A text that is no moment. Nothing was done with it.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no time as RFC 3339, such as 2026-11-21T07:00:00Z")]
-pub struct BadMoment(String);
+struct SpanVisitor;
 
-/// Reads a moment as RFC 3339, to the millisecond; what was before 1970 is the beginning of 1970.
+impl Visitor<'_> for SpanVisitor {
+    type Value = Span;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a number of seconds, or text such as 250ms, 10s or 1h30m")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Span, E> {
+        parse(text).map(Span).map_err(E::custom)
+    }
+
+    fn visit_u64<E: de::Error>(self, seconds: u64) -> Result<Span, E> {
+        self.visit_str(&seconds.to_string())
+    }
+
+    fn visit_i64<E: de::Error>(self, seconds: i64) -> Result<Span, E> {
+        self.visit_str(&seconds.to_string())
+    }
+
+    fn visit_f64<E: de::Error>(self, seconds: f64) -> Result<Span, E> {
+        self.visit_str(&seconds.to_string())
+    }
+}
+
+const MOMENT_FORMS: &str = "write RFC 3339, such as 2026-11-21T07:00:00Z, or a date, 2026-11-21";
+
+/// A text that is not a time, and the reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("'{0}' is no time: {1}")]
+pub struct BadMoment(String, &'static str);
+
+/// Parses a time, to the millisecond; times before 1970 become the start of 1970.
+///
+/// Accepts RFC 3339, also without seconds or with an offset such as `+0100` or `UTC`, and a date
+/// alone, which means midnight UTC. An offset without a sign is positive, because a query string
+/// decodes `+` as a space.
 ///
 /// # Errors
 ///
-/// [`BadMoment`] for anything else.
+/// [`BadMoment`] for anything else, including a time of day without a time zone.
 pub fn moment(text: &str) -> Result<WallTime, BadMoment> {
-    let moment = OffsetDateTime::parse(text, &Rfc3339)
-        .map_err(|_| BadMoment(text.chars().take(40).collect()))?;
+    let bad = |why| BadMoment(text.chars().take(40).collect(), why);
+    let (date, rest) = text.trim().split_at_checked(10).ok_or_else(|| bad(MOMENT_FORMS))?;
+    let rest = if rest.is_empty() { "T00:00Z" } else { rest };
+    let rest = rest.strip_prefix(['T', 't', ' ']).ok_or_else(|| bad(MOMENT_FORMS))?;
+    let end = rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c));
+    let (clock, zone) = rest.split_at(end.unwrap_or(rest.len()));
+    let seconds = if clock.len() == "00:00".len() { ":00" } else { "" };
+    let full = format!("{date}T{}{seconds}{}", clock.replace(',', "."), offset(zone.trim_start()));
+    let moment = OffsetDateTime::parse(&full, &Rfc3339).map_err(|_| bad(MOMENT_FORMS))?;
+    if zone.is_empty() {
+        return Err(bad("it has no time zone; add Z for UTC, or an offset such as +01:00"));
+    }
     let millis = moment.unix_timestamp_nanos() / 1_000_000;
     Ok(WallTime(u64::try_from(millis).unwrap_or(0)))
+}
+
+/// Rewrites a time zone as RFC 3339 spells it. The result is not validated.
+fn offset(zone: &str) -> String {
+    if ["", "z", "utc", "gmt"].iter().any(|name| zone.eq_ignore_ascii_case(name)) {
+        return "Z".to_owned();
+    }
+    let sign = if zone.starts_with('-') { '-' } else { '+' };
+    let digits = zone.strip_prefix(['+', '-']).unwrap_or(zone);
+    match digits.split_at_checked(2) {
+        Some((hours, "")) => format!("{sign}{hours}:00"),
+        Some((hours, rest)) => format!("{sign}{hours}:{}", rest.strip_prefix(':').unwrap_or(rest)),
+        None => zone.to_owned(),
+    }
 }
 
 /// RFC 3339 with three digits after the second, whatever they are.
@@ -119,11 +248,66 @@ mod tests {
             ("5m", 300_000),
             ("2h", 7_200_000),
             ("7d", 604_800_000),
+            ("1w", 604_800_000),
+            ("1 s", 1_000),
+            ("2H", 7_200_000),
+            ("1h30m", 5_400_000),
+            ("1H30M", 5_400_000),
+            ("1h 30min 0.5s", 5_400_500),
+            ("2 days", 172_800_000),
+            ("2000us", 2),
+            ("PT10S", 10_000),
+            ("PT5M", 300_000),
+            ("pt0.25s", 250),
+            ("P1DT1H", 90_000_000),
+            ("P1W", 604_800_000),
         ] {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for text in ["", "s", "-1", "1e3", "ten", "1w", "1 s", "99999999999999h", "1.2.3s"] {
-            assert!(parse(text).is_err(), "{text}");
+        for text in ["", "s", "-1", "1e3", "ten", "1.2.3s", "1h30", "1 2", "P", "PT", "P1H", "PT1"]
+        {
+            assert_eq!(parse(text).map_err(|error| error.1), Err(SPAN_FORMS), "{text}");
+        }
+    }
+
+    #[test]
+    fn ambiguous_durations_name_the_cause() {
+        for (text, cause) in [
+            ("5M", "minutes or months"),
+            ("P1M", "no fixed length"),
+            ("P1Y", "no fixed length"),
+            ("1 year", "no fixed length"),
+            ("1,5h", "comma"),
+            ("30m1h", "largest to the smallest"),
+            ("99999999999999h", "100 years"),
+            ("36500d1s", "100 years"),
+        ] {
+            let error = parse(text).expect_err(text).to_string();
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn times_are_read_as_people_write_them() {
+        for text in [
+            "2026-01-01",
+            "2026-01-01T00:00:00Z",
+            "2026-01-01t00:00:00.000z",
+            "2026-01-01T00:00Z",
+            "2026-01-01 00:00:00 UTC",
+            "2026-01-01T01:00:00+01:00",
+            "2026-01-01T01:00:00 01:00",
+            "2026-01-01 01:00:00 +0100",
+            "2026-01-01 01:00:00+01",
+            "2025-12-31T18:30:00-05:30",
+        ] {
+            assert_eq!(moment(text), Ok(WallTime(1_767_225_600_000)), "{text}");
+        }
+        for text in ["2026-01-01T01:00:00", "2026-01-01 01:00"] {
+            assert!(moment(text).expect_err(text).1.contains("no time zone"), "{text}");
+        }
+        for text in ["", "now", "01/02/2026", "2026-02-30", "2026-01-01T01:00 PM", "2026-01-0é"] {
+            assert_eq!(moment(text).map_err(|error| error.1), Err(MOMENT_FORMS), "{text}");
         }
     }
 

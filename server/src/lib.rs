@@ -20,6 +20,7 @@ mod preface;
 pub mod problem;
 pub mod quiet;
 pub mod serve;
+pub mod size;
 mod stall;
 mod stop;
 #[cfg(not(madsim))]

@@ -17,11 +17,12 @@ use sprawl_core::ids::NAME_BYTES_MAX;
 use sprawl_core::node::SHARDS_MAX;
 use tracing_subscriber::EnvFilter;
 
+use crate::size;
+
 mod archive;
 mod file;
 mod flags;
 mod options;
-mod size;
 
 pub use archive::{Archive, Place};
 use options::{Key, OPTIONS};
