@@ -36,6 +36,8 @@ pub enum Bug {
     LobbyWithoutShares,
     /// Messages of a batch that have waited for their topic go on one by one.
     BatchFallsApart,
+    /// A publish is sent while an earlier one of its key may still be retried.
+    RetriesReordered,
     /// A message is done before its dead letter is stored.
     BuriedAfterDone,
     /// A subscription from the latest message begins at its first poll.

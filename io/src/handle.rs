@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::archive::Archivist;
 use crate::census::Figures;
 use crate::data_dir::Identity;
+use crate::entry_pins::EntryPins;
 use crate::membership::Membership;
 use crate::peer::Counters;
 use crate::reclaim::{Reclaimed, Reclaimer};
@@ -61,6 +62,7 @@ pub struct NodeHandle {
     pub(crate) view: Arc<RwLock<Arc<View>>>,
     pub(crate) control: mpsc::Sender<Asked<ControlRequest, ControlResponse>>,
     pub(crate) shards: Shards,
+    pub(crate) pins: EntryPins,
     pub(crate) census: mpsc::Sender<Asked<Vec<PartitionId>, Vec<Figures>>>,
     pub(crate) group: Follower<RaftStatus>,
     pub(crate) waits: Follower<Option<String>>,
@@ -158,9 +160,24 @@ impl NodeHandle {
 
     /// Asks the data plane. Every request gets an answer: a full inbox refuses it, and a node
     /// that ends meanwhile leaves it unknown.
+    ///
+    /// The request is enqueued when the future is first polled. Publishes of one source and topic
+    /// that share a key or producer are stored in the order in which they were enqueued.
     pub async fn request(&self, request: Request) -> Response {
         let shards = u16::try_from(self.shards.len()).expect("shards are counted in u16");
-        let door = entry_shard(&self.view(), shards, &request);
+        let (door, _pinned) = {
+            let view = self.view();
+            let pinned = if let Request::Publish(submission) = &request {
+                self.pins.pin(&view, std::slice::from_ref(submission))
+            } else if let Request::PublishBatch(items, _) = &request {
+                self.pins.pin(&view, items)
+            } else {
+                None
+            };
+            let door =
+                if pinned.is_some() { ShardId(0) } else { entry_shard(&view, shards, &request) };
+            (door, pinned)
+        };
         self.request_at(door, request).await
     }
 
@@ -172,18 +189,17 @@ impl NodeHandle {
     /// message, in their order.
     pub async fn publish_batch(&self, items: Vec<Submission>) -> Vec<Response> {
         let shards = u16::try_from(self.shards.len()).expect("shards are counted in u16");
-        let (view, me) = (self.view(), self.identity.disk);
-        let is_alone = view.nodes.len() <= 1;
+        let view = self.view();
+        let pinned = self.pins.pin(&view, &items);
         let mut outcomes = vec![Response::Unknown; items.len()];
         let Routed { version, partitions } = Routed::by(&view, &items);
         let nothing = Routed { version, partitions: Vec::new() };
         let mut parts = vec![(Vec::new(), Vec::new(), nothing); shards.into()];
         for (at, (item, partition)) in items.into_iter().zip(partitions).enumerate() {
-            // What other nodes lead goes to one door, which asks each of them once.
-            let here = partition.filter(|id| {
-                is_alone || view.partitions.get(id).is_some_and(|held| held.leader == me)
-            });
-            let door = here.map_or(ShardId(0), |id| shard_of(id, shards));
+            // The entry shard does not depend on the leader, so that a failover keeps the order.
+            let is_pinned = pinned.as_ref().is_some_and(|pinned| pinned.holds(&item.topic));
+            let door =
+                partition.filter(|_| !is_pinned).map_or(ShardId(0), |id| shard_of(id, shards));
             let (places, part, routed) = &mut parts[usize::from(door.0)];
             places.push(at);
             part.push(item);

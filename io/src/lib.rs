@@ -14,6 +14,7 @@ pub mod clock;
 pub mod contacts;
 pub mod data_dir;
 mod driver;
+mod entry_pins;
 pub mod handle;
 mod load;
 pub mod membership;

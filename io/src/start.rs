@@ -420,8 +420,7 @@ where
         for (number, (inbox, complete)) in (0..).zip(inboxes) {
             let me = ShardId(number);
             let replicas = replicas.remove(&me).unwrap_or_default();
-            let shards = options.shards;
-            let origin = self.origin;
+            let (shards, origin) = (options.shards, self.origin);
             let seed = draws(&options.entropy, number);
             let seed = ShardSeed { me, shards, node, options: share, origin, replicas, seed };
             let hands =
@@ -463,6 +462,7 @@ where
             view: face,
             control: ask,
             shards,
+            pins: crate::entry_pins::EntryPins::default(),
             census,
             group: status,
             waits,

@@ -41,8 +41,12 @@ impl Shard {
         now: Now,
         effects: &mut Vec<ShardEffect>,
     ) {
-        if self.routes.batches.len() >= BATCHES_MAX || items.len() > BATCH_ITEMS_MAX {
-            let refused = Refused::Overloaded("too many batches are under way");
+        if items.len() > BATCH_ITEMS_MAX {
+            let refused = Refused::Overloaded("a batch has at most 10000 messages");
+            return self.bench.desk(now, effects).refuse(reply, refused);
+        }
+        if self.routes.batches.len() >= BATCHES_MAX {
+            let refused = Refused::Overloaded("4096 batches are in progress in one shard");
             return self.bench.desk(now, effects).refuse(reply, refused);
         }
         let batch = self.routes.name();
@@ -52,7 +56,11 @@ impl Shard {
         let trip = trip.unwrap_or_else(|| Trip::new(now.since_start));
         let held = Batch { reply, outcomes, missing, parts, trip, doubtful };
         self.routes.batches.insert(batch, held);
-        self.scatter(batch, (0..).zip(items).collect(), routed, trip, now, effects);
+        let mut items = (0..).zip(items).collect();
+        if matches!(reply, ReplyTo::Client(_)) {
+            items = self.sequence_batch(batch, items, routed, now, effects);
+        }
+        self.scatter(batch, items, routed, trip, now, effects);
     }
 
     /// Gives messages of a batch to whoever leads their partitions.
@@ -145,7 +153,8 @@ impl Shard {
                     held.parts.insert(part, places);
                 }
                 None => {
-                    let refused = Refused::Overloaded("too many requests are under way");
+                    let refused =
+                        Refused::Overloaded("16384 requests between shards are in progress");
                     let mut desk = self.bench.desk(now, effects);
                     for at in places {
                         desk.refuse(ReplyTo::Item(batch, at), refused.clone());
@@ -228,7 +237,7 @@ impl Shard {
         effects: &mut Vec<ShardEffect>,
     ) {
         if self.routes.verdicts.len() >= VERDICTS_MAX {
-            let refused = Refused::Overloaded("too many acknowledgements are under way");
+            let refused = Refused::Overloaded("16384 acknowledgement requests are in progress");
             return self.bench.desk(now, effects).refuse(reply, refused);
         }
         if matches!(reply, ReplyTo::Client(_)) {

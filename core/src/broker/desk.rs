@@ -92,6 +92,8 @@ pub(crate) enum ReplyTo {
     Peer(RequestId),
     /// To a request of this shard that was handed to other nodes before and is served here now.
     Errand(RequestId),
+    /// To a group of ordered publishes of this shard.
+    Group(RequestId),
 }
 
 /// A read under way.

@@ -1,16 +1,16 @@
 //! The door of a shard: what a client asks is done here, handed on, or made to wait.
 
-use std::collections::BTreeMap;
+use imbl::ordmap::DiffItem;
 
 use super::admission::{Waiting, source};
 use super::desk::{Desk, ReplyTo};
 use super::partition::{BURIALS_MAX, Partition};
 use super::replica::Submission;
 use super::routing::asked::Seat;
-use super::routing::{
-    Forwarded, Routed, TOPIC_WAIT, WANTED_BYTES_MAX, WANTED_MAX, Wanting, target, target_of,
-};
+use super::routing::topic_wait::Wanting;
+use super::routing::{Forwarded, Routed, TOPIC_WAIT, target, target_of};
 use super::shard::Shard;
+use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, PartitionId, RequestId, ShardId, Source, TopicName};
 use crate::machine::{DiskSpace, Message, Now, Refused, Report, Request, Response, ShardEffect};
 use crate::zoo::{Bug, planted};
@@ -67,6 +67,9 @@ impl Shard {
             return self.bench.desk(now, effects).refuse(reply, Refused::NotReady);
         }
         match request {
+            Request::Publish(submission) if matches!(reply, ReplyTo::Client(_)) => {
+                self.publish_in_order(reply, submission, now, effects);
+            }
             Request::Publish(submission) => self.publish(reply, submission, now, effects),
             Request::PublishBatch(items, routed) => {
                 self.publish_batch(reply, items, &routed, now, effects);
@@ -277,7 +280,6 @@ impl Shard {
         now: Now,
         effects: &mut Vec<ShardEffect>,
     ) {
-        let bytes = submission.draft.payload.len();
         let is_peers = self.peers(reply).is_some();
         let mut desk = self.bench.desk(now, effects);
         if is_peers {
@@ -287,42 +289,39 @@ impl Shard {
         if !desk.may_write() {
             return desk.refuse(reply, Refused::DiskFull);
         }
-        if self.routes.wanting.len() >= WANTED_MAX
-            || self.routes.wanting_bytes + bytes > WANTED_BYTES_MAX
-        {
-            let refused = Refused::Overloaded("too many messages wait for their topics");
-            return desk.refuse(reply, refused);
-        }
         let wanted = Report::TopicWanted(submission.topic.clone());
-        effects.push(ShardEffect::Report(wanted));
-        self.routes.wanting_bytes += bytes;
-        let deadline = now.since_start + TOPIC_WAIT;
-        self.routes.wanting.push_back(Wanting { reply, submission, deadline });
+        let deadline = now.since_start + self.routes.wanting.wait();
+        match self.routes.wanting.push(reply, submission, deadline) {
+            Ok(()) => effects.push(ShardEffect::Report(wanted)),
+            Err(refused) => self.bench.desk(now, effects).refuse(reply, refused),
+        }
     }
 
-    /// A view came: messages whose topics it brought go on, those of a batch together, so that they
-    /// keep their order.
-    pub(super) fn retry_wanting(&mut self, now: Now, effects: &mut Vec<ShardEffect>) {
-        let mut batches: BTreeMap<RequestId, Vec<(u32, Submission)>> = BTreeMap::new();
-        // Each is taken once, and stays in the memory in which all of them wait.
-        for _ in 0..self.routes.wanting.len() {
-            let wanting = self.routes.wanting.pop_front().expect("so many wait");
-            if !self.view.topics.contains_key(&wanting.submission.topic) {
-                self.routes.wanting.push_back(wanting);
-                continue;
-            }
-            let Wanting { reply, submission, .. } = wanting;
-            self.routes.wanting_bytes -= submission.draft.payload.len();
-            if let ReplyTo::Item(batch, at) = reply
-                && !planted(Bug::BatchFallsApart)
-            {
-                batches.entry(batch).or_default().push((at, submission));
-            } else {
-                self.publish(reply, submission, now, effects);
-            }
+    /// A view came: messages whose topics it brought go on in arrival order, those of a batch
+    /// together, so that they keep their order.
+    pub(super) fn retry_wanting(&mut self, old: &View, now: Now, effects: &mut Vec<ShardEffect>) {
+        if self.routes.wanting.wakeup().is_none() {
+            return;
         }
-        for (batch, items) in batches {
-            if let Some(trip) = self.routes.batches.get(&batch).map(|held| held.trip) {
+        let created = old.topics.diff(&self.view.topics).filter_map(|item| match item {
+            DiffItem::Add(name, _) | DiffItem::Update { new: (name, _), .. } => Some(name),
+            DiffItem::Remove(..) => None,
+        });
+        let mut ready = self.routes.wanting.take(created).into_iter().peekable();
+        while let Some(Wanting { reply, submission, .. }) = ready.next() {
+            let (ReplyTo::Item(batch, at), false) = (reply, planted(Bug::BatchFallsApart)) else {
+                self.publish(reply, submission, now, effects);
+                continue;
+            };
+            let mut items = vec![(at, submission)];
+            while let Some(ReplyTo::Item(next, at)) = ready.peek().map(|one| one.reply)
+                && next == batch
+            {
+                items.extend(ready.next().map(|one| (at, one.submission)));
+            }
+            if let Some(mut trip) = self.routes.batches.get(&batch).map(|held| held.trip) {
+                // An extended wait for the topic must leave time to reach its leader.
+                trip.deadline = trip.deadline.max(now.since_start + TOPIC_WAIT);
                 self.scatter(batch, items, &Routed::default(), trip, now, effects);
             }
         }
@@ -330,22 +329,18 @@ impl Shard {
 
     /// Ends what waited too long.
     pub(super) fn give_up(&mut self, now: Now, effects: &mut Vec<ShardEffect>) {
-        let routes = &mut self.routes;
-        while let Some(wanting) =
-            routes.wanting.pop_front_if(|wanting| wanting.deadline <= now.since_start)
-        {
-            routes.wanting_bytes -= wanting.submission.draft.payload.len();
-            self.bench.desk(now, effects).refuse(wanting.reply, Refused::NotReady);
+        while let Some(wanting) = self.routes.wanting.pop_expired(now.since_start) {
+            self.bench.desk(now, effects).refuse(wanting.reply, wanting.timeout());
         }
-        while let Some((&(deadline, id), ())) = routes.pull_deadlines.first_key_value() {
+        while let Some((&(deadline, id), ())) = self.routes.pull_deadlines.first_key_value() {
             if deadline > now.since_start {
                 break;
             }
-            routes.pull_deadlines.pop_first();
-            // A pull that is asking ends when the answer comes: what it brings is leased to it.
-            if routes.pulls.get(&id).is_some_and(|pull| !pull.asking)
-                && let Some(pull) = routes.pulls.remove(&id)
-            {
+            self.routes.pull_deadlines.pop_first();
+            // An empty pull that is asking ends when the answer comes: what it brings is leased.
+            if self.routes.pulls.get(&id).is_some_and(|pull| pull.asking) {
+                self.on_fill_timeout(id, now, effects);
+            } else if let Some(pull) = self.routes.pulls.remove(&id) {
                 let nothing = pull.nothing();
                 self.bench.desk(now, effects).answer(pull.reply, nothing);
             }
@@ -364,7 +359,7 @@ impl Shard {
     ) -> Option<RequestId> {
         if self.routes.is_forwarding_enough() {
             if let Forwarded::Request(reply) = what {
-                let refused = Refused::Overloaded("too many requests are under way");
+                let refused = Refused::Overloaded("16384 requests between shards are in progress");
                 self.bench.desk(now, effects).refuse(reply, refused);
             }
             return None;
@@ -412,6 +407,7 @@ impl Shard {
                 ReplyTo::Item(batch, at) => {
                     self.item_answered(batch, at, response, now, effects);
                 }
+                ReplyTo::Group(id) => self.on_group_done(id, &response, now, effects),
                 ReplyTo::Nobody => {}
                 ReplyTo::Grave(id) => self.buried(id, &response, now, effects),
                 ReplyTo::Peer(id) => self.answer_peer(id, response, effects),

@@ -6,6 +6,8 @@ pub mod delivery;
 mod desk;
 mod door;
 mod evicting;
+mod filling;
+mod ordering;
 mod partition;
 mod pulls;
 pub mod replica;

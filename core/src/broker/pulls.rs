@@ -2,9 +2,9 @@
 //!
 //! A subscription's partitions may live in several shards, and be led by several nodes. The shard
 //! at whose door a pull arrives asks them one at a time, because what is handed out is leased:
-//! asking all at once would lease messages that nobody takes. When none has any, it watches all of
-//! them, and the first one to call is asked again. A pull of another node is about this node's own
-//! partitions only.
+//! asking all at once would lease messages that nobody takes. It asks until the pull is full.
+//! When none has any, it watches all of them, and the first one to call is asked again. A pull of
+//! another node is about this node's own partitions only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -20,7 +20,8 @@ use crate::node::shard_of;
 use crate::zoo::{Bug, planted};
 
 /// How many pulls watch one subscription in one shard at most; the oldest is called in vain.
-pub(super) const WATCHERS_MAX: usize = 1_024;
+/// It exceeds the number of pulls: a live one would watch again, and evict the next without end.
+pub(super) const WATCHERS_MAX: usize = 2 * PULLS_MAX;
 
 /// For how long what a pull gets at another node is waited for.
 const TAKE_WAIT: Duration = Duration::from_secs(5);
@@ -28,14 +29,6 @@ const TAKE_WAIT: Duration = Duration::from_secs(5);
 const TOPICS_COUNTED_MAX: usize = 16;
 /// How often the use of a subscription is reported at most.
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A pull at some shard's door that wants to be called.
-#[derive(Clone, Copy, Debug)]
-struct Watcher {
-    shard: ShardId,
-    id: RequestId,
-    until: Time,
-}
 
 /// What a shard knows of one subscription beside its partitions.
 #[derive(Debug, Default)]
@@ -48,8 +41,10 @@ struct Following {
     /// At which of its places the last pull of a client, and the last one of another node, began.
     /// With one count for all, each of two that pull by turns would always begin at the same place.
     turns: [usize; 2],
-    /// Who wants to be called.
-    watchers: Vec<Watcher>,
+    /// The pulls that want to be called, by their shard and id, and until when.
+    watchers: BTreeMap<(ShardId, RequestId), Time>,
+    /// The number of watchers at which expired ones are next removed.
+    sweep_at: usize,
     /// When its use was last reported.
     reported: Option<Time>,
 }
@@ -116,7 +111,7 @@ impl Shard {
     /// A pull begins, each at another place; one that takes nothing begins with waiting.
     pub(super) fn begin_pull(&mut self, mut pull: Pull, now: Now, effects: &mut Vec<ShardEffect>) {
         if self.routes.pulls.len() >= PULLS_MAX {
-            let refused = Refused::Overloaded("too many subscribers wait");
+            let refused = Refused::Overloaded("16384 pulls are already waiting in one shard");
             return self.bench.desk(now, effects).refuse(pull.reply, refused);
         }
         if !pull.own {
@@ -187,12 +182,16 @@ impl Shard {
     /// Asks the next place, or begins to wait.
     pub(super) fn ask(&mut self, id: RequestId, now: Now, effects: &mut Vec<ShardEffect>) {
         let me = self.me;
+        if self.waits_for_overdue(id) {
+            return;
+        }
         let Some(pull) = self.routes.pulls.get_mut(&id) else {
             return;
         };
         if let Some(place) = pull.to_ask.pop_front() {
-            pull.asking = true;
-            let (subscription, count_max) = (pull.subscription.clone(), pull.count_max);
+            (pull.asking, pull.source) = (true, Some(place));
+            let subscription = pull.subscription.clone();
+            let count_max = pull.count_max - pull.collected.len();
             let wait = Duration::ZERO;
             match place {
                 Place::Shard(shard) if shard == me => {
@@ -211,6 +210,9 @@ impl Shard {
                 }
             }
             return;
+        }
+        if !pull.collected.is_empty() {
+            return self.end_filled(id, now, effects);
         }
         pull.asking = false;
         let (own, lasts) = (pull.own, pull.deadline.since(now.since_start));
@@ -282,7 +284,7 @@ impl Shard {
         }
     }
 
-    fn end_pull(
+    pub(super) fn end_pull(
         &mut self,
         id: RequestId,
         response: Response,
@@ -338,6 +340,11 @@ impl Shard {
         now: Now,
         effects: &mut Vec<ShardEffect>,
     ) {
+        let Some(pull) = self.routes.pulls.get(&id) else { return };
+        if pull.is_abandoned {
+            return self.on_late_response(id, response, now, effects);
+        }
+        let has_some = !pull.collected.is_empty();
         match response {
             Response::Pulled(messages) if messages.is_empty() => {
                 if let Some(pull) = self.routes.pulls.get_mut(&id) {
@@ -345,25 +352,24 @@ impl Shard {
                 }
                 self.ask(id, now, effects);
             }
+            Response::Pulled(messages) => self.collect(id, messages, now, effects),
+            // Leased messages are delivered. A lasting error is reported by a later pull.
+            Response::Refused(_) if has_some => self.ask(id, now, effects),
             // What it would have brought comes again, when its leases have ended.
-            Response::Refused(Refused::NotReady) | Response::Unknown
-                if self.routes.pulls.contains_key(&id) =>
-            {
+            Response::Refused(Refused::NotReady) | Response::Unknown => {
                 if let Some(pull) = self.routes.pulls.get_mut(&id) {
                     pull.heard_unready = true;
                 }
                 self.ask(id, now, effects);
             }
-            response @ (Response::Pulled(_)
-            | Response::Published { .. }
+            response @ (Response::Published { .. }
             | Response::Batch(_)
             | Response::Fetched { .. }
             | Response::Trimmed { .. }
             | Response::Settled { .. }
             | Response::Available(_)
             | Response::Described(_)
-            | Response::Refused(_)
-            | Response::Unknown) => self.end_pull(id, response, now, effects),
+            | Response::Refused(_)) => self.end_pull(id, response, now, effects),
         }
     }
 
@@ -383,14 +389,16 @@ impl Shard {
         }
         let until = now.since_start + lasts;
         let watchers = &mut following.watchers;
-        watchers.retain(|watcher| {
-            watcher.until > now.since_start && (watcher.shard, watcher.id) != (from, id)
-        });
-        let crowded = watchers.len() >= WATCHERS_MAX;
-        let oldest = crowded.then(|| watchers.remove(0));
-        watchers.push(Watcher { shard: from, id, until });
-        if let Some(oldest) = oldest {
-            self.tell(oldest.shard, oldest.id, now, effects);
+        if watchers.len() >= following.sweep_at {
+            watchers.retain(|_, until| *until > now.since_start);
+            following.sweep_at = (2 * watchers.len()).min(WATCHERS_MAX);
+        }
+        watchers.insert((from, id), until);
+        if watchers.len() > WATCHERS_MAX
+            && let Some((&oldest, _)) = watchers.iter().min_by_key(|(_, until)| **until)
+        {
+            watchers.remove(&oldest);
+            self.tell(oldest.0, oldest.1, now, effects);
         }
     }
 
@@ -399,8 +407,11 @@ impl Shard {
         let called = std::mem::take(&mut self.watchers.called);
         for id in &called {
             let following = self.watchers.by_subscription.get_mut(id);
-            let watchers = following.map(|held| std::mem::take(&mut held.watchers));
-            for Watcher { shard, id, until } in watchers.into_iter().flatten() {
+            let watchers = following.map(|held| {
+                held.sweep_at = 0;
+                std::mem::take(&mut held.watchers)
+            });
+            for ((shard, id), until) in watchers.into_iter().flatten() {
                 if until > now.since_start {
                     self.tell(shard, id, now, effects);
                 }

@@ -225,7 +225,7 @@ impl Shard {
         });
         self.ask_anew(&led_anew, now, effects);
         self.look_again(&moved, now, effects);
-        self.retry_wanting(now, effects);
+        self.retry_wanting(&old, now, effects);
     }
 
     fn adopt_partition(

@@ -248,6 +248,8 @@ pub struct Counters {
     pub filtered: u64,
     /// Messages that became dead letters.
     pub dead_lettered: u64,
+    /// Attempts to store a dead letter that failed and will be repeated.
+    pub dead_letter_failures: u64,
     /// Messages that retention removed, or a client.
     pub trimmed: u64,
     /// Reads that met an entry which is damaged.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use sprawl_core::broker::replica::{Body, Submission, Terms};
 use sprawl_core::broker::routing::Routed;
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
+use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::*;
 use sprawl_core::machine::*;
 
@@ -96,7 +97,7 @@ fn a_dead_letter_that_a_crash_interrupted_is_stored_after_it() {
 /// More of them than a shard stores at a time.
 #[test]
 fn the_dead_letters_of_one_partition_do_not_keep_those_of_another() {
-    const EACH: usize = 300;
+    const EACH: usize = 600;
     let mut node = Node::start(Disk::default());
     let max_deliver = Some(1);
     let delivery = DeliveryAsked { max_deliver, ..DeliveryAsked::default() };
@@ -126,4 +127,75 @@ fn the_dead_letters_of_one_partition_do_not_keep_those_of_another() {
     node.sync();
     let dead = topics.map(|name| standing(&mut node, &format!("_dead.{name}")).len());
     assert_eq!(dead, [EACH; 4]);
+}
+
+/// Rejects everything that one pull brings; returns how many messages that was.
+fn reject(node: &mut Node) -> u32 {
+    let held = tokens(node);
+    let count = settle(node, held, Verdict::Nack { delay: None, dead_letter: true });
+    node.sync();
+    count
+}
+
+#[test]
+fn a_recreated_subscription_or_topic_gets_its_own_dead_letter() {
+    let mut node = subscribed(DeliveryAsked::default());
+    node.publish("poison");
+    node.sync();
+    assert_eq!(reject(&mut node), 1);
+    node.ask_control(ControlRequest::Unsubscribe { id: subscription() });
+    node.sync();
+    node.subscribe();
+    node.sync();
+    assert_eq!(reject(&mut node), 1);
+    assert_eq!(standing(&mut node, "_dead.orders").len(), 2);
+    node.ask_control(ControlRequest::DeleteTopic { name: topic() });
+    node.sync();
+    node.publish("poison");
+    node.sync();
+    assert_eq!(reject(&mut node), 1);
+    assert_eq!(standing(&mut node, "_dead.orders").len(), 3);
+}
+
+#[test]
+fn the_size_limit_of_a_dead_letter_topic_applies_to_clients_only() {
+    let mut node = subscribed(DeliveryAsked::default());
+    let name: TopicName = "_dead.orders".parse().expect("a name");
+    let patch = ConfigPatch { message_bytes_max: Some(Some(1)), ..ConfigPatch::default() };
+    node.ask_control(ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: true });
+    node.publish("poison");
+    node.sync();
+    assert_eq!(reject(&mut node), 1);
+    assert_eq!(standing(&mut node, "_dead.orders").len(), 1);
+    let (source, draft, terms) = (Source(1), draft("large"), Terms::default());
+    let id = node.request(Request::Publish(Submission { source, topic: name, draft, terms }));
+    assert!(matches!(node.answers[&id], Response::Refused(Refused::PayloadTooLarge(_, 1))));
+}
+
+#[test]
+fn a_dead_letter_keeps_the_attributes_of_its_original_and_does_not_expire() {
+    let mut node = subscribed(DeliveryAsked::default());
+    let priority = Priority::new(9).expect("a priority");
+    let terms = Terms { ttl: Some(90 * SECOND), priority, ..Terms::default() };
+    let mut draft = draft("m");
+    draft.envelope.key = Some("k".to_owned());
+    draft.envelope.content_type = Some("text/plain".to_owned());
+    draft.envelope.sequence = Some(Sequence { producer: "p".parse().expect("a name"), number: 7 });
+    let original = Submission { source: Source(1), topic: topic(), draft: draft.clone(), terms };
+    node.request(Request::Publish(original));
+    node.sync();
+    assert_eq!(reject(&mut node), 1);
+    let (topic, from) = ("_dead.orders".parse().expect("a name"), FetchFrom::Offset(Offset(0)));
+    let wait = Duration::ZERO;
+    let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 1, wait });
+    let Response::Fetched { records, .. } = &node.answers[&id] else { panic!("a page") };
+    let timing = records[0].header().timing;
+    assert_eq!((timing.priority, timing.expires), (priority, None));
+    let Ok(Body::Message(dead)) = records[0].body() else { panic!("a message") };
+    assert_eq!(dead.envelope.key, draft.envelope.key);
+    assert_eq!(dead.envelope.content_type, draft.envelope.content_type);
+    for (name, value) in [("Ttl", "90000ms"), ("Producer", "p"), ("Sequence", "7")] {
+        let header = (format!("Sprawl-Dead-{name}"), value.to_owned());
+        assert!(dead.envelope.headers.contains(&header), "{:?}", dead.envelope.headers);
+    }
 }

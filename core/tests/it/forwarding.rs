@@ -1,6 +1,7 @@
 //! Requests that come to a node that does not lead their partitions.
 
 mod nodes;
+mod ordering;
 
 use std::time::Duration;
 

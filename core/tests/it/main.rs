@@ -8,6 +8,7 @@ mod forwarding;
 mod golden;
 mod gossip;
 mod lone_node;
+mod many_topics;
 mod metadata;
 mod overload;
 mod partitions;

@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use super::configuration::is_dead_letters;
 use super::query::{Named, NoQuery};
 use super::{Face, answer, body, fetch, forms, json, whole};
+use crate::duration;
 use crate::problem::{Kind, Problem, ProblemDocument};
 
 /// The most messages that one request sends back.
@@ -22,11 +23,16 @@ const REDRIVE_MAX: usize = 1_000;
 const ORIGIN: &str = "Sprawl-Dead-";
 /// The header that names the topic that it comes from.
 const ORIGIN_TOPIC: &str = "Sprawl-Dead-Topic";
+/// The header with the original's time to live, which starts again when it is sent back.
+const ORIGIN_TTL: &str = "Sprawl-Dead-Ttl";
 /// What a message that is sent back still says of its first life: its id, by which whoever has
-/// done with it knows it again, and the subscription that could not take it.
-const KEPT: [(&str, &str); 2] = [
+/// done with it knows it again, the subscription that could not take it, and its producer and
+/// sequence, under which it would be a duplicate.
+const KEPT: [(&str, &str); 4] = [
     ("Sprawl-Dead-Id", "Sprawl-Redriven-Id"),
     ("Sprawl-Dead-Subscription", "Sprawl-Redriven-Subscription"),
+    ("Sprawl-Dead-Producer", "Sprawl-Redriven-Producer"),
+    ("Sprawl-Dead-Sequence", "Sprawl-Redriven-Sequence"),
 ];
 
 /// What to send back.
@@ -100,6 +106,8 @@ async fn drive(
 ) -> Result<(usize, u64), Problem> {
     let (count_max, wait, from) = (max.max(1), Duration::ZERO, FetchFrom::Offset(Offset(0)));
     let request = Request::Fetch { topic: topic.clone(), partition, from, count_max, wait };
+    let partition_id = || face.0.node.view().partition_number(topic, partition).map(|one| one.id);
+    let read_from = partition_id();
     let page = answer::fetched(face.ask(request, wait).await)?;
     let records = &page.records[..page.records.len().min(max)];
     let mut items = Vec::with_capacity(records.len());
@@ -125,6 +133,10 @@ async fn drive(
         None if records.is_empty() => return Ok((0, page.end.0.saturating_sub(page.start.0))),
         None => page.next,
     };
+    if partition_id() != read_from {
+        // The topic was re-created, and these offsets now belong to other dead letters.
+        return Ok((stored, 0));
+    }
     let request = Request::Trim { topic: topic.clone(), partition, below };
     let start = answer::trimmed(face.ask(request, Duration::ZERO).await)?;
     Ok((stored, page.end.0.saturating_sub(start.0)))
@@ -150,6 +162,9 @@ fn submission(
     // A client may have written the header: what it may not publish to, it may not reach so.
     let origin = origin.filter(|topic| !topic.is_system() || is_dead_letters(topic));
     let origin = origin.ok_or_else(not_dead)?;
+    let ttl = envelope.headers.iter().find(|(name, _)| name == ORIGIN_TTL);
+    let ttl = ttl.and_then(|(_, ttl)| duration::parse(ttl).ok()).filter(|ttl| ttl.as_millis() > 0);
+    let terms = Terms { ttl, priority: record.header().timing.priority, ..Terms::default() };
     let mut headers = envelope.headers;
     headers.retain(|(name, _)| KEPT.iter().all(|(_, kept)| name != kept));
     for (name, _) in &mut headers {
@@ -158,9 +173,51 @@ fn submission(
         }
     }
     headers.retain(|(name, _)| !name.starts_with(ORIGIN));
-    let place = format!("{topic} {partition} {offset} {}", record.header().time.0);
+    let place = format!("{topic} {partition} {offset} {} {}", record.header().time.0, envelope.id);
     let id = format!("redriven-{:032x}", IdHash::of(place.as_bytes()).0);
     let id: MessageId = id.parse().map_err(|_| not_dead())?;
     let draft = Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload };
-    Ok(Submission { source, topic: origin, draft, terms: Terms::default() })
+    Ok(Submission { source, topic: origin, draft, terms })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use sprawl_core::broker::replica::{Header, Timing};
+    use sprawl_core::ids::{EntryIndex, Epoch, PartitionId, Priority};
+    use sprawl_core::machine::WallTime;
+
+    use super::*;
+
+    #[test]
+    fn a_redrive_restores_the_attributes_of_the_original() {
+        let pairs = |all: &[(&str, &str)]| -> Vec<(String, String)> {
+            all.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
+        };
+        let envelope = Envelope {
+            id: "dead-1".parse().expect("an id"),
+            key: Some("k".to_owned()),
+            sequence: None,
+            content_type: Some("text/plain".to_owned()),
+            headers: pairs(&[
+                ("Region", "eu"),
+                (ORIGIN_TOPIC, "mail"),
+                (ORIGIN_TTL, "90000ms"),
+                ("Sprawl-Dead-Sequence", "7"),
+            ]),
+        };
+        let priority = Priority::new(9).expect("a priority");
+        let timing = Timing { priority, ..Timing::default() };
+        let (epoch, index, offset, time) = (Epoch(1), EntryIndex(1), Offset(0), WallTime(1));
+        let header = Header { epoch, index, offset, time, is_message: true, timing };
+        let draft = Draft { envelope: envelope.clone(), payload: Bytes::new() };
+        let record = Record::seal(PartitionId(1), header, &Body::Message(draft));
+        let topic = "_dead.mail".parse().expect("a name");
+        let back = submission(Source(1), &topic, 0, &record).expect("a dead letter");
+        let ttl = Some(Duration::from_secs(90));
+        assert_eq!(back.terms, Terms { ttl, priority, ..Terms::default() });
+        let headers = pairs(&[("Region", "eu"), ("Sprawl-Redriven-Sequence", "7")]);
+        let id = back.draft.envelope.id.clone();
+        assert_eq!(back.draft.envelope, Envelope { id, headers, ..envelope });
+    }
 }

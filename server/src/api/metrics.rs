@@ -92,6 +92,8 @@ struct Router {
     filtered: u64,
     /// Messages that became dead letters.
     dead_lettered: u64,
+    /// Attempts to store a dead letter that failed and will be repeated.
+    dead_letter_failures: u64,
     /// Messages that retention removed, or a client.
     trimmed: u64,
     /// Reads that met an entry which is damaged.
@@ -279,6 +281,7 @@ impl Router {
         self.expired += counters.expired;
         self.filtered += counters.filtered;
         self.dead_lettered += counters.dead_lettered;
+        self.dead_letter_failures += counters.dead_letter_failures;
         self.trimmed += counters.trimmed;
         self.unreadable += counters.unreadable;
         self.queued += counters.queued;
@@ -424,6 +427,8 @@ impl Writer<'_, '_> {
         self.counter("sprawl_expired", "Messages whose time was over", router.expired)?;
         self.counter("sprawl_filtered", "Messages that no filter wanted", router.filtered)?;
         self.counter("sprawl_dead_lettered", "Dead letters stored", router.dead_lettered)?;
+        let help = "Failed attempts to store a dead letter";
+        self.counter("sprawl_dead_letter_failures", help, router.dead_letter_failures)?;
         self.counter("sprawl_trimmed", "Messages removed", router.trimmed)?;
         let help = "Reads that met an entry which is damaged";
         self.counter("sprawl_unreadable", help, router.unreadable)?;

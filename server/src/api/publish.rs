@@ -69,8 +69,18 @@ fn not_stored(problem: Problem) -> Problem {
 
 /// Stores the message that this body spells, by whichever way it came.
 pub(super) async fn store(face: &Face, held: &Held) -> Result<Published, Problem> {
+    store_after(face, held, async {}).await
+}
+
+/// Like [`store`], but enqueues the message only in the poll in which `turn` completes.
+pub(super) async fn store_after(
+    face: &Face,
+    held: &Held,
+    turn: impl Future<Output = ()>,
+) -> Result<Published, Problem> {
     let body = &held.bytes;
     let pass = face.pass(held).await;
+    turn.await;
     let _pass =
         pass.map_err(|problem| problem.of_publish(submission::id_of(body, face), Stored::No))?;
     let submission = submission::read(held.source(), body, body, face)

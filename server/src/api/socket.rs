@@ -20,6 +20,7 @@ use futures_util::stream::FuturesUnordered;
 use sprawl_core::broker::delivery::Delivered;
 use sprawl_core::ids::SubscriptionId;
 use sprawl_core::machine::{Refused, Request};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Message as Frame;
@@ -135,6 +136,8 @@ struct Conversation {
     credit: usize,
     /// Publishes and acknowledgements, each with the frame that answers it.
     under_way: FuturesUnordered<Task<Frame>>,
+    /// Closes when the newest publish has been enqueued or rejected.
+    last_publish: Option<oneshot::Receiver<()>>,
     /// The pull that is under way; at most one.
     pull: Option<Task<Result<Vec<Delivered>, Problem>>>,
     /// Whether the last pull was refused.
@@ -154,6 +157,7 @@ impl Conversation {
             guest,
             credit: 0,
             under_way: FuturesUnordered::new(),
+            last_publish: None,
             pull: None,
             refused: false,
             heard: now,
@@ -262,6 +266,20 @@ impl Conversation {
         }
     }
 
+    /// Returns a future that completes after those of all earlier publishes. One task polls all
+    /// publishes, so they are enqueued in frame order, whichever the gate admits first.
+    fn next_turn(&mut self) -> impl Future<Output = ()> + Send + use<> {
+        let (done, next) = oneshot::channel();
+        let previous = self.last_publish.replace(next);
+        async move {
+            if let Some(previous) = previous {
+                // Nothing is sent: dropping the sender is the signal.
+                let _ = previous.await;
+            }
+            drop(done);
+        }
+    }
+
     /// Does what the client says. What it may say stands in [`frames::read`].
     fn obey(&mut self, Heard { reference, said }: Heard, wire: &mut Wire) {
         let (face, subscription) = (self.face.clone(), self.subscription.clone());
@@ -278,20 +296,24 @@ impl Conversation {
                     Err(problem) => frames::problem(reference, &problem),
                 }
             })),
-            Ok(Up::Publish(body)) => self.under_way.push(Box::pin(async move {
-                let reference = reference.as_deref();
-                let held = match body::hold_body(&guest, body.clone()) {
-                    Ok(held) => held,
-                    Err(problem) => {
-                        let id = submission::id_of(&body, &face);
-                        return frames::problem(reference, &problem.of_publish(id, Stored::No));
+            Ok(Up::Publish(body)) => {
+                let turn = self.next_turn();
+                self.under_way.push(Box::pin(async move {
+                    let reference = reference.as_deref();
+                    let held = match body::hold_body(&guest, body.clone()) {
+                        Ok(held) => held,
+                        Err(problem) => {
+                            turn.await;
+                            let id = submission::id_of(&body, &face);
+                            return frames::problem(reference, &problem.of_publish(id, Stored::No));
+                        }
+                    };
+                    match publish::store_after(&face, &held, turn).await {
+                        Ok(published) => frames::published(reference, published),
+                        Err(problem) => frames::problem(reference, &problem),
                     }
-                };
-                match publish::store(&face, &held).await {
-                    Ok(published) => frames::published(reference, published),
-                    Err(problem) => frames::problem(reference, &problem),
-                }
-            })),
+                }));
+            }
             Err(problem) => {
                 wire.push(Parcel::Frame(frames::problem(reference.as_deref(), &problem)));
             }

@@ -129,6 +129,7 @@ pub(crate) const ZOO: &[Planted] = &[
     cluster(WipedKeepsIdentity, "I1", "LeaderCompleteness", &["few-nodes", "wipe"]),
     cluster(FoundsInSilence, "I5", "OneClusterPerSeeds", &["few-nodes", "first-wiped-and-alone"]),
     cluster(BatchFallsApart, "R5", "BatchKeepsOrder", &["few-nodes"]),
+    cluster(RetriesReordered, "R8", "PipelineKeepsOrder", &["few-nodes"]),
     cluster(ChangeAnsweredEarly, "M1", "MetadataLinearizable", &["few-nodes"]),
     cluster(ProposalNotHandedOn, "M1", "ProposalsAgreed", &["few-nodes"]),
     cluster(DownByOwnClock, "M2", "ViewsArePrefixes", &["few-nodes"]),

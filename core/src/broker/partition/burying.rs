@@ -4,13 +4,13 @@
 use super::Partition;
 use crate::broker::delivery::Burial;
 use crate::broker::desk::{Desk, Grave, Reading};
-use crate::broker::replica::{Body, Draft, Envelope, Found, Record, Submission, Terms};
+use crate::broker::replica::{Body, Draft, Envelope, Found, Header, Record, Submission, Terms};
 use crate::cluster::topic::dead_letters;
-use crate::ids::{IdHash, MessageId, Source, SubscriptionId, TopicName};
+use crate::ids::{IdHash, MessageId, Source, TopicName};
 use crate::zoo::{Bug, planted};
 
 /// How many dead letters of a shard are being stored at most; the others wait.
-pub(in crate::broker) const BURIALS_MAX: usize = 256;
+pub(in crate::broker) const BURIALS_MAX: usize = 1_024;
 /// The headers by which a dead letter says where it comes from.
 const HEADERS: [&str; 7] = [
     "Sprawl-Dead-Reason",
@@ -21,6 +21,9 @@ const HEADERS: [&str; 7] = [
     "Sprawl-Dead-Subscription",
     "Sprawl-Dead-Attempts",
 ];
+/// The headers for attributes that must not apply to the dead letter itself: it would expire, or
+/// count as a duplicate of its producer's message. Each is present if the original had it.
+const ATTRIBUTES: [&str; 3] = ["Sprawl-Dead-Ttl", "Sprawl-Dead-Producer", "Sprawl-Dead-Sequence"];
 
 impl Partition {
     /// Where this topic's dead letters go, if anywhere.
@@ -50,16 +53,18 @@ impl Partition {
     pub(super) fn bury(&mut self, burial: Burial, record: Option<Record>, desk: &mut Desk<'_>) {
         let now = desk.now.since_start;
         let here = record.filter(|record| record.header().offset == burial.offset);
-        let body = here.map(|record| record.body());
-        let (Some(Ok(Body::Message(draft))), Some(topic)) = (body, self.dead_letter_topic()) else {
+        let body = here.map(|record| (*record.header(), record.body()));
+        let (Some((header, Ok(Body::Message(draft)))), Some(topic)) =
+            (body, self.dead_letter_topic())
+        else {
             return self.deliveries.buried(&burial, false, now);
         };
-        let draft = self.dead_letter(&burial, draft);
+        let draft = self.dead_letter(&burial, &header, draft);
         if planted(Bug::BuriedAfterDone) {
             self.deliveries.buried(&burial, true, now);
         }
         let grave = Grave { partition: self.view.id, burial };
-        let terms = Terms::default();
+        let terms = Terms { priority: header.timing.priority, ..Terms::default() };
         desk.bench
             .outbox
             .push_back((grave, Submission { source: Source::NODE, topic, draft, terms }));
@@ -67,7 +72,7 @@ impl Partition {
 
     /// The message as a dead letter. Its id follows from where it comes from, so that it is
     /// stored once however often this is tried.
-    fn dead_letter(&self, burial: &Burial, draft: Draft) -> Draft {
+    fn dead_letter(&self, burial: &Burial, header: &Header, draft: Draft) -> Draft {
         let Draft { envelope, payload } = draft;
         let reason = if burial.rejected { "rejected" } else { "max_deliver" };
         let values = [
@@ -79,17 +84,30 @@ impl Partition {
             burial.subscription.to_string(),
             burial.attempts.to_string(),
         ];
+        let sequence = envelope.sequence.as_ref();
+        let attributes = [
+            header.timing.expires.map(|at| format!("{}ms", at.0.saturating_sub(header.time.0))),
+            sequence.map(|sequence| sequence.producer.as_str().to_owned()),
+            sequence.map(|sequence| sequence.number.to_string()),
+        ];
+        let id = self.dead_id(burial, header, &envelope.id);
         let mut headers = envelope.headers;
         // What was a dead letter before says still where it came from first.
         if !headers.iter().any(|(name, _)| name == HEADERS[1]) {
+            headers.retain(|(name, _)| HEADERS.iter().chain(&ATTRIBUTES).all(|own| own != name));
             headers.extend(HEADERS.map(str::to_owned).into_iter().zip(values));
+            let attributes = ATTRIBUTES.into_iter().zip(attributes);
+            headers.extend(attributes.filter_map(|(name, value)| Some((name.to_owned(), value?))));
         }
-        let id = self.dead_id(&burial.subscription, burial);
         Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload }
     }
 
-    fn dead_id(&self, subscription: &SubscriptionId, burial: &Burial) -> MessageId {
-        let mut place = format!("{subscription} {} {}", self.view.id, burial.offset);
+    /// Names are reused, so the id covers the subscription's creation and the partition's id. Both
+    /// start again in a cluster restored from an archive, so it covers the original's id and time.
+    fn dead_id(&self, burial: &Burial, header: &Header, original: &MessageId) -> MessageId {
+        let Burial { subscription, created, offset, .. } = burial;
+        let (created, partition, time) = (created.0, self.view.id, header.time.0);
+        let mut place = format!("{subscription} {created} {partition} {offset} {time} {original}");
         if planted(Bug::DeadLettersRenamed) {
             place += &self.replica.last().to_string();
         }
@@ -100,6 +118,7 @@ impl Partition {
     /// A dead letter is stored, or will not be by this try.
     pub(in crate::broker) fn buried(&mut self, grave: &Grave, stored: bool, desk: &mut Desk<'_>) {
         desk.counters().dead_lettered += u64::from(stored);
+        desk.counters().dead_letter_failures += u64::from(!stored);
         let now = desk.now.since_start;
         self.deliveries.buried(&grave.burial, stored, now);
     }

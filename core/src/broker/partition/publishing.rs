@@ -10,7 +10,7 @@ use crate::broker::desk::{Desk, ReplyTo};
 use crate::broker::replica::message::Place;
 use crate::broker::replica::{DELAYED_MAX, Draft, Header, Known, Record, Submission, Terms};
 use crate::cluster::topic::Durability;
-use crate::ids::{EntryIndex, IdHash, Offset};
+use crate::ids::{EntryIndex, IdHash, Offset, Source};
 use crate::machine::{Refused, Response, Time};
 use crate::zoo::{Bug, planted};
 
@@ -85,7 +85,7 @@ impl Partition {
         if !self.replica.leading() {
             return Err(Refused::NotReady);
         }
-        let Submission { draft, terms, .. } = submission;
+        let Submission { source, draft, terms, .. } = submission;
         let id = draft.envelope.id.hash();
         let deadline = desk.now.since_start + PUBLISH_WAIT;
         match self.known(id, &draft)? {
@@ -112,7 +112,7 @@ impl Partition {
                 Ok(None)
             }
             Known::New => {
-                self.acceptable(draft.payload.len(), &terms, desk)?;
+                self.acceptable(source, draft.payload.len(), &terms, desk)?;
                 desk.counters().published_bytes += draft.payload.len() as u64;
                 let (ttl, now) = (self.view.config.ttl, desk.cluster_time);
                 let record = self.replica.append_message(draft, id, &terms, ttl, now, room);
@@ -137,9 +137,17 @@ impl Partition {
     }
 
     /// Whether a new message may be stored.
-    fn acceptable(&self, bytes: usize, terms: &Terms, desk: &Desk<'_>) -> Result<(), Refused> {
+    fn acceptable(
+        &self,
+        source: Source,
+        bytes: usize,
+        terms: &Terms,
+        desk: &Desk<'_>,
+    ) -> Result<(), Refused> {
+        // The size limit is for clients: a rejected dead letter could never leave its subscription.
         if let Some(max) = self.view.config.message_bytes_max
             && bytes > max as usize
+            && source != Source::NODE
         {
             return Err(Refused::PayloadTooLarge(self.view.topic.clone(), max));
         }

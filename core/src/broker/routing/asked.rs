@@ -59,7 +59,7 @@ impl Shard {
             self.errands.uncounted = Some(hops);
         }
         if self.errands.asked.len() >= ASKED_MAX {
-            let refused = Refused::Overloaded("too many requests of other nodes are under way");
+            let refused = Refused::Overloaded("16384 requests from other nodes are in progress");
             let answer = Answer::from(Response::Refused(refused));
             return effects.push(ShardEffect::Answer { id, answer });
         }
@@ -115,6 +115,7 @@ impl Shard {
                 | ReplyTo::Nobody
                 | ReplyTo::Item(..)
                 | ReplyTo::Shard(..)
+                | ReplyTo::Group(_)
                 | ReplyTo::Errand(_) => None,
             },
             ReplyTo::Client(_)
@@ -122,6 +123,7 @@ impl Shard {
             | ReplyTo::Grave(_)
             | ReplyTo::Nobody
             | ReplyTo::Shard(..)
+            | ReplyTo::Group(_)
             | ReplyTo::Errand(_) => None,
         }
     }

@@ -9,6 +9,8 @@ pub(super) mod breaker;
 mod calls;
 mod dice;
 pub(super) mod errands;
+pub(super) mod sequencer;
+pub(super) mod topic_wait;
 mod tries;
 pub mod wire;
 
@@ -17,9 +19,12 @@ use std::time::Duration;
 
 pub use calls::{Answer, Ask, CallFailed, HOPS_MAX, Hops, ROUTES_TOLD_MAX, Told};
 pub use errands::{PAUSE_MAX, PAUSE_MIN, READ_WAIT, ROUTE_WAIT};
+pub use sequencer::is_ordered;
 
 use self::errands::Trip;
-use super::delivery::AckToken;
+use self::sequencer::Sequencer;
+use self::topic_wait::TopicWaiters;
+use super::delivery::{AckToken, Delivered};
 use super::desk::ReplyTo;
 use super::replica::{Envelope, Submission};
 use crate::cluster::metadata::View;
@@ -27,14 +32,14 @@ use crate::ids::{ChangeIndex, DiskId, IdHash, PartitionId, RequestId, ShardId};
 use crate::ids::{SubscriptionId, TopicName};
 use crate::machine::{Refused, Request, Response, Time};
 
-/// How long a message waits for its topic to be made.
+/// How long a message waits for its topic to be made; up to twice as long behind many new topics.
 pub const TOPIC_WAIT: Duration = Duration::from_secs(5);
 /// How many messages wait for topics to be made, at most: also a batch that no other fits beside.
 pub const WANTED_MAX: usize = BATCH_ITEMS_MAX;
 /// How many bytes of payload they hold, at most.
 pub const WANTED_BYTES_MAX: usize = 64 << 20;
 /// How many pulls wait in a shard at most.
-pub const PULLS_MAX: usize = 4_096;
+pub const PULLS_MAX: usize = 16_384;
 /// How many batches of messages wait for their answers at most.
 pub const BATCHES_MAX: usize = 4_096;
 /// How many requests with verdicts wait for their answers at most.
@@ -121,15 +126,6 @@ pub fn slot(envelope: &Envelope) -> u64 {
     }
 }
 
-/// A message that waits for its topic.
-#[derive(Debug)]
-pub(crate) struct Wanting {
-    pub(crate) reply: ReplyTo,
-    pub(crate) submission: Submission,
-    /// When to refuse it.
-    pub(crate) deadline: Time,
-}
-
 /// Where a subscription has partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
@@ -160,6 +156,13 @@ pub(crate) struct Pull {
     pub(crate) heard_nothing: bool,
     /// Whether a place could not say.
     pub(crate) heard_unready: bool,
+    /// The place that was asked last.
+    pub(crate) source: Option<Place>,
+    /// The messages leased for it so far, and their size.
+    pub(crate) collected: Vec<Delivered>,
+    pub(crate) collected_bytes: usize,
+    /// Whether it was answered before `source` had responded.
+    pub(crate) is_abandoned: bool,
 }
 
 impl Pull {
@@ -181,6 +184,10 @@ impl Pull {
             tells: false,
             heard_nothing: false,
             heard_unready: false,
+            source: None,
+            collected: Vec::new(),
+            collected_bytes: 0,
+            is_abandoned: false,
         }
     }
 
@@ -252,12 +259,15 @@ pub(crate) struct Verdicts {
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     /// Messages that wait for their topic, in the order of their deadlines.
-    pub(crate) wanting: VecDeque<Wanting>,
-    pub(crate) wanting_bytes: usize,
+    pub(crate) wanting: TopicWaiters,
+    /// Publishes that have to keep their order.
+    pub(crate) sequencer: Sequencer,
     /// Pulls that this shard is the door of, by their own name.
     pub(crate) pulls: BTreeMap<RequestId, Pull>,
     /// When to end a pull.
     pub(crate) pull_deadlines: BTreeMap<(Time, RequestId), ()>,
+    /// Places that still owe a response to an abandoned pull, and the pulls that wait for them.
+    pub(crate) overdue: BTreeMap<(SubscriptionId, Place), Vec<RequestId>>,
     /// What the answer of a forwarded request is for.
     pub(crate) forwards: BTreeMap<RequestId, Forwarded>,
     /// Verdicts that several shards take, by their own name.
@@ -281,13 +291,15 @@ impl Routes {
 
     /// When to give something up.
     pub(crate) fn wakeup(&self) -> Option<Time> {
-        let wanting = self.wanting.front().map(|wanting| wanting.deadline);
+        let wanting = self.wanting.wakeup();
         let pull = self.pull_deadlines.first_key_value().map(|(&(at, _), ())| at);
         [wanting, pull].into_iter().flatten().min()
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
+        self.sequencer.check()?;
         let bounds = [
+            ("overdue places", self.overdue.len(), self.pulls.len()),
             ("messages waiting for topics", self.wanting.len(), WANTED_MAX),
             ("pulls", self.pulls.len(), PULLS_MAX),
             ("forwards", self.forwards.len(), FORWARDS_MAX),

@@ -27,6 +27,10 @@ impl Shard {
             ReplyTo::Peer(id) => self.errands.asked.get(&id).map(Trip::of),
             ReplyTo::Errand(id) => self.errands.under_way.get(&id).map(|errand| errand.trip),
             ReplyTo::Item(batch, _) => self.routes.batches.get(&batch).map(|batch| batch.trip),
+            ReplyTo::Group(id) => {
+                let latest = self.routes.sequencer.deadline(id)?;
+                Some(Trip::new(latest.min(now.since_start + wait)))
+            }
             ReplyTo::Shard(..) => None,
             ReplyTo::Client(_) | ReplyTo::Own(_) | ReplyTo::Grave(_) | ReplyTo::Nobody => {
                 Some(Trip::new(now.since_start + wait))
@@ -84,7 +88,7 @@ impl Shard {
         match self.errands.put(id, errand) {
             Ok(()) => self.call(id, leader, now, effects),
             Err(errand) => {
-                let why = "too many requests are on their way to other nodes";
+                let why = "16384 requests or 64 MiB are already being forwarded to other nodes";
                 let refused = Response::Refused(Refused::Overloaded(why));
                 self.conclude(*errand, refused, now, effects);
             }

@@ -36,6 +36,8 @@ pub(super) const MESSAGES_BYTES_MAX: usize = 72 << 20;
 pub(super) const ENVELOPES_BYTES_MAX: usize = 32 << 20;
 /// The longest wait that is believed, for whatever another node waits.
 const WAIT_MAX: Duration = Duration::from_secs(3_600 * 24 * 366);
+/// The longest nack delay or lease extension in a valid request: far above what clients may ask.
+const SETTLE_SPAN_MAX: Duration = Duration::from_secs(3_600 * 24 * 366 * 1_000);
 
 const _: () = {
     assert!(MESSAGES_BYTES_MAX > RECORD_BYTES_MAX && MESSAGES_BYTES_MAX < CALL_BYTES_MAX);
@@ -279,9 +281,9 @@ pub fn decode_ask(bytes: Bytes) -> Result<Ask, BadFrame> {
             let verdict = match verdict {
                 Judgement::Ack => Verdict::Ack,
                 Judgement::Nack { delay, dead_letter } => {
-                    Verdict::Nack { delay: delay.map(believable), dead_letter }
+                    Verdict::Nack { delay: settle_span(delay)?, dead_letter }
                 }
-                Judgement::Extend { by } => Verdict::Extend { by: by.map(believable) },
+                Judgement::Extend { by } => Verdict::Extend { by: settle_span(by)? },
                 Judgement::Release => Verdict::Release,
             };
             let tokens = tokens.into_iter().map(Token::open).collect();
@@ -297,6 +299,13 @@ pub fn decode_ask(bytes: Bytes) -> Result<Ask, BadFrame> {
 
 fn believable(span: Duration) -> Duration {
     span.min(WAIT_MAX)
+}
+
+fn settle_span(span: Option<Duration>) -> Result<Option<Duration>, BadFrame> {
+    if span.is_some_and(|span| span > SETTLE_SPAN_MAX) {
+        return Err(malformed("a delay or extension above 1000 years"));
+    }
+    Ok(span)
 }
 
 fn small(count: usize) -> u32 {
@@ -327,7 +336,6 @@ impl Parcel {
             return Err(malformed("a message that is larger than any"));
         }
         let priority = Priority::new(priority).ok_or_else(|| malformed("no such priority"))?;
-        let (ttl, delay) = (ttl.map(believable), believable(delay));
         let source = Source(source);
         Ok(Submission { source, topic, draft, terms: Terms { ttl, delay, priority, expected } })
     }

@@ -20,7 +20,7 @@ pub const SUBSCRIBE_WAIT: Duration = Duration::from_secs(10);
 /// How many subscribers wait at most.
 pub const SUBSCRIBES_MAX: usize = 4_096;
 /// How many topics are being made at once, at most.
-pub const CREATIONS_MAX: usize = 4_096;
+pub const CREATIONS_MAX: usize = 16_384;
 /// How long a change may take to be agreed before its client is told that nobody knows.
 pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
 /// How many clients wait for changes at most.

@@ -1,0 +1,181 @@
+//! The dependencies between publishes that must be stored in submission order (rule R8).
+//!
+//! A forwarded publish may be retried until it has its final response, so a later publish of the
+//! same key or producer must not leave before then. Publishes that wait are collected into groups.
+//! A group is sent as one batch, so a round trip carries everything that arrived during the last.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
+
+use super::BATCH_ITEMS_MAX;
+use crate::broker::desk::ReplyTo;
+use crate::broker::replica::Submission;
+use crate::ids::RequestId;
+use crate::machine::{Digest, Time};
+
+/// The most messages that wait for earlier ones in one shard.
+const QUEUED_MAX: usize = 65_536;
+/// The most bytes that they hold. An empty queue accepts a request of any size.
+const QUEUED_BYTES_MAX: usize = 128 << 20;
+/// The error beyond either limit.
+pub(crate) const QUEUE_FULL: &str =
+    "65536 messages or 128 MiB already wait for earlier messages of their key or producer";
+/// The size beyond which a group accepts no further request.
+const GROUP_BYTES_MAX: usize = 4 << 20;
+
+/// A hash of a client, a topic, and a key or producer. A collision only makes a publish wait.
+type OrderKey = u64;
+
+/// A message that has not been sent yet.
+#[derive(Debug)]
+pub(crate) struct Queued {
+    pub(crate) reply: ReplyTo,
+    pub(crate) submission: Submission,
+    pub(crate) arrived: Time,
+}
+
+/// Messages that are sent together, once all earlier groups that share a key have finished.
+#[derive(Debug, Default)]
+struct Group {
+    /// Its messages, until they are sent.
+    queued: Vec<Queued>,
+    bytes: usize,
+    keys: BTreeSet<OrderKey>,
+    /// The number of unfinished groups that it waits for. At zero it is in flight.
+    blockers: usize,
+    /// The groups that wait for it.
+    dependents: BTreeSet<RequestId>,
+    /// The receivers of its responses and the end of its retries, once it is sent.
+    sent: Option<(Vec<ReplyTo>, Time)>,
+}
+
+/// The unfinished groups of one shard. A group depends only on groups with lower ids.
+#[derive(Debug, Default)]
+pub(crate) struct Sequencer {
+    groups: BTreeMap<RequestId, Group>,
+    /// The newest unfinished group of each key.
+    newest: BTreeMap<OrderKey, RequestId>,
+    queued: usize,
+    queued_bytes: usize,
+    next: RequestId,
+}
+
+impl Sequencer {
+    /// Whether no group is queued or in flight.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// Whether an unfinished group shares a key with this message.
+    pub(crate) fn blocks(&self, submission: &Submission) -> bool {
+        !self.is_idle() && order_keys(submission).any(|key| self.newest.contains_key(&key))
+    }
+
+    /// Adds the messages of one request. Returns their group if it can be sent now.
+    ///
+    /// # Errors
+    ///
+    /// The messages, if they would have to wait and the queue is full.
+    pub(crate) fn push(&mut self, messages: Vec<Queued>) -> Result<Option<RequestId>, Vec<Queued>> {
+        let keys: BTreeSet<OrderKey> =
+            messages.iter().flat_map(|one| order_keys(&one.submission)).collect();
+        let mut blockers: BTreeSet<RequestId> =
+            keys.iter().filter_map(|key| self.newest.get(key).copied()).collect();
+        let bytes: usize = messages.iter().map(|one| one.submission.draft.bytes_about()).sum();
+        let is_full = self.queued + messages.len() > QUEUED_MAX
+            || self.queued_bytes + bytes > QUEUED_BYTES_MAX;
+        if !blockers.is_empty() && self.queued > 0 && is_full {
+            return Err(messages);
+        }
+        let has_room = |group: &Group| {
+            group.blockers > 0
+                && group.queued.len() + messages.len() <= BATCH_ITEMS_MAX
+                && group.bytes + bytes <= GROUP_BYTES_MAX
+        };
+        let joined = blockers.last().copied().filter(|id| has_room(&self.groups[id]));
+        let id = joined.unwrap_or_else(|| {
+            self.next = self.next.next();
+            self.next
+        });
+        blockers.remove(&id);
+        let mut added = 0;
+        for blocker in &blockers {
+            let blocker = self.groups.get_mut(blocker).expect("a key names an unfinished group");
+            added += usize::from(blocker.dependents.insert(id));
+        }
+        self.newest.extend(keys.iter().map(|&key| (key, id)));
+        self.queued += messages.len();
+        self.queued_bytes += bytes;
+        let group = self.groups.entry(id).or_default();
+        group.queued.extend(messages);
+        group.bytes += bytes;
+        group.keys.extend(keys);
+        group.blockers += added;
+        Ok((group.blockers == 0).then_some(id))
+    }
+
+    /// Takes the messages of a group that can be sent, in submission order.
+    pub(crate) fn take(&mut self, id: RequestId) -> Vec<Queued> {
+        let group = self.groups.get_mut(&id).expect("the group is unfinished");
+        self.queued -= group.queued.len();
+        self.queued_bytes -= std::mem::take(&mut group.bytes);
+        std::mem::take(&mut group.queued)
+    }
+
+    /// Records the receivers of a group's responses, and the time at which its retries end.
+    pub(crate) fn mark_sent(&mut self, id: RequestId, replies: Vec<ReplyTo>, deadline: Time) {
+        self.groups.get_mut(&id).expect("the group is unfinished").sent = Some((replies, deadline));
+    }
+
+    /// The time at which the retries of a sent group end.
+    pub(crate) fn deadline(&self, id: RequestId) -> Option<Time> {
+        self.groups.get(&id)?.sent.as_ref().map(|&(_, deadline)| deadline)
+    }
+
+    /// Removes a group that has its final response. Returns the receivers of that response, and the
+    /// groups that can be sent now.
+    pub(crate) fn finish(&mut self, id: RequestId) -> (Vec<ReplyTo>, Vec<RequestId>) {
+        let group = self.groups.remove(&id).expect("a group finishes once");
+        for key in group.keys {
+            if self.newest.get(&key) == Some(&id) {
+                self.newest.remove(&key);
+            }
+        }
+        let unblocked = group.dependents.into_iter().filter(|dependent| {
+            let dependent = self.groups.get_mut(dependent).expect("it finishes after its blockers");
+            dependent.blockers -= 1;
+            dependent.blockers == 0
+        });
+        (group.sent.map(|(replies, _)| replies).unwrap_or_default(), unblocked.collect())
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.queued > QUEUED_MAX {
+            return Err(format!("{} queued publishes, the limit is {QUEUED_MAX}", self.queued));
+        }
+        let oldest_waits = self.groups.first_key_value().is_some_and(|(_, one)| one.sent.is_none());
+        let has_leaked = self.is_idle() && self.newest.len() + self.queued + self.queued_bytes > 0;
+        if oldest_waits || has_leaked {
+            return Err(format!("{} publishes are queued behind nothing", self.queued));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a message has a key or a producer, and so a place in an order.
+#[must_use]
+pub fn is_ordered(submission: &Submission) -> bool {
+    let envelope = &submission.draft.envelope;
+    envelope.key.is_some() || envelope.sequence.is_some()
+}
+
+fn order_keys(submission: &Submission) -> impl Iterator<Item = OrderKey> {
+    let Submission { source, topic, draft, .. } = submission;
+    let key = draft.envelope.key.as_deref();
+    let producer = draft.envelope.sequence.as_ref().map(|sequence| sequence.producer.as_str());
+    [key, producer].into_iter().enumerate().filter_map(move |(kind, name)| {
+        let mut hash = Digest::default();
+        (source, topic, kind, name?).hash(&mut hash);
+        Some(hash.finish())
+    })
+}

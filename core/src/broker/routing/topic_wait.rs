@@ -1,0 +1,119 @@
+//! Messages that wait for their topics to be created.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{TOPIC_WAIT, WANTED_BYTES_MAX, WANTED_MAX};
+use crate::broker::desk::ReplyTo;
+use crate::broker::replica::Submission;
+use crate::ids::TopicName;
+use crate::machine::{Refused, Time};
+
+/// The number of pending topics from which a wait is extended, and a timeout is due to load.
+const MANY_TOPICS: usize = 100;
+/// The extension of the wait for each further pending topic, up to another `TOPIC_WAIT`.
+const WAIT_PER_TOPIC: Duration = Duration::from_millis(2);
+
+/// A message that waits for its topic.
+#[derive(Debug)]
+pub(crate) struct Wanting {
+    pub(crate) reply: ReplyTo,
+    pub(crate) submission: Submission,
+    deadline: Time,
+    /// Whether `MANY_TOPICS` were pending when it arrived.
+    is_behind_many: bool,
+}
+
+impl Wanting {
+    /// The error when its topic was not created in time.
+    pub(crate) fn timeout(&self) -> Refused {
+        if self.is_behind_many {
+            Refused::Overloaded(
+                "too many topics are being created at once; publish again, or use at most 100 new \
+                 topics at a time",
+            )
+        } else {
+            Refused::NotReady
+        }
+    }
+}
+
+/// The waiting messages of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct TopicWaiters {
+    by_arrival: BTreeMap<u64, Wanting>,
+    by_topic: BTreeMap<TopicName, BTreeSet<u64>>,
+    deadlines: BTreeSet<(Time, u64)>,
+    bytes: usize,
+    next: u64,
+}
+
+impl TopicWaiters {
+    /// The wait for a topic that is requested now. It grows with the number of pending topics.
+    pub(crate) fn wait(&self) -> Duration {
+        let further = self.by_topic.len().saturating_sub(MANY_TOPICS) as u32;
+        TOPIC_WAIT + (WAIT_PER_TOPIC * further).min(TOPIC_WAIT)
+    }
+
+    /// Adds a message that waits until `deadline`.
+    ///
+    /// # Errors
+    ///
+    /// [`Refused::Overloaded`] beyond [`WANTED_MAX`] or [`WANTED_BYTES_MAX`].
+    pub(crate) fn push(
+        &mut self,
+        reply: ReplyTo,
+        submission: Submission,
+        deadline: Time,
+    ) -> Result<(), Refused> {
+        let bytes = submission.draft.payload.len();
+        if self.len() >= WANTED_MAX || self.bytes + bytes > WANTED_BYTES_MAX {
+            let why = "10000 messages or 64 MiB already wait for their topics to be created";
+            return Err(Refused::Overloaded(why));
+        }
+        let is_behind_many = self.by_topic.len() >= MANY_TOPICS;
+        self.next += 1;
+        self.bytes += bytes;
+        self.by_topic.entry(submission.topic.clone()).or_default().insert(self.next);
+        self.deadlines.insert((deadline, self.next));
+        self.by_arrival.insert(self.next, Wanting { reply, submission, deadline, is_behind_many });
+        Ok(())
+    }
+
+    /// Removes the messages of these topics, and returns them in arrival order.
+    pub(crate) fn take<'a>(&mut self, topics: impl Iterator<Item = &'a TopicName>) -> Vec<Wanting> {
+        let mut numbers: Vec<u64> =
+            topics.filter_map(|topic| self.by_topic.remove(topic)).flatten().collect();
+        numbers.sort_unstable();
+        numbers.into_iter().map(|number| self.remove(number)).collect()
+    }
+
+    /// Removes a message whose deadline has passed.
+    pub(crate) fn pop_expired(&mut self, now: Time) -> Option<Wanting> {
+        let &(_, number) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
+        let expired = self.remove(number);
+        let topic = &expired.submission.topic;
+        let numbers = self.by_topic.get_mut(topic).expect("each message is indexed");
+        numbers.remove(&number);
+        if numbers.is_empty() {
+            self.by_topic.remove(topic);
+        }
+        Some(expired)
+    }
+
+    fn remove(&mut self, number: u64) -> Wanting {
+        let removed = self.by_arrival.remove(&number).expect("the indexes name waiting messages");
+        self.deadlines.remove(&(removed.deadline, number));
+        self.bytes -= removed.submission.draft.payload.len();
+        removed
+    }
+
+    /// The earliest deadline.
+    pub(crate) fn wakeup(&self) -> Option<Time> {
+        self.deadlines.first().map(|&(deadline, _)| deadline)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_arrival.len()
+    }
+}

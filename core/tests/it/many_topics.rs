@@ -1,0 +1,119 @@
+//! Requests that span many topics: a batch that creates them, and a pull that reads them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::delivery::{DELIVERY_BYTES_MAX, Delivered};
+use sprawl_core::broker::replica::{Submission, Terms};
+use sprawl_core::broker::routing::Routed;
+use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
+use sprawl_core::ids::*;
+use sprawl_core::machine::*;
+
+use crate::world::{Disk, Node, draft, subscription};
+
+/// Publishes one message to each of so many topics, without syncing.
+fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
+    let one = |number: usize| {
+        let mut draft = draft("m");
+        draft.payload = Bytes::from(vec![0; bytes]);
+        let topic = format!("many.{number}").parse().expect("a name");
+        Submission { source: Source(1), topic, draft, terms: Terms::default() }
+    };
+    node.request(Request::PublishBatch((0..topics).map(one).collect(), Routed::default()))
+}
+
+/// A node with a subscription to ten topics, each of which holds one message.
+fn ten_topics(bytes: usize) -> Node {
+    let mut node = Node::start(Disk::default());
+    let pattern = "many.*".parse().expect("a pattern");
+    node.subscribe_to(pattern, StartFrom::Earliest, DeliveryAsked::default());
+    node.sync();
+    publish_to_each(&mut node, 10, bytes);
+    node.sync();
+    node
+}
+
+fn pull(node: &mut Node, count_max: usize, wait: Duration) -> RequestId {
+    node.request(Request::Pull { subscription: subscription(), count_max, wait })
+}
+
+fn pulled(node: &mut Node, id: RequestId) -> Vec<Delivered> {
+    match node.answers.remove(&id) {
+        Some(Response::Pulled(messages)) => messages,
+        other => panic!("expected messages: {other:?}"),
+    }
+}
+
+fn pull_now(node: &mut Node, count_max: usize) -> Vec<Delivered> {
+    let id = pull(node, count_max, Duration::ZERO);
+    pulled(node, id)
+}
+
+#[test]
+fn a_pull_is_filled_from_all_partitions() {
+    assert_eq!(pull_now(&mut ten_topics(1), 1_000).len(), 10);
+    let mut node = ten_topics(1);
+    assert_eq!([(); 4].map(|()| pull_now(&mut node, 4).len()), [4, 4, 2, 0]);
+}
+
+#[test]
+fn a_pull_stops_filling_at_the_byte_limit() {
+    assert_eq!(pull_now(&mut ten_topics(DELIVERY_BYTES_MAX / 4), 1_000).len(), 4);
+}
+
+#[test]
+fn a_slow_shard_does_not_hold_back_leased_messages_and_loses_none() {
+    let mut timeouts = 0;
+    // Successive pulls begin at different shards.
+    for earlier in 0..2 {
+        let mut node = ten_topics(1);
+        let mut got: Vec<Delivered> = (0..earlier).flat_map(|_| pull_now(&mut node, 1)).collect();
+        node.holds = Some(|effect| {
+            matches!(effect, ShardEffect::Send { message: Message::Answer { .. }, .. })
+        });
+        let id = pull(&mut node, 1_000, Duration::ZERO);
+        node.pass(Duration::from_millis(500));
+        timeouts += usize::from(node.answers.contains_key(&id));
+        node.holds = None;
+        node.perform_held();
+        got.extend(pulled(&mut node, id));
+        got.extend(pull_now(&mut node, 1_000));
+        assert_eq!(got.len(), 10);
+        assert!(got.iter().all(|message| message.token.attempt == 1));
+    }
+    assert!(timeouts > 0, "a pull that began at its own shard is answered at its deadline");
+}
+
+#[test]
+fn thousands_of_pulls_can_wait_on_one_subscription() {
+    let mut node = ten_topics(1);
+    pull_now(&mut node, 10);
+    let ids: Vec<_> = (0..2_000).map(|_| pull(&mut node, 1, Duration::from_secs(1))).collect();
+    assert!(ids.iter().all(|id| !node.answers.contains_key(id)));
+    node.pass(Duration::from_secs(1));
+    assert!(ids.into_iter().all(|id| pulled(&mut node, id).is_empty()));
+}
+
+#[test]
+fn a_batch_waits_longer_for_many_new_topics() {
+    let mut node = Node::start(Disk::default());
+    node.sync();
+    let id = publish_to_each(&mut node, 200, 1);
+    (0..100).for_each(|_| node.sync_one());
+    node.pass(Duration::from_secs(5));
+    node.sync();
+    let Response::Batch(outcomes) = &node.answers[&id] else { panic!("a batch") };
+    assert!(matches!(outcomes[199], Response::Published { .. }), "{:?}", outcomes[199]);
+}
+
+#[test]
+fn a_timeout_behind_many_new_topics_names_the_cause() {
+    let mut node = Node::start(Disk::default());
+    node.sync();
+    let id = publish_to_each(&mut node, 5_000, 1);
+    node.pass(Duration::from_secs(10));
+    let Response::Batch(outcomes) = &node.answers[&id] else { panic!("a batch") };
+    let Response::Refused(refused) = &outcomes[4_999] else { panic!("no topic was created") };
+    assert!(refused.to_string().contains("100 new topics at a time"), "{refused}");
+}

@@ -1,0 +1,119 @@
+//! Keeps a client's ordered publishes on one entry shard while their topic is created.
+//!
+//! A publish normally enters at the shard of its partition, which keeps the order. A topic that
+//! does not exist has no partition yet, so its publishes enter at shard 0. Later publishes must
+//! enter there too until the earlier ones are answered, or they would overtake them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sprawl_core::broker::replica::Submission;
+use sprawl_core::broker::routing::is_ordered;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{Source, TopicName};
+
+type Topics = BTreeMap<Source, BTreeMap<TopicName, usize>>;
+
+/// The number of unanswered requests that pin each client's topics. Clones share the table.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EntryPins(Arc<Mutex<Topics>>);
+
+/// The topics that one request keeps at shard 0 until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Pinned {
+    pins: EntryPins,
+    source: Source,
+    /// Sorted, without duplicates.
+    topics: Vec<TopicName>,
+}
+
+impl EntryPins {
+    /// Pins the topics of one client's request that do not exist or are already pinned. Returns
+    /// `None` if there are none, or if no message has a key or producer.
+    pub(crate) fn pin(&self, view: &View, items: &[Submission]) -> Option<Pinned> {
+        let source = items.iter().find(|item| is_ordered(item))?.source;
+        let mut all = self.lock();
+        let own = all.get(&source);
+        let needs_pin = |topic: &&TopicName| {
+            own.is_some_and(|own| own.contains_key(*topic)) || !view.topics.contains_key(*topic)
+        };
+        let runs = items.chunk_by(|one, next| one.topic == next.topic);
+        let mut topics: Vec<TopicName> =
+            runs.map(|run| &run[0].topic).filter(needs_pin).cloned().collect();
+        if topics.is_empty() {
+            return None;
+        }
+        topics.sort();
+        topics.dedup();
+        let own = all.entry(source).or_default();
+        for topic in &topics {
+            *own.entry(topic.clone()).or_default() += 1;
+        }
+        Some(Pinned { pins: self.clone(), source, topics })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Topics> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Pinned {
+    /// Whether the request's messages for this topic enter at shard 0.
+    pub(crate) fn holds(&self, topic: &TopicName) -> bool {
+        self.topics.binary_search(topic).is_ok()
+    }
+}
+
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        let mut all = self.pins.lock();
+        let Some(own) = all.get_mut(&self.source) else { return };
+        for topic in &self.topics {
+            match own.get_mut(topic) {
+                Some(count) if *count > 1 => *count -= 1,
+                Some(_) | None => drop(own.remove(topic)),
+            }
+        }
+        if own.is_empty() {
+            all.remove(&self.source);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use sprawl_core::broker::replica::{Draft, Envelope, Terms};
+    use sprawl_core::cluster::topic::{Topic, TopicConfig};
+
+    use super::*;
+
+    fn message(source: u64, key: Option<&str>) -> [Submission; 1] {
+        let (id, key) = ("m".parse().expect("an id"), key.map(str::to_owned));
+        let envelope =
+            Envelope { id, key, sequence: None, content_type: None, headers: Vec::new() };
+        let draft = Draft { envelope, payload: Bytes::new() };
+        let topic = "new".parse().expect("a name");
+        [Submission { source: Source(source), topic, draft, terms: Terms::default() }]
+    }
+
+    #[test]
+    fn a_new_topic_stays_pinned_until_all_pinned_requests_are_answered() {
+        let (pins, mut view, keyed) =
+            (EntryPins::default(), View::default(), message(1, Some("k")));
+        assert!(pins.pin(&view, &message(1, None)).is_none(), "it has no order to keep");
+        let first = pins.pin(&view, &keyed).expect("the topic does not exist");
+        let name = keyed[0].topic.clone();
+        let topic =
+            Topic { name: name.clone(), config: TopicConfig::default(), partitions: Vec::new() };
+        view.topics.insert(name.clone(), topic.into());
+        let second = pins.pin(&view, &keyed).expect("the first is unanswered");
+        assert!(second.holds(&name));
+        assert!(pins.pin(&view, &message(2, Some("k"))).is_none(), "another client");
+        drop(first);
+        assert!(pins.pin(&view, &keyed).is_some(), "the second is unanswered");
+        drop(second);
+        assert!(pins.pin(&view, &keyed).is_none());
+        assert!(pins.lock().is_empty());
+    }
+}
