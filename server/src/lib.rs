@@ -15,6 +15,7 @@ mod gate;
 mod guests;
 pub mod host;
 pub mod message;
+pub mod origins;
 #[cfg(not(madsim))]
 mod preface;
 pub mod problem;
@@ -25,6 +26,7 @@ mod stall;
 mod stop;
 #[cfg(not(madsim))]
 mod streams;
+pub mod text;
 mod traffic;
 
 /// The version of this build, as `--version`, `/health` and the metrics show it.

@@ -1,5 +1,7 @@
 //! The JSON form of a message, the same on every path by which one is read.
 
+use std::borrow::Cow;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -133,14 +135,47 @@ impl Serialize for Text {
     }
 }
 
-/// Headers as a JSON object, in the order in which they came.
+/// A JSON string, or an integer that stands for its decimal text.
+pub(crate) struct TextOrInteger(pub(crate) String);
+
+impl<'de> Deserialize<'de> for TextOrInteger {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct AsText;
+        impl Visitor<'_> for AsText {
+            type Value = String;
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("a string or a whole number")
+            }
+            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<String, E> {
+                Ok(text.to_owned())
+            }
+            fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<String, E> {
+                Ok(number.to_string())
+            }
+            fn visit_i64<E: serde::de::Error>(self, number: i64) -> Result<String, E> {
+                Ok(number.to_string())
+            }
+        }
+        deserializer.deserialize_any(AsText).map(Self)
+    }
+}
+
+/// Headers as a JSON object, in the order in which they came. The values of a repeated name are
+/// written as one, joined by `, ` as in HTTP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Headers(pub Vec<(String, String)>);
 
 impl Serialize for Headers {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(self.0.len()))?;
+        let mut joined: Vec<(&str, Cow<'_, str>)> = Vec::with_capacity(self.0.len());
         for (name, value) in &self.0 {
+            match joined.iter_mut().find(|(earlier, _)| earlier == name) {
+                Some((_, values)) => values.to_mut().extend([", ", value]),
+                None => joined.push((name, Cow::Borrowed(value))),
+            }
+        }
+        let mut map = serializer.serialize_map(Some(joined.len()))?;
+        for (name, value) in &joined {
             map.serialize_entry(name, value)?;
         }
         map.end()
@@ -164,8 +199,8 @@ impl<'de> Visitor<'de> for InOrder {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Headers, A::Error> {
         let mut headers = Vec::new();
-        while let Some(header) = map.next_entry()? {
-            headers.push(header);
+        while let Some((name, TextOrInteger(value))) = map.next_entry()? {
+            headers.push((name, value));
         }
         Ok(Headers(headers))
     }
@@ -199,6 +234,14 @@ mod tests {
         let record = Record::seal(PartitionId(1), header, &body);
         let message = Message::of(&"t".parse().expect("a name"), 0, &record);
         serde_json::to_string(&message.expect("a message")).expect("JSON")
+    }
+
+    #[test]
+    fn a_repeated_header_is_written_once_with_all_values() {
+        let headers: Headers =
+            serde_json::from_str(r#"{"a":"1","b":-7,"a":"2"}"#).expect("headers");
+        assert_eq!(headers.0.len(), 3);
+        assert_eq!(serde_json::to_string(&headers).expect("JSON"), r#"{"a":"1, 2","b":"-7"}"#);
     }
 
     #[test]

@@ -197,6 +197,12 @@ impl Problem {
         self.kind
     }
 
+    /// Returns the detail text.
+    #[must_use]
+    pub fn detail(&self) -> &str {
+        &self.detail
+    }
+
     /// The document that tells it.
     #[must_use]
     pub fn document(&self) -> ProblemDocument<'_> {

@@ -14,6 +14,7 @@ use crate::api::{self, Face};
 use crate::connection::{Place, Terms, converse};
 use crate::guests::Guests;
 use crate::host::Host;
+use crate::origins::AllowedOrigins;
 use crate::stop::Stop;
 
 /// How many bytes the head of a request may have: request line and headers.
@@ -95,18 +96,29 @@ pub async fn serve(
     settings: Settings,
     stop: impl Future<Output = ()>,
 ) {
+    serve_with_origins(doors, node, settings, AllowedOrigins::default(), stop).await;
+}
+
+/// Like [`serve`], and lets browser pages of `origins` use the API.
+pub async fn serve_with_origins(
+    doors: Doors,
+    node: NodeHandle,
+    settings: Settings,
+    origins: AllowedOrigins,
+    stop: impl Future<Output = ()>,
+) {
     let limits = settings.limits;
     let http_port = doors.api.local_addr().map_or(0, |address| address.port());
     let stopping = Stop::default();
     let face = Face::new(node, settings, http_port, stopping.clone());
     let guests = Guests::new(limits.bodies_bytes_max);
     if let Some(listener) = doors.health {
-        let router = api::health_router(face.clone());
+        let router = api::health_router(face.clone(), origins.clone());
         let terms = Terms { router, limits, stopping: Stop::default() };
         let slots = Arc::new(Semaphore::new(PROBES_MAX));
         tokio::spawn(admit(listener, slots, guests.clone(), terms));
     }
-    let terms = Terms { router: api::router(face), limits, stopping: stopping.clone() };
+    let terms = Terms { router: api::router(face, origins), limits, stopping: stopping.clone() };
     let slots = Arc::new(Semaphore::new(limits.connections_max));
     tokio::select! {
         biased;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use sprawl_server::{VERSION, duration, size};
+use sprawl_server::{VERSION, duration, origins, size, text};
 use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]

@@ -103,14 +103,7 @@ pub(super) async fn rebalance(State(face): State<Face>, query: Query) -> Result<
 }
 
 fn how(mut query: Query, at_once: Leaving) -> Result<Leaving, Problem> {
-    let how = match query.take("at_once").as_deref() {
-        None | Some("false") => Leaving::Empty,
-        Some("true") => at_once,
-        Some(other) => {
-            let detail = format!("at_once: '{other}' is neither true nor false");
-            return Err(Problem::new(Kind::Impossible, detail));
-        }
-    };
+    let how = if query.boolean("at_once")? { at_once } else { Leaving::Empty };
     query.end("at_once")?;
     Ok(how)
 }

@@ -1,14 +1,10 @@
 //! POST /publish/batch: many messages in, what became of each out.
 
-use std::io::BufRead as _;
-
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::HeaderValue;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
-use bytes::Bytes;
-use serde_json::value::RawValue;
 use sprawl_core::broker::replica::Submission;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, TopicName};
@@ -17,7 +13,7 @@ use super::body::Held;
 use super::publish::{Published, outcome};
 use super::query::Query;
 use super::submission::{self, Publish};
-use super::{Face, body};
+use super::{Face, decode};
 use crate::problem::{Kind, Problem, ProblemDocument, Stored};
 
 /// About how long one answer is.
@@ -30,7 +26,7 @@ type Outcome = Result<Published, Problem>;
 #[utoipa::path(
     post, path = "/publish/batch", tag = "messages",
     request_body(content = Vec<Publish>, description =
-        "At most 10 000 messages, in a JSON array or one a line (NDJSON); which, the body shows"),
+        "At most 10 000 messages, in a JSON array or one after another (NDJSON, or indented)"),
     responses(
         (status = 200, description = "All are on the disk; one answer each, in order",
             body = Vec<Published>),
@@ -49,35 +45,9 @@ pub(super) async fn publish_batch(
     query.and_then(|query| query.end("")).map_err(whole)?;
     let held = face.read_body(request).await.map_err(whole)?;
     let _pass = face.pass(&held).await.map_err(whole)?;
-    let parts = parts(&held.bytes).map_err(whole)?;
-    if parts.len() > BATCH_ITEMS_MAX {
-        let detail = format!("a batch has at most {BATCH_ITEMS_MAX} messages; send less at once");
-        return Err(whole(Problem::new(Kind::TooLarge, detail)));
-    }
+    let parts = decode::split_batch(&held.bytes, BATCH_ITEMS_MAX).map_err(whole)?;
     let outcomes = store(&face, &held, &parts).await;
     Ok(answer(&outcomes))
-}
-
-/// The texts of the messages.
-fn parts(body: &Bytes) -> Result<Vec<&[u8]>, Problem> {
-    let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
-    if first == Some(&b'[') {
-        let all: Vec<&RawValue> =
-            serde_json::from_slice(body).map_err(|error| body::not_understood(body, &error))?;
-        return Ok(all.into_iter().map(|one| one.get().as_bytes()).collect());
-    }
-    let (mut lines, mut rest): (Vec<&[u8]>, &[u8]) = (Vec::new(), body);
-    while !rest.is_empty() && lines.len() <= BATCH_ITEMS_MAX {
-        let line = rest;
-        // Many bytes at a time, where a split would look at each.
-        let len = rest.skip_until(b'\n').expect("memory can be read");
-        lines.extend(Some(line[..len].trim_ascii()).filter(|line| !line.is_empty()));
-    }
-    if lines.is_empty() {
-        let detail = "the body is empty; it must be a JSON array, or JSON objects on lines";
-        return Err(Problem::new(Kind::Malformed, detail));
-    }
-    Ok(lines)
 }
 
 /// Stores what can be read; what cannot, has its problem at once.
@@ -133,28 +103,4 @@ fn answer(outcomes: &[Outcome]) -> Response {
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, json);
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_batch_is_an_array_or_lines() {
-        let read = |text: &'static str| {
-            let body = Bytes::from_static(text.as_bytes());
-            let parts = parts(&body)?;
-            let texts = parts.iter().map(|part| String::from_utf8_lossy(part).into_owned());
-            Ok(texts.collect::<Vec<_>>())
-        };
-        assert_eq!(
-            read(" [{\"a\":1}, 7]").map_err(|e: Problem| e.kind()),
-            Ok(vec!["{\"a\":1}".to_owned(), "7".to_owned()])
-        );
-        let lines = read("{\"a\":1}\r\n\n {} \n").map_err(|e: Problem| e.kind());
-        assert_eq!(lines, Ok(vec!["{\"a\":1}".to_owned(), "{}".to_owned()]));
-        for bad in ["", " \n", "[1", "[1] 2"] {
-            assert_eq!(read(bad).map_err(|e: Problem| e.kind()), Err(Kind::Malformed), "{bad:?}");
-        }
-    }
 }

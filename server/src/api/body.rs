@@ -7,11 +7,10 @@ use axum::extract::Request;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use serde::Deserialize;
-use serde_json::error::Category;
 use sprawl_core::ids::Source;
 
 use super::Face;
+pub(super) use super::decode::parse;
 use crate::connection::Place;
 use crate::guests::{Guest, Share};
 use crate::problem::{Kind, Problem};
@@ -56,7 +55,8 @@ impl Face {
         let waits_for_leave = request.headers().contains_key(EXPECT);
         let announced = request.headers().get(CONTENT_LENGTH);
         let announced = announced.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-        let encoding = request.headers().get(CONTENT_ENCODING).filter(|one| *one != "identity");
+        let encoding = request.headers().get(CONTENT_ENCODING);
+        let encoding = encoding.filter(|one| !one.as_bytes().eq_ignore_ascii_case(b"identity"));
         let encoding = encoding.map(|one| String::from_utf8_lossy(one.as_bytes()).into_owned());
         let mut body = request.into_body();
         if announced.is_some_and(|length| length > limit) {
@@ -142,59 +142,4 @@ async fn discard(body: &mut Body) {
             return;
         }
     }
-}
-
-/// Reads a body as JSON of a known form.
-///
-/// # Errors
-///
-/// 400, which names the field that is unknown, missing or of the wrong type.
-pub(super) fn parse<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, Problem> {
-    // An array would be read as the fields in their order.
-    if body.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'[') {
-        let detail = "it is a JSON array; it must be a JSON object";
-        return Err(Problem::new(Kind::Malformed, detail));
-    }
-    serde_json::from_slice(body).map_err(|error| {
-        let mut again = serde_json::Deserializer::from_slice(body);
-        let again: Result<T, _> = serde_path_to_error::deserialize(&mut again);
-        let field = again.err().map(|error| error.path().to_string());
-        let problem = not_understood(body, &error);
-        match field.filter(|field| field != "." && error.is_data()) {
-            Some(field) if !problem.names(&field) => problem.about(&field),
-            Some(_) | None => problem,
-        }
-    })
-}
-
-/// What to say about a body that is not what it should be.
-pub(super) fn not_understood(body: &[u8], error: &serde_json::Error) -> Problem {
-    let place = format!(" at line {} column {}", error.line(), error.column());
-    let said = error.to_string();
-    let said = said.strip_suffix(&place).unwrap_or(&said);
-    let detail = match error.classify() {
-        _ if body.iter().all(u8::is_ascii_whitespace) => {
-            "the body is empty; it must be a JSON object".to_owned()
-        }
-        Category::Io | Category::Syntax | Category::Eof => {
-            // A message of a batch does not know its line.
-            format!("it is not JSON: {said}{}", place.replace(" line 1 ", " "))
-        }
-        Category::Data => match said.strip_prefix("unknown field `") {
-            Some(rest) => {
-                let (field, rest) = rest.split_once('`').unwrap_or((rest, ""));
-                let known = rest.trim_start_matches([',', ' ']);
-                let known = known.replace('`', "'");
-                format!("this version does not have the field '{field}'; {known}")
-            }
-            None => {
-                let said = match said.split_once("expected struct ") {
-                    Some((before, _)) => format!("{before}expected a JSON object"),
-                    None => said.to_owned(),
-                };
-                format!("it is not of the expected form: {said}")
-            }
-        },
-    };
-    Problem::new(Kind::Malformed, detail)
 }

@@ -180,14 +180,14 @@ impl Wishes {
 }
 
 fn durability(name: &str) -> Result<Durability, Problem> {
-    let known = Durability::ALL.iter().find(|(known, _)| *known == name);
+    let known = Durability::ALL.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     let why = || impossible("durability", &"it is fsync, replicated or leader");
     known.map(|(_, level)| *level).ok_or_else(why)
 }
 
 /// The tier of this name.
 pub(super) fn tier(name: &str) -> Result<Tier, Problem> {
-    let known = Tier::ALL.iter().find(|(known, _)| *known == name);
+    let known = Tier::ALL.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     known.map(|(_, tier)| *tier).ok_or_else(|| impossible("tier", &"it is memory, disk or cloud"))
 }
 

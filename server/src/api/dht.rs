@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use super::nodes::{self, NodeShown};
 use super::query::Query;
 use super::{Face, json};
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Problem, ProblemDocument};
 
 /// Where the topics are.
 #[derive(Serialize, ToSchema)]
@@ -56,14 +56,7 @@ struct Owned {
     )
 )]
 pub(super) async fn dht(State(face): State<Face>, mut query: Query) -> Result<Response, Problem> {
-    let detailed = match query.take("detailed").as_deref() {
-        None | Some("false") => false,
-        Some("true") => true,
-        Some(other) => {
-            let detail = format!("detailed: '{other}' is neither true nor false");
-            return Err(Problem::new(Kind::Impossible, detail));
-        }
-    };
+    let detailed = query.boolean("detailed")?;
     query.end("detailed")?;
     let view = face.0.node.view();
     let nodes = match detailed {

@@ -16,6 +16,12 @@ pub(super) enum Name {}
 pub(super) enum Pattern {}
 /// What a message is called.
 pub(super) enum Id {}
+/// A message id in a body, where an integer stands for its decimal text.
+pub(super) enum IdOrInteger {}
+/// A key or a header value, where an integer stands for its decimal text.
+pub(super) enum TextOrInteger {}
+/// The headers of a published message.
+pub(super) enum Headers {}
 /// A span as text.
 pub(super) enum SpanText {}
 /// A span as text, or as a number of seconds.
@@ -33,6 +39,10 @@ pub(super) enum Beginning {}
 
 fn text(pattern: &str) -> ObjectBuilder {
     ObjectBuilder::new().schema_type(Type::String).pattern(Some(pattern))
+}
+
+fn integer() -> ObjectBuilder {
+    ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(i64::MIN)).maximum(Some(u64::MAX))
 }
 
 macro_rules! form {
@@ -62,6 +72,17 @@ form!(
     Id,
     text(r"^[^\x00-\x1f\x7f-\x9f]+$").min_length(Some(1)).max_length(Some(MESSAGE_ID_BYTES_MAX))
 );
+form!(IdOrInteger, AnyOfBuilder::new().item(Id::schema()).item(integer()));
+form!(
+    TextOrInteger,
+    AnyOfBuilder::new().item(ObjectBuilder::new().schema_type(Type::String)).item(integer())
+);
+form!(
+    Headers,
+    ObjectBuilder::new()
+        .schema_type(Type::Object)
+        .additional_properties(Some(TextOrInteger::schema()))
+);
 form!(
     SpanText,
     text(concat!(
@@ -69,7 +90,14 @@ form!(
         "|[0-9]{1,9}(\\.[0-9]{1,9})?s?",
         "|[0-9]{1,7}(\\.[0-9]{1,9})?m",
         "|[0-9]{1,5}(\\.[0-9]{1,9})?h",
-        "|[0-9]{1,4}(\\.[0-9]{1,9})?d)$",
+        "|[0-9]{1,4}(\\.[0-9]{1,9})?d",
+        "|([0-9]{1,3}w)?([0-9]{1,4}d)?([0-9]{1,4}h)?([0-9]{1,6}m)?[0-9]{1,7}s",
+        "|([0-9]{1,3}w)?([0-9]{1,4}d)?([0-9]{1,4}h)?[0-9]{1,6}m",
+        "|([0-9]{1,3}w)?([0-9]{1,4}d)?[0-9]{1,4}h",
+        "|[0-9]{1,3}w([0-9]{1,4}d)?",
+        "|P[0-9]{1,3}W|P[0-9]{1,4}D",
+        "|P([0-9]{1,4}D)?T([0-9]{1,4}H)?([0-9]{1,6}M)?[0-9]{1,7}(\\.[0-9]{1,9})?S",
+        "|P([0-9]{1,4}D)?T([0-9]{1,4}H|([0-9]{1,4}H)?[0-9]{1,6}M))$",
     ))
 );
 form!(
@@ -107,6 +135,11 @@ form!(
             ObjectBuilder::new()
                 .schema_type(Type::String)
                 .format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime)))
+        )
+        .item(
+            ObjectBuilder::new()
+                .schema_type(Type::String)
+                .format(Some(SchemaFormat::KnownFormat(KnownFormat::Date)))
         )
         .item(ObjectBuilder::new().schema_type(Type::Null))
 );

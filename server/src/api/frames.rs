@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::protocol::Message as Frame;
 use super::publish::Published;
 use super::verdicts::{Acknowledge, Extend, GiveBack, Judged, Settled};
 use super::whole::Whole;
-use super::{body, fetch};
+use super::{body, decode, fetch};
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
 
@@ -45,12 +45,9 @@ struct Credit {
 
 /// Understands a frame.
 pub(super) fn read(text: &str) -> Heard {
-    let mut fields: BTreeMap<String, &RawValue> = match serde_json::from_str(text) {
+    let mut fields = match decode::frame_fields(text) {
         Ok(fields) => fields,
-        Err(error) => {
-            let detail = format!("the frame is not a JSON object: {error}");
-            return Heard { reference: None, said: Err(Problem::new(Kind::Malformed, detail)) };
-        }
+        Err(problem) => return Heard { reference: None, said: Err(problem) },
     };
     match reference(fields.remove("ref")) {
         Ok(reference) => Heard { reference, said: understand(fields) },
@@ -59,21 +56,20 @@ pub(super) fn read(text: &str) -> Heard {
 }
 
 fn reference(value: Option<&RawValue>) -> Result<Option<String>, Problem> {
-    let Some(value) = value else { return Ok(None) };
-    let text: Option<String> = serde_json::from_str(value.get())
-        .map_err(|_| Problem::new(Kind::Malformed, "ref: it is a string"))?;
-    if text.as_ref().is_some_and(|text| text.len() > REF_BYTES_MAX) {
+    let Some(value) = value.filter(|value| value.get() != "null") else { return Ok(None) };
+    let text = decode::string(value)
+        .ok_or_else(|| Problem::new(Kind::Malformed, "ref: it is a string"))?;
+    if text.len() > REF_BYTES_MAX {
         let detail = format!("ref: longer than {REF_BYTES_MAX} bytes");
         return Err(Problem::new(Kind::Impossible, detail));
     }
-    Ok(text)
+    Ok(Some(text))
 }
 
 /// The one place that knows what a client may say. Each kind is the body of the request that does
 /// the same.
 fn understand(mut fields: BTreeMap<String, &RawValue>) -> Result<Up, Problem> {
-    let kind = fields.remove("type");
-    let kind: Option<String> = kind.and_then(|kind| serde_json::from_str(kind.get()).ok());
+    let kind = fields.remove("type").and_then(decode::string).map(|kind| kind.to_ascii_lowercase());
     let rest = || {
         let rest = serde_json::to_vec(&fields);
         rest.map_err(|error| Problem::new(Kind::Malformed, error.to_string()))

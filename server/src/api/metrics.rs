@@ -210,7 +210,7 @@ pub(super) async fn metrics(
     mut query: Query,
 ) -> Result<Response, Problem> {
     let accepts = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or("");
-    let as_json = match query.take("format").as_deref() {
+    let as_json = match query.take("format").map(|name| name.to_ascii_lowercase()).as_deref() {
         Some("json") => true,
         Some("text" | "prometheus") => false,
         None => accepts.contains("application/json"),

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::gate::{Gate, Pass};
 use crate::host::Host;
+use crate::origins::AllowedOrigins;
 use crate::problem::{Kind, Problem};
 use crate::serve::{Limits, Settings};
 use crate::stop::Stop;
@@ -33,7 +34,9 @@ mod batch;
 mod body;
 mod cluster;
 mod configuration;
+mod cors;
 mod dead_letters;
+mod decode;
 mod dht;
 mod fetch;
 mod filter;
@@ -207,7 +210,7 @@ async fn said_by_shards<T>(asked: impl Future<Output = Option<T>>) -> Result<T, 
 }
 
 /// All endpoints. `openapi::Api` lists the same ones.
-pub(crate) fn router(face: Face) -> Router {
+pub(crate) fn router(face: Face, origins: AllowedOrigins) -> Router {
     let router = health_pages()
         .route("/", get(index::index))
         .route("/publish", post(publish::publish))
@@ -253,12 +256,12 @@ pub(crate) fn router(face: Face) -> Router {
     // No simulated client asks for it.
     #[cfg(not(madsim))]
     let router = router.layer(middleware::from_fn(crate::compress::compress));
-    answering(router, face)
+    answering(router, face, origins)
 }
 
 /// The health pages alone, for a port of their own.
-pub(crate) fn health_router(face: Face) -> Router {
-    answering(health_pages().fallback(no_health_page), face)
+pub(crate) fn health_router(face: Face, origins: AllowedOrigins) -> Router {
+    answering(health_pages().fallback(no_health_page), face, origins)
 }
 
 fn health_pages() -> Router<Face> {
@@ -270,9 +273,9 @@ fn health_pages() -> Router<Face> {
         .route("/health/membership", get(membership::membership))
 }
 
-fn answering(router: Router<Face>, face: Face) -> Router {
+fn answering(router: Router<Face>, face: Face, origins: AllowedOrigins) -> Router {
     let router = router.method_not_allowed_fallback(no_method);
-    let router = router.layer(middleware::from_fn(pages::refuse_foreign));
+    let router = router.layer(middleware::from_fn_with_state(origins, cors::apply));
     router.layer(middleware::from_fn_with_state(face.clone(), count)).with_state(face)
 }
 

@@ -8,8 +8,8 @@ use axum::http::request::Parts;
 
 use sprawl_core::ids::Offset;
 
-use crate::duration;
 use crate::problem::{Kind, Problem};
+use crate::{duration, text};
 
 /// The most messages that one read gives.
 pub const MESSAGES_MAX: usize = 1_000;
@@ -17,6 +17,8 @@ pub const MESSAGES_MAX: usize = 1_000;
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How many messages a read gives when it does not say.
 pub(super) const MESSAGES_DEFAULT: usize = 100;
+/// The most parameters in a query string; far more than any endpoint has.
+const PARAMETERS_MAX: usize = 64;
 
 /// The one parameter that a path has, decoded.
 pub(super) struct Named(pub(super) String);
@@ -55,6 +57,10 @@ impl<S: Send + Sync> FromRequestParts<S> for Query {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        if parts.uri.query().is_some_and(|query| query.split('&').count() > PARAMETERS_MAX) {
+            let detail = format!("the query string has more than {PARAMETERS_MAX} parameters");
+            return Err(Problem::new(Kind::Malformed, detail));
+        }
         let pairs = axum::extract::Query::<Vec<(String, String)>>::from_request_parts(parts, state);
         let pairs = pairs.await.map_err(|error| {
             Problem::new(Kind::Malformed, format!("the query string: {}", error.body_text()))
@@ -85,6 +91,18 @@ impl Query {
     pub(super) fn take(&mut self, name: &str) -> Option<String> {
         let at = self.0.iter().position(|(key, _)| key == name)?;
         Some(self.0.swap_remove(at).1)
+    }
+
+    /// A boolean; false if it is absent.
+    ///
+    /// # Errors
+    ///
+    /// 422 for any other word.
+    pub(super) fn boolean(&mut self, name: &str) -> Result<bool, Problem> {
+        let Some(value) = self.take(name) else { return Ok(false) };
+        text::boolean(&value).ok_or_else(|| {
+            Problem::new(Kind::Impossible, format!("{name}: '{value}' is neither true nor false"))
+        })
     }
 
     /// A number, if there is one.

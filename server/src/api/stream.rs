@@ -50,6 +50,8 @@ const GREETING: &[u8] = b"retry: 100\n\n";
         ("Last-Event-ID" = Option<String>, Header,
             description = "The id of the last event that was received: acknowledges all messages \
                            that its stream sent up to it"),
+        ("lastEventId" = Option<String>, Query,
+            description = "The same, for clients that cannot set the header; the header wins"),
     ),
     responses(
         (status = 200, description = "Events of type `message`, whose data is a message with \
@@ -64,17 +66,20 @@ const GREETING: &[u8] = b"retry: 100\n\n";
 pub(super) async fn stream(
     State(face): State<Face>,
     id: Named,
-    query: Query,
+    mut query: Query,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let subscription: SubscriptionId = id.parse()?;
-    query.end("")?;
+    let last_in_query = query.take("lastEventId");
+    query.end("lastEventId")?;
     let view = face.0.node.view();
     let Some(known) = view.subscriptions.get(&subscription) else {
         return Err(Refused::NoSubscription(subscription).into());
     };
     let patience = known.delivery.ack_wait / ACK_WAIT_PART;
     let last = request.headers().get("last-event-id").and_then(|last| last.to_str().ok());
+    // A browser that reconnects repeats its first URL, and sends the newer id as the header.
+    let last = last.filter(|last| !last.is_empty()).or(last_in_query.as_deref());
     resume(&face, &subscription, last).await;
     let session = Session::open(&face, &subscription)?;
     let stream = Stream {

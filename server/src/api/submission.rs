@@ -3,9 +3,8 @@
 use std::fmt::Display;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use sprawl_core::broker::replica::{Draft, Envelope, Submission, Terms};
@@ -14,9 +13,9 @@ use sprawl_core::ids::{
 };
 use utoipa::ToSchema;
 
-use super::{Face, body, forms, whole};
+use super::{Face, decode, forms, whole};
 use crate::duration::Span;
-use crate::message::Headers;
+use crate::message::{Headers, TextOrInteger};
 use crate::problem::{Kind, Problem};
 
 /// The longest key, in bytes.
@@ -36,26 +35,28 @@ pub(super) struct Publish<'a> {
     #[schema(value_type = forms::Name, inline)]
     topic: String,
     /// The payload: a string as it is, any other JSON value as its text. Or `payload_base64`.
+    /// A message with a `key` may have neither: it is empty, and on a compacted topic a tombstone.
     #[serde(borrow, default, deserialize_with = "given")]
     #[schema(value_type = Option<serde_json::Value>)]
     payload: Option<&'a RawValue>,
-    /// The payload's bytes in base64.
+    /// The payload's bytes in base64: standard or URL-safe, padding and line breaks optional.
     #[serde(borrow, default)]
     #[schema(value_type = Option<String>)]
     payload_base64: Option<&'a RawValue>,
     /// What names the message: the same id again is the same message. The node makes one if none.
     #[serde(default)]
-    #[schema(value_type = Option<forms::Id>, inline)]
-    id: Option<String>,
+    #[schema(value_type = Option<forms::IdOrInteger>, inline)]
+    id: Option<TextOrInteger>,
     /// Messages of one key stay in order.
     #[serde(default)]
-    key: Option<String>,
+    #[schema(value_type = Option<forms::TextOrInteger>, inline)]
+    key: Option<TextOrInteger>,
     /// The media type of the payload.
     #[serde(default)]
     content_type: Option<String>,
     /// Names and texts that travel with the message.
     #[serde(default)]
-    #[schema(value_type = Option<std::collections::BTreeMap<String, String>>)]
+    #[schema(value_type = Option<forms::Headers>, inline)]
     headers: Option<Headers>,
     /// After how long it is not delivered any more; without it, the topic's own.
     #[serde(default)]
@@ -101,7 +102,7 @@ pub(super) fn read(
     json: &[u8],
     face: &Face,
 ) -> Result<Submission, Problem> {
-    let publish: Publish<'_> = body::parse(json)?;
+    let publish: Publish<'_> = decode::parse_with_raw_fields(json, &["payload", "payload_base64"])?;
     let payload = match (publish.payload, publish.payload_base64) {
         (Some(value), None) => text(body, value)?,
         (None, Some(value)) => decoded(value)?,
@@ -109,14 +110,16 @@ pub(super) fn read(
             let detail = "payload and payload_base64 are both given; give one";
             return Err(Problem::new(Kind::Impossible, detail));
         }
+        // A tombstone, if the topic is compacted.
+        (None, None) if publish.key.is_some() => Bytes::new(),
         (None, None) => {
             let detail = "a message has a payload or a payload_base64; it may be empty";
             return Err(Problem::new(Kind::Impossible, detail));
         }
     };
     let envelope = Envelope {
-        id: id(publish.id, face)?,
-        key: publish.key,
+        id: id(publish.id.map(|id| id.0), face)?,
+        key: publish.key.map(|key| key.0),
         sequence: sequence(publish.producer.as_deref(), publish.sequence)?,
         content_type: publish.content_type,
         headers: publish.headers.unwrap_or_default().0,
@@ -213,48 +216,41 @@ fn text(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
     if !inner.contains('\\') {
         return Ok(body.slice_ref(inner.as_bytes()));
     }
-    let unescaped: String = serde_json::from_str(raw).map_err(|_| {
+    let unescaped = decode::string(value).ok_or_else(|| {
         Problem::new(Kind::Malformed, "payload: the string has an escape that spells no character")
     })?;
     Ok(Bytes::from(unescaped))
 }
 
 fn decoded(value: &RawValue) -> Result<Bytes, Problem> {
-    let text: String = serde_json::from_str(value.get())
-        .map_err(|_| Problem::new(Kind::Malformed, "payload_base64 is not a string"))?;
-    let bytes = STANDARD.decode(text).map_err(|error| impossible("payload_base64", &error))?;
+    let mut text = decode::string(value)
+        .ok_or_else(|| Problem::new(Kind::Malformed, "payload_base64 is not a string"))?;
+    let bytes = STANDARD.decode(&text).or_else(|_| {
+        // Spaces stay invalid: they may be `+` signs that URL decoding has replaced.
+        text.retain(|c| c != '\r' && c != '\n');
+        match (text.contains(['-', '_']), text.ends_with('=')) {
+            (false, true) => STANDARD.decode(&text),
+            (false, false) => STANDARD_NO_PAD.decode(&text),
+            (true, true) => URL_SAFE.decode(&text),
+            (true, false) => URL_SAFE_NO_PAD.decode(&text),
+        }
+    });
+    let bytes = bytes.map_err(|error| match error {
+        base64::DecodeError::InvalidByte(_, byte) => {
+            let why = format!("it is not base64: '{}' is out of place", byte.escape_ascii());
+            impossible("payload_base64", &why)
+        }
+        _ => impossible("payload_base64", &"it is not base64, or its end is cut off"),
+    })?;
     Ok(Bytes::from(bytes))
 }
 
 /// The id of a message that was refused: the client's where one can be read, a new one where the
 /// text is an object without one, none where it says nothing.
 pub(super) fn id_of(json: &[u8], face: &Face) -> Option<String> {
-    let (id, is_object) = id_in(json);
+    let (id, is_object) = decode::message_id(json);
     let id = id.filter(|id| id.len() <= MESSAGE_ID_BYTES_MAX);
     id.or_else(|| is_object.then(|| face.0.mint.id()))
-}
-
-/// The `id` of an object, also where what follows is broken, and whether it is an object.
-fn id_in(json: &[u8]) -> (Option<String>, bool) {
-    struct Found<'a>(&'a mut Option<String>);
-    impl<'de> Visitor<'de> for Found<'_> {
-        type Value = ();
-        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("a JSON object")
-        }
-        fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
-            while let Some(name) = fields.next_key::<String>()? {
-                match &*name {
-                    "id" => *self.0 = fields.next_value()?,
-                    _ => drop(fields.next_value::<IgnoredAny>()?),
-                }
-            }
-            Ok(())
-        }
-    }
-    let mut id = None;
-    let read = serde_json::Deserializer::from_slice(json).deserialize_map(Found(&mut id));
-    (id, read.is_ok())
 }
 
 #[cfg(test)]
@@ -284,16 +280,13 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_message_still_has_its_id() {
-        for (json, found) in [
-            (r#"{"id":"a","payload":NaN}"#, (Some("a"), false)),
-            (r#"{"payload":"x","id":"a"}"#, (Some("a"), true)),
-            (r#"{"payload":"x"}"#, (None, true)),
-            (r#"{"id":7}"#, (None, false)),
-            ("[]", (None, false)),
-        ] {
-            let (id, is_object) = id_in(json.as_bytes());
-            assert_eq!((id.as_deref(), is_object), found, "{json}");
+    fn base64_is_read_as_tools_write_it() {
+        let decode = |json: &str| decoded(serde_json::from_str(json).expect("JSON"));
+        for json in [r#""+/8=""#, r#""+/\r\n8=\n""#, r#""+/8""#, r#""-_8=""#, r#""-_8""#] {
+            assert_eq!(decode(json), Ok(Bytes::from_static(b"\xfb\xff")), "{json}");
+        }
+        for json in [r#"" /8=""#, r#""+_8=""#, r#""aGVsb""#, r#""aGVsbG8=aA==""#] {
+            assert!(decode(json).expect_err(json).detail().contains("not base64"), "{json}");
         }
     }
 

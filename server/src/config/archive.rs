@@ -41,7 +41,7 @@ enum Type {
 
 impl Type {
     fn parse(text: &str) -> Result<Self, &'static str> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "disk" => Ok(Self::Disk),
             "memory" => Ok(Self::Memory),
             "folder" => Ok(Self::Folder),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::builder::ValueParser;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
 use super::ConfigError;
@@ -21,29 +21,51 @@ pub(super) enum Parsed {
 /// Reads arguments, the program's name not among them.
 pub(super) fn parse(arguments: Vec<String>) -> Result<Parsed, ConfigError> {
     let arguments = arguments.into_iter().map(|argument| modern(&argument).unwrap_or(argument));
-    let arguments = ["sprawl".to_owned()].into_iter().chain(arguments);
-    let matches = match command().try_get_matches_from(arguments) {
+    let arguments: Vec<String> = ["sprawl".to_owned()].into_iter().chain(arguments).collect();
+    check_values_present(&arguments)?;
+    let matches = match command().try_get_matches_from(&arguments) {
         Ok(matches) => matches,
         Err(error) => {
             return match error.kind() {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
                     Ok(Parsed::Print(error.to_string()))
                 }
-                _ => Err(ConfigError::CommandLine(one_line(&error.to_string()))),
+                _ => Err(ConfigError::CommandLine(describe(&error, &arguments))),
             };
         }
     };
-    let mut flags = BTreeMap::new();
-    for option in OPTIONS {
-        if option.bare {
-            if matches.get_flag(option.flag) {
-                flags.insert(option.flag, "true".to_owned());
-            }
-        } else if let Some(value) = matches.get_one::<String>(option.flag) {
-            flags.insert(option.flag, value.clone());
+    let value =
+        |option: &Choice| Some((option.flag, matches.get_one::<String>(option.flag)?.clone()));
+    Ok(Parsed::Flags(OPTIONS.iter().filter_map(value).collect()))
+}
+
+/// Rejects `--data-dir --found`, as an empty shell variable leaves it. Values may begin with a
+/// dash, so clap would take the second flag as the value of the first.
+fn check_values_present(arguments: &[String]) -> Result<(), ConfigError> {
+    let option = |argument: &str| {
+        let name = argument.strip_prefix("--")?;
+        OPTIONS.iter().find(|option| option.flag == name || option.alias == Some(name))
+    };
+    for (first, second) in arguments.iter().zip(&arguments[1..]) {
+        let second = second.split('=').next().unwrap_or(second);
+        if option(first).is_some_and(|option| !option.bare) && option(second).is_some() {
+            let why = format!("{first} needs a value, but {second} follows it");
+            return Err(ConfigError::CommandLine(why));
         }
     }
-    Ok(Parsed::Flags(flags))
+    Ok(())
+}
+
+/// Describes an error without quoting a stray value, which may be part of a secret.
+fn describe(error: &clap::Error, arguments: &[String]) -> String {
+    if let Some(ContextValue::String(stray)) = error.get(ContextKind::InvalidArg)
+        && error.kind() == ErrorKind::UnknownArgument
+        && !stray.starts_with('-')
+    {
+        let position = arguments.iter().rposition(|argument| argument == stray).unwrap_or(0);
+        return format!("unexpected argument {position}: it is neither a flag nor a flag's value");
+    }
+    one_line(&error.to_string())
 }
 
 fn command() -> Command {
@@ -69,7 +91,8 @@ fn argument(option: &'static Choice) -> Arg {
         None => argument,
     };
     if option.bare {
-        return argument.action(ArgAction::SetTrue);
+        let argument = argument.value_name("BOOL").num_args(0..=1).require_equals(true);
+        return argument.default_missing_value("true");
     }
     // A value may begin with a dash: then it is refused for what it is, by its own reader.
     argument

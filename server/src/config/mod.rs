@@ -11,19 +11,24 @@ use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::replica::PAYLOAD_BYTES_MAX;
-use sprawl_core::cluster::founding::SEEDS_MAX;
 use sprawl_core::cluster::metadata::{CAPACITY_MAX, CAPACITY_NORMAL};
 use sprawl_core::ids::NAME_BYTES_MAX;
 use sprawl_core::node::SHARDS_MAX;
 use tracing_subscriber::EnvFilter;
 
-use crate::size;
+use crate::origins::AllowedOrigins;
+use crate::{size, text};
 
+mod addresses;
 mod archive;
+mod environment;
 mod file;
 mod flags;
 mod options;
+#[cfg(test)]
+mod spelling_tests;
 
+use addresses::{host, seeds};
 pub use archive::{Archive, Place};
 use options::{Key, OPTIONS};
 
@@ -89,6 +94,10 @@ pub struct Config {
     pub log_level: String,
     /// In which form it is logged.
     pub log_format: LogFormat,
+    /// The web origins whose pages may use the API.
+    pub cors_origins: AllowedOrigins,
+    /// Settings that have no effect, or probably not the intended one; to be logged at startup.
+    pub warnings: Vec<String>,
 }
 
 /// A secret that is not printed.
@@ -177,17 +186,23 @@ impl std::fmt::Display for Source {
 /// [`ConfigError`] in one line.
 pub fn from_process() -> Result<Asked, ConfigError> {
     let mut arguments = Vec::new();
-    for argument in std::env::args_os().skip(1) {
-        arguments.push(argument.into_string().map_err(|argument| {
-            ConfigError::CommandLine(format!("the argument {argument:?} is not UTF-8"))
-        })?);
+    for (position, argument) in std::env::args_os().enumerate().skip(1) {
+        let invalid = |_| ConfigError::CommandLine(format!("argument {position} is not UTF-8"));
+        arguments.push(argument.into_string().map_err(invalid)?);
     }
     let is_text = |name| std::env::var_os(name).is_none_or(|value| value.to_str().is_some());
     if let Some(option) = OPTIONS.iter().find(|option| !is_text(option.variable)) {
         let why = "its value is not UTF-8".to_owned();
         return Err(ConfigError::Value(Source::Variable(option.variable), why));
     }
-    read(arguments, &|name| std::env::var_os(name).and_then(|value| value.into_string().ok()))
+    let variable = |name: &str| std::env::var_os(name).and_then(|value| value.into_string().ok());
+    let mut asked = read(arguments, &variable)?;
+    if let Asked::Start(config) = &mut asked {
+        config.warnings.extend(std::env::vars_os().filter_map(|(name, value)| {
+            environment::unknown_variable(name.to_str()?, &value.to_string_lossy())
+        }));
+    }
+    Ok(asked)
 }
 
 /// Reads a configuration from arguments and an environment.
@@ -212,12 +227,28 @@ pub fn read(
             given.put(option.key, Source::Variable(option.variable), value);
         }
     }
+    let mut warnings = Vec::new();
+    given.expand_home(Key::Config, &variables, &mut warnings)?;
     if let Some((_, path)) = given.0.get(&Key::Config) {
-        for (option, value) in file::read(&PathBuf::from(path))? {
+        for (option, value) in file::read(&PathBuf::from(path), &mut warnings)? {
             given.put(option.key, Source::Key(option.key_name), value);
         }
     }
-    given.check().map(|config| Asked::Start(Box::new(config)))
+    given.expand_home(Key::DataDir, &variables, &mut warnings)?;
+    given.expand_home(Key::ArchiveFolder, &variables, &mut warnings)?;
+    given.default_region(&variables);
+    let config = given.check()?;
+    if !matches!(config.archive, Some(Archive { place: Place::S3(_), .. })) {
+        warnings.extend(given.unused_minio_variables());
+    }
+    warnings.extend(given.padded_values());
+    Ok(Asked::Start(Box::new(Config { warnings, ..config })))
+}
+
+/// Prepares a value for a one-line error, without the user and password of a URL.
+fn printable(value: &str) -> String {
+    let value = value.rsplit_once('@').map_or(value.to_owned(), |(_, host)| format!("…@{host}"));
+    value.replace(char::is_control, "\u{fffd}")
 }
 
 /// What was given, by whoever gave it first.
@@ -236,9 +267,14 @@ impl Given {
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Result<Option<T>, ConfigError> {
         let Some((source, value)) = self.0.get(&key) else { return Ok(None) };
-        parse(value)
-            .map(Some)
-            .map_err(|error| ConfigError::Value(source.clone(), format!("'{value}': {error}")))
+        let parsed = parse(if key.is_verbatim() { value } else { value.trim() });
+        parsed.map(Some).map_err(|error| {
+            let why = match key.is_secret() {
+                true => error.to_string(),
+                false => format!("'{}': {error}", printable(value)),
+            };
+            ConfigError::Value(source.clone(), why)
+        })
     }
 
     fn port(&self, key: Key) -> Result<Option<u16>, ConfigError> {
@@ -248,10 +284,7 @@ impl Given {
     }
 
     fn address(&self, key: Key) -> Result<Option<IpAddr>, ConfigError> {
-        self.take(key, |text| {
-            let text = if text == "localhost" { "127.0.0.1" } else { text };
-            text.parse().map_err(|_| "an address is an IP address such as 127.0.0.1 or ::")
-        })
+        self.take(key, addresses::ip)
     }
 
     fn size(&self, key: Key, least: u64, most: u64) -> Result<Option<u64>, ConfigError> {
@@ -301,6 +334,8 @@ impl Given {
             shards: self.take(Key::Shards, shards)?.unwrap_or_else(shards_default),
             log_level: self.take(Key::LogLevel, filter)?.unwrap_or_else(|| "info".to_owned()),
             log_format: self.take(Key::LogFormat, log_format)?.unwrap_or(LogFormat::Text),
+            cors_origins: self.take(Key::CorsOrigins, AllowedOrigins::parse)?.unwrap_or_default(),
+            warnings: Vec::new(),
         })
     }
 }
@@ -315,42 +350,8 @@ fn rate(text: &str) -> Result<Option<NonZeroU64>, String> {
     }
 }
 
-fn host(text: &str) -> Result<String, &'static str> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
-    let port = text.parse::<SocketAddr>().is_ok();
-    if text.is_empty() || !text.chars().all(plain) || port {
-        return Err("it is an IP address or a host name, without a port");
-    }
-    Ok(text.to_owned())
-}
-
-/// `host:port,host:port`; an IPv6 address stands in brackets.
-fn seeds(text: &str) -> Result<Vec<(String, u16)>, String> {
-    let all: Vec<&str> = text.split(',').map(str::trim).filter(|seed| !seed.is_empty()).collect();
-    if all.len() > SEEDS_MAX {
-        return Err(format!("at most {SEEDS_MAX} seeds are named"));
-    }
-    all.into_iter().map(seed).collect()
-}
-
-fn seed(text: &str) -> Result<(String, u16), String> {
-    let wrong = || format!("'{text}' is no seed: write HOST:PORT, separated by commas");
-    let (host_part, port) = text.rsplit_once(':').ok_or_else(wrong)?;
-    let bare = host_part.strip_prefix('[').and_then(|part| part.strip_suffix(']'));
-    let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;
-    let host = host(bare.unwrap_or(host_part)).map_err(|_| wrong())?;
-    if bare.is_none() && host.contains(':') {
-        return Err(wrong());
-    }
-    Ok((host, port))
-}
-
 fn truth(text: &str) -> Result<bool, &'static str> {
-    match text {
-        "true" | "1" => Ok(true),
-        "false" | "0" => Ok(false),
-        _ => Err("it is true or false"),
-    }
+    text::boolean(text).ok_or("it is true or false")
 }
 
 fn secret(text: &str) -> Result<Secret, &'static str> {
@@ -387,7 +388,11 @@ fn shards_default() -> u16 {
 
 fn filter(text: &str) -> Result<String, String> {
     let known = ["off", "error", "warn", "info", "debug", "trace"];
-    let plain = text.contains(['=', ',']) || known.contains(&text);
+    let level = text.to_ascii_lowercase().replace("warning", "warn");
+    if known.contains(&level.as_str()) {
+        return Ok(level);
+    }
+    let plain = text.contains(['=', ',']);
     match EnvFilter::try_new(text) {
         Ok(_) if plain => Ok(text.to_owned()),
         Ok(_) => Err("a level is off, error, warn, info, debug or trace".to_owned()),
@@ -396,7 +401,7 @@ fn filter(text: &str) -> Result<String, String> {
 }
 
 fn log_format(text: &str) -> Result<LogFormat, &'static str> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
         _ => Err("a log format is text or json"),

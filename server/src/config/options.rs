@@ -35,9 +35,23 @@ pub(super) enum Key {
     ArchiveRate,
     CopyRate,
     BodyMaxSize,
+    CorsOrigins,
     Shards,
     LogLevel,
     LogFormat,
+}
+
+impl Key {
+    /// Returns whether the value must never appear in an error or a log.
+    pub(super) fn is_secret(self) -> bool {
+        matches!(self, Self::Secret | Self::S3Secret)
+    }
+
+    /// Returns whether every character of the value counts, including white space around it.
+    pub(super) fn is_verbatim(self) -> bool {
+        let is_path = matches!(self, Self::DataDir | Self::ArchiveFolder | Self::Config);
+        self.is_secret() || is_path || matches!(self, Self::NodeId | Self::Zone | Self::S3User)
+    }
 }
 
 /// An option and its spellings.
@@ -267,7 +281,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "MINIO_REGION",
         "s3_region",
         "NAME",
-        "The region of the bucket [default: us-east-1]",
+        "The region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]",
     ),
     choice(
         Key::ArchiveFolder,
@@ -352,6 +366,15 @@ pub(super) const OPTIONS: &[Choice] = &[
         "body_max_size",
         "SIZE",
         "The largest body of a request [default: 10MiB]",
+    ),
+    choice(
+        Key::CorsOrigins,
+        "cors-origins",
+        "SPRAWL_CORS_ORIGINS",
+        "cors_origins",
+        "ORIGIN,...",
+        "Web origins whose pages may use the API from a browser, such as https://app.example; * \
+         allows all [default: none]",
     ),
     choice(
         Key::Shards,

@@ -2,6 +2,7 @@
 #![cfg(not(madsim))]
 
 mod bad_input;
+mod browsers;
 mod cluster;
 mod compat;
 mod compression;
@@ -21,6 +22,7 @@ mod load;
 mod many_connections;
 mod meddler;
 mod nodes;
+mod ordinary_input;
 mod printed;
 mod process;
 mod recover;

@@ -25,7 +25,7 @@ use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::VERSION;
 use sprawl_server::config::{self, Asked, Config, LogFormat, Place};
 use sprawl_server::host::Machine;
-use sprawl_server::serve::{Doors, Limits, Settings, serve};
+use sprawl_server::serve::{Doors, Limits, Settings, serve_with_origins};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -72,6 +72,7 @@ fn serve_until_told(config: Config) -> anyhow::Result<()> {
         "this processor lacks SSE 4.2 or PCLMULQDQ, which the database was built for"
     );
     start_log(&config)?;
+    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     raise_descriptor_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(READERS_MAX)
@@ -121,7 +122,7 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
     };
     let ended = node.clone();
     let in_memory = memory.as_ref().map(|memory| memory.0.clone());
-    serve(doors, node.clone(), settings, async move {
+    serve_with_origins(doors, node.clone(), settings, config.cors_origins.clone(), async move {
         tokio::select! {
             biased;
             () = told.stop() => tracing::info!("told to stop: finishing what is in flight"),

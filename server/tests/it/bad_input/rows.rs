@@ -35,7 +35,7 @@ const NAMES: [(&str, u16, &str); 9] = [
 ];
 
 /// What no endpoint that takes a JSON object takes.
-const BODIES: [(&[u8], &str); 9] = [
+const BODIES: [(&[u8], &str); 12] = [
     (b"{", "not JSON"),
     (b"\"t\"", "expected form"),
     (b"[]", "must be a JSON object"),
@@ -44,6 +44,9 @@ const BODIES: [(&[u8], &str); 9] = [
     (b"\0", "not JSON"),
     (b"\x1f\x8b\x08\0", "not JSON"),
     (b"{\"\xff\":1}", "not JSON"),
+    (b"\xff\xfe{\0}\0", "UTF-16"),
+    (b"{\"caf\xe9\":1}", "not UTF-8"),
+    (b"\xef\xbb\xbf{\"colour\":\"red\"}", "field 'colour'"),
     (b"{\"colour\":\"red\"}", "field 'colour'"),
 ];
 
@@ -74,9 +77,9 @@ const PUBLISH: [(&str, u16, &str); 43] = [
     (r#"{"topic":"t","payload_base64":7}"#, 400, "payload_base64"),
     (r#"{"topic":"t","payload":"x","id":""}"#, 422, "id: a message id"),
     (r#"{"topic":"t","payload":"x","id":"a\u0000b"}"#, 422, "id: a message id"),
-    (r#"{"topic":"t","payload":"x","id":7}"#, 400, "id: "),
+    (r#"{"topic":"t","payload":"x","id":7.5}"#, 400, "id: "),
     (r#"{"topic":"t","payload":"x","key":[]}"#, 400, "key: "),
-    (r#"{"topic":"t","payload":"x","headers":{"a":1}}"#, 400, "headers"),
+    (r#"{"topic":"t","payload":"x","headers":{"a":[]}}"#, 400, "headers"),
     (r#"{"topic":"t","payload":"x","headers":[]}"#, 400, "headers"),
     (r#"{"topic":"t","payload":"x","ttl":"soon"}"#, 400, "ttl: "),
     (r#"{"topic":"t","payload":"x","ttl":-1}"#, 400, "ttl: "),
@@ -204,8 +207,8 @@ const FIELDS: [Field; 43] = [
     ("POST", "/store/archives/check", "", r#"{"topic":"t","cluster_id":"x"}"#, 422, "'x'"),
     ("POST", "/store/archives/restore", "", r#"{"topic":"t","cluster_id":"7"}"#, 409, "no object"),
     ("GET", "/metrics", "?format=xml", "", 422, "format: 'xml'"),
-    ("GET", "/dht", "?detailed=yes", "", 422, "detailed: 'yes'"),
-    ("POST", "/cluster/leave", "?at_once=1", "", 422, "at_once: '1'"),
+    ("GET", "/dht", "?detailed=very", "", 422, "detailed: 'very'"),
+    ("POST", "/cluster/leave", "?at_once=2", "", 422, "at_once: '2'"),
     ("POST", "/cluster/leave", "", "", 409, "the last node"),
 ];
 

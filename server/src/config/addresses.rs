@@ -1,0 +1,51 @@
+//! IP addresses, host names and seeds in options. An IPv6 address may stand in brackets.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use sprawl_core::cluster::founding::SEEDS_MAX;
+
+pub(super) fn ip(text: &str) -> Result<IpAddr, &'static str> {
+    if text.eq_ignore_ascii_case("localhost") {
+        return Ok(Ipv4Addr::LOCALHOST.into());
+    }
+    let address = bracketed(text).unwrap_or(text).parse();
+    address.map_err(|_| "an address is an IP address such as 127.0.0.1 or ::, without a port")
+}
+
+/// Parses an IP address or a host name; the result has no brackets.
+pub(super) fn host(text: &str) -> Result<String, &'static str> {
+    let host = bracketed(text).unwrap_or(text);
+    let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
+    if host.is_empty() || !(is_name || host.parse::<Ipv6Addr>().is_ok()) {
+        return Err("it is an IP address or a host name, without a port");
+    }
+    Ok(host.to_owned())
+}
+
+/// Parses `host:port` entries that are separated by commas or white space.
+pub(super) fn seeds(text: &str) -> Result<Vec<(String, u16)>, String> {
+    let all = text.split(|c: char| c == ',' || c.is_whitespace());
+    let all: Vec<&str> = all.filter(|seed| !seed.is_empty()).collect();
+    if all.len() > SEEDS_MAX {
+        return Err(format!("at most {SEEDS_MAX} seeds are named"));
+    }
+    all.into_iter().map(seed).collect()
+}
+
+fn seed(text: &str) -> Result<(String, u16), String> {
+    let wrong = || {
+        let shown = super::printable(text);
+        format!("'{shown}' is no seed: write HOST:PORT or [IPv6]:PORT, separated by commas")
+    };
+    let (host_part, port) = text.rsplit_once(':').ok_or_else(wrong)?;
+    let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;
+    // Without brackets, the last group of an IPv6 address could be mistaken for the port.
+    if host_part.contains(':') && bracketed(host_part).is_none() {
+        return Err(wrong());
+    }
+    Ok((host(host_part).map_err(|_| wrong())?, port))
+}
+
+fn bracketed(text: &str) -> Option<&str> {
+    text.strip_prefix('[')?.strip_suffix(']')
+}

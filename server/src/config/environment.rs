@@ -1,0 +1,116 @@
+//! Settings that depend on the environment: `~` in paths, the AWS region, and warnings about
+//! variables that have no effect.
+
+use std::path::Path;
+
+use super::options::{Choice, Key, OPTIONS};
+use super::{ConfigError, Given, Source};
+
+const PREFIX: &str = "SPRAWL_";
+/// The least similarity, from 0 to 1, at which an option is suggested for an unknown name.
+const SIMILARITY_MIN: f64 = 0.4;
+
+/// Looks up an environment variable. Empty variables count as unset.
+pub(super) type Variables<'a> = &'a dyn Fn(&'static str) -> Option<String>;
+
+impl Given {
+    /// Replaces a leading `~` in a path option with the home directory.
+    pub(super) fn expand_home(
+        &mut self,
+        key: Key,
+        variables: Variables<'_>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ConfigError> {
+        let Some((source, path)) = self.0.get_mut(&key) else { return Ok(()) };
+        if !path.starts_with(['~', '$']) {
+            return Ok(());
+        }
+        // Version 0.1.0 took such a path literally. Expanding it now would abandon that data.
+        if Path::new(path).exists() {
+            warnings.push(format!(
+                "{source}: '{path}' exists below the working directory and is used without \
+                 expansion; move it, or write './{path}'"
+            ));
+            return Ok(());
+        }
+        let invalid = |why: &str| ConfigError::Value(source.clone(), format!("'{path}': {why}"));
+        let rest = path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/'));
+        let rest = rest.ok_or_else(|| invalid("only ~/ is expanded; write the full path"))?;
+        let home = variables("HOME").ok_or_else(|| invalid("HOME is not set; write the full path"));
+        *path = format!("{}{rest}", home?);
+        Ok(())
+    }
+
+    /// Falls back to the region variables of Amazon's tools if the storage type is `s3`.
+    pub(super) fn default_region(&mut self, variables: Variables<'_>) {
+        let storage_type = self.0.get(&Key::StorageType);
+        if !storage_type.is_some_and(|(_, name)| name.trim().eq_ignore_ascii_case("s3")) {
+            return;
+        }
+        for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
+            if let Some(region) = variables(name) {
+                self.put(Key::S3Region, Source::Variable(name), region);
+            }
+        }
+    }
+
+    /// Warns about `MINIO_*` variables; for a node that does not use S3.
+    pub(super) fn unused_minio_variables(&self) -> Option<String> {
+        let names = self.0.values().filter_map(|(source, _)| match source {
+            Source::Variable(name) if name.starts_with("MINIO_") => Some(*name),
+            Source::Variable(_) | Source::Flag(_) | Source::Key(_) => None,
+        });
+        let names = names.collect::<Vec<_>>().join(", ");
+        (!names.is_empty()).then(|| {
+            format!("ignoring {names}: nothing is archived to S3 without --storage-type s3")
+        })
+    }
+
+    /// Warns about white space around values that are used as they are.
+    pub(super) fn padded_values(&self) -> impl Iterator<Item = String> {
+        let padded =
+            self.0.iter().filter(|(key, (_, text))| key.is_verbatim() && text.trim() != text);
+        padded.map(|(_, (source, _))| {
+            format!("{source} begins or ends with white space, which counts as part of its value")
+        })
+    }
+}
+
+/// Returns a warning if `name` looks like a variable of Sprawl but is not one.
+pub(super) fn unknown_variable(name: &str, value: &str) -> Option<String> {
+    let upper = name.to_ascii_uppercase();
+    let rest = upper.strip_prefix(PREFIX)?;
+    if OPTIONS.iter().any(|option| option.variable == name) || belongs_to_others(rest, value) {
+        return None;
+    }
+    let advice = match closest(rest) {
+        Some(option) => format!("did you mean {}?", option.variable),
+        None => "--help lists the known ones".to_owned(),
+    };
+    Some(format!("ignoring the unknown variable {}; {advice}", name.escape_debug()))
+}
+
+/// Recognizes the variable of `sprawlctl`, and those that Kubernetes sets for a service.
+fn belongs_to_others(name: &str, value: &str) -> bool {
+    let words: Vec<&str> = name.split('_').collect();
+    let is_service =
+        |pair: &[&str]| matches!(pair, ["SERVICE", "HOST" | "PORT"] | [_, "TCP" | "UDP"]);
+    name == "NODES"
+        || (name.ends_with("PORT") && value.starts_with("tcp://"))
+        || words.windows(2).any(is_service)
+}
+
+/// Finds the option whose key or variable is most similar to `name`.
+pub(super) fn closest(name: &str) -> Option<&'static Choice> {
+    let name = name.to_ascii_lowercase();
+    let similarity = |option: &Choice| {
+        let variable = option.variable.trim_start_matches(PREFIX).to_ascii_lowercase();
+        let to = |known: &str| strsim::normalized_damerau_levenshtein(&name, known);
+        to(option.key_name).max(to(&variable))
+    };
+    // No option is this long, and the comparison takes quadratic memory.
+    let options = OPTIONS.iter().filter(|_| name.len() <= 100);
+    let best =
+        options.map(|option| (similarity(option), option)).max_by(|a, b| a.0.total_cmp(&b.0));
+    best.filter(|(similarity, _)| *similarity >= SIMILARITY_MIN).map(|(_, option)| option)
+}
