@@ -67,6 +67,7 @@ pub struct NodeHandle {
     pub(crate) group: Follower<RaftStatus>,
     pub(crate) waits: Follower<Option<String>>,
     pub(crate) membership: Follower<Arc<Membership>>,
+    pub(crate) foreign_seeds: Follower<BTreeSet<std::net::SocketAddr>>,
     pub(crate) traffic: Arc<Counters>,
     pub(crate) reclaimer: Reclaimer,
     pub(crate) archive: Option<Archivist>,
@@ -103,6 +104,12 @@ impl NodeHandle {
     #[must_use]
     pub fn membership(&self) -> Arc<Membership> {
         self.membership.get()
+    }
+
+    /// The seeds that belong to another cluster.
+    #[must_use]
+    pub fn foreign_seeds(&self) -> BTreeSet<std::net::SocketAddr> {
+        self.foreign_seeds.get()
     }
 
     /// What the network between nodes has counted.

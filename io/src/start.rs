@@ -1,28 +1,31 @@
 //! How a node comes up: identity and boot number, the database, recovery, the loops.
 
+mod cluster;
 mod membership;
 // The tests of this crate's parts start no node.
 #[cfg(not(any(madsim, test)))]
 mod real;
 mod ways;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use sprawl_core::broker::replica::{Recovery, Replica};
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::control::ControlSeed;
 use sprawl_core::cluster::gossip::{MEMBER_NAME_BYTES_MAX, ZONE_BYTES_MAX};
-use sprawl_core::cluster::metadata::{CAPACITY_NORMAL, FEATURE_LEVEL, Registration, View};
+use sprawl_core::cluster::metadata::{Registration, View};
+use sprawl_core::cluster::time::{is_far_ahead, start_time};
 use sprawl_core::ids::{ClusterId, Epoch, PartitionId, ShardId};
-use sprawl_core::machine::Now;
+use sprawl_core::machine::{Now, WallTime};
 use sprawl_core::node::{SHARDS_MAX, shard_of};
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::cluster::Cluster;
+use self::cluster::spawn_discovery;
 use self::membership::Gossiping;
 #[cfg(not(any(madsim, test)))]
 pub use self::real::start_here;
@@ -32,17 +35,14 @@ use crate::census::Census;
 use crate::clock::Clock;
 use crate::contacts;
 use crate::data_dir::{Directory, Identity, IdentityError, Name};
+use crate::discovery::Discovery;
 use crate::driver::data::Arriving;
 use crate::driver::{ControlLoop, DataLoop, ShardLoop, control, shard};
 use crate::handle::{Ended, INBOX_REQUESTS_MAX, NodeHandle, Shards};
 use crate::load::{Gauge, Gauges};
 use crate::membership::Membership;
-use crate::peer::{
-    self, ClusterKey, Counters, Inbound, Incoming, Lane, Network, Peers, Refusal, Sockets,
-};
-use crate::raft::{
-    BadMetadata, Group, Member, Observed, Reached, SNAPSHOT_ENTRIES, Search, Stored,
-};
+use crate::peer::{self, Counters, Inbound, Incoming, Lane, Network, Peers, Refusal, Sockets};
+use crate::raft::{BadMetadata, Group, Member, Observed, Reached, Stored};
 use crate::signal::{Follower, Signal};
 use crate::spawn::{spawn, spawn_beside};
 use crate::storage::{Disk, OpenError, ReadError, Storage};
@@ -52,58 +52,6 @@ use crate::writer::{Job, Writer, WriterHandle};
 
 /// About how many bytes of a partition's log recovery reads at once.
 const RECOVERY_READ_BYTES: usize = 4 << 20;
-
-/// Where a node is reached, and how it finds its cluster.
-#[derive(Clone, Debug)]
-pub struct Cluster {
-    /// Where other nodes reach it.
-    pub address: SocketAddr,
-    /// Where clients reach it.
-    pub http: SocketAddr,
-    /// Where it looks for other nodes when it belongs to no cluster yet.
-    pub seeds: BTreeSet<SocketAddr>,
-    /// Those that have no address at the moment: who belongs to a cluster does without them.
-    pub lost_seeds: Vec<String>,
-    /// Whether it founds a cluster though seeds are silent.
-    pub founds: bool,
-    /// What it shares a fate with; empty where nobody said.
-    pub zone: String,
-    /// How much it is to hold beside others.
-    pub capacity: u32,
-    /// The cluster's secret.
-    pub key: Option<ClusterKey>,
-    /// Whether it compresses what it sends to other nodes.
-    pub packs: bool,
-    /// After how many entries of its log the metadata are stored as a snapshot.
-    pub snapshot_entries: u64,
-    /// The highest feature level that it says it understands: this version's, but where the run
-    /// stands for an older version in a cluster that is being upgraded.
-    pub level: u32,
-}
-
-impl Cluster {
-    /// A node that founds a cluster of its own.
-    #[must_use]
-    pub fn alone(address: SocketAddr, http: SocketAddr) -> Self {
-        let (seeds, lost_seeds, founds) = (BTreeSet::new(), Vec::new(), false);
-        let (zone, key, packs) = (String::new(), None, false);
-        let (capacity, snapshot_entries, level) =
-            (CAPACITY_NORMAL, SNAPSHOT_ENTRIES, FEATURE_LEVEL);
-        Self {
-            address,
-            http,
-            seeds,
-            lost_seeds,
-            founds,
-            zone,
-            capacity,
-            key,
-            packs,
-            snapshot_entries,
-            level,
-        }
-    }
-}
 
 /// What a node is started with.
 #[derive(Clone, Debug)]
@@ -194,34 +142,30 @@ where
     spawn("sprawl-writer".to_owned(), &stop, writer.run(finished))?;
     let said = registration(&directory.identity, &options);
     let (network, mut inbound) = Peers::start(sockets, peers(&said, known, &options));
-    let search = Search {
-        said: said.clone(),
-        seeds: options.cluster.seeds.clone(),
-        founds: options.cluster.founds,
-        fresh: cluster,
-        snapshot_entries: options.cluster.snapshot_entries,
-    };
+    let search = options.cluster.search(&said, &view, cluster);
     let reached = Reached::new(network.clone(), &mut inbound);
     let hands = (clock.clone(), to_writer.clone(), Observed::new(trace.raft()));
-    let (member, group) = Member::new(stored, applied, search, reached, hands, stop.clone())?;
+    let (member, group) =
+        Member::new(stored, applied, search.clone(), reached, hands, stop.clone())?;
     spawn("sprawl-raft".to_owned(), &stop, member.run())?;
+    let discovery = spawn_discovery(search, network.clone(), &group, &stop)?;
     let others = contacts::read(directory.disk.files()).await;
     let hands = (clock.clone(), trace.clone(), network.clone());
     let seed = membership::seed(&said, known, others, &view, &options)?;
     let is_known = view.nodes.contains_key(&said.disk);
     let gauges: Vec<Arc<Gauge>> = (0..options.shards).map(|_| Arc::default()).collect();
     let load = Gauges::new(gauges.clone(), origin.since_start);
+    let inputs = (load, discovery.contacts.follow());
     let (gossiping, farewell) =
-        membership::begin(seed, hands, &mut inbound, load, &stop, is_known)?;
+        membership::begin(seed, hands, &mut inbound, inputs, &stop, is_known)?;
     let registered = gossiping.registered.follow();
     let (founds, view) = (Some(known.unwrap_or(cluster)), Arc::new(view));
     let newest = replicas.values().flatten().map(|(replica, _)| replica.time()).max();
     let newest = newest.unwrap_or_default();
-    // That was cluster time once: a wall clock that was set back since is behind it.
-    let origin = Now { wall: origin.wall.max(newest), ..origin };
+    let origin = cluster_origin(origin, newest, &view);
     let seed = ControlSeed { said, founds, view, origin, newest };
     let fence = Signal::new(None);
-    let lanes = Lanes::open(&network, &mut inbound, group, gossiping, &fence);
+    let lanes = Lanes::open(&network, &mut inbound, group, gossiping, discovery, &fence);
     let (writers, stop_of) = (to_writer.clone(), stop.clone());
     let ends = Ends { origin, storage, clock, trace, to_writer: writers, gauges, stop: stop_of };
     let (asked, stopping) = mpsc::channel(1);
@@ -236,6 +180,15 @@ where
     let keeper = Keeper { directory, watch, writer, stop: stop.clone(), ended, fence, closing };
     spawn("sprawl-keeper".to_owned(), &stop, keeper.run())?;
     Ok(handle)
+}
+
+/// The clocks at the start, with the wall clock replaced by the first guess at cluster time.
+fn cluster_origin(now: Now, newest: WallTime, view: &View) -> Now {
+    if is_far_ahead(newest, now.wall) {
+        let ahead_s = (newest.0 - now.wall.0) / 1_000;
+        tracing::warn!(ahead_s, "stored entries are ahead of the clock: it is wrong, or it was");
+    }
+    Now { wall: start_time(now.wall, newest, view.nodes.len()), ..now }
 }
 
 /// A node of a cluster starts without seeds that have no address; any other one does not.
@@ -360,6 +313,7 @@ struct Lanes<N> {
     group: Group,
     traffic: Arc<Counters>,
     gossiping: Gossiping,
+    discovery: Discovery,
     /// Why no later start from this directory may go on either.
     fence: Signal<Option<String>>,
 }
@@ -370,6 +324,7 @@ impl<S: Sockets> Lanes<Peers<S>> {
         inbound: &mut Inbound,
         group: Group,
         gossiping: Gossiping,
+        discovery: Discovery,
         fence: &Signal<Option<String>>,
     ) -> Self {
         let (asks, replicas) = (inbound.lane(Lane::Data), inbound.lane(Lane::Replica));
@@ -381,6 +336,7 @@ impl<S: Sockets> Lanes<Peers<S>> {
             group,
             traffic: network.counters().clone(),
             gossiping,
+            discovery,
             fence: fence.clone(),
         }
     }
@@ -404,13 +360,12 @@ where
         let node = (identity.disk, identity.boot);
         // Bounded by what the shards have under way (core's `*_MAX`).
         let (reports, reported) = mpsc::unbounded_channel();
-        let face = Arc::new(RwLock::new(seed.view.clone()));
-        let Lanes { network, peers, data, curious, group, traffic, gossiping, fence } = lanes;
+        let face = lanes.discovery.view.clone();
+        let Lanes { network, peers, data, curious, group, traffic, gossiping, fence, .. } = lanes;
         let Ways { views, doors, neighbours, ears, inboxes } =
             Ways::open(options.shards, &self.stop);
         let transport = Neighbours::new(neighbours);
-        let (network_of, counted) = (network.clone(), traffic.clone());
-        let reach = shard::Reach { transport, network: network_of, traffic: counted };
+        let reach = shard::Reach { transport, network: network.clone(), traffic: traffic.clone() };
         let archive = options.archive.as_ref();
         let archivist = archive.cloned().map(|archive| Archivist::new(archive, face.clone()));
         let share = ShardOptions {
@@ -447,8 +402,7 @@ where
         let (control, writer) = (Control::recover(seed), self.to_writer.clone());
         let driver = ControlLoop::new(control, inbox, hands, self.stop.clone(), writer, shown);
         spawn("sprawl-control".to_owned(), &self.stop, driver.run())?;
-        let stopped = self.stop.follow();
-        let data = DataLoop::new(data, ears, face.clone(), traffic.clone(), stopped);
+        let data = DataLoop::new(data, ears, face.clone(), traffic.clone(), self.stop.follow());
         spawn_beside(&self.stop, data.run());
         if let Some(archivist) = archivist.clone() {
             let (view, group, stopped) = (face.clone(), status.clone(), self.stop.follow());
@@ -467,6 +421,7 @@ where
             group: status,
             waits,
             membership,
+            foreign_seeds: lanes.discovery.foreign_seeds.follow(),
             traffic,
             reclaimer: self.to_writer.reclaimer,
             archive: archivist,

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 #[cfg(not(madsim))]
 mod machine;
 #[cfg(not(madsim))]
-pub use machine::Machine;
+pub use machine::{Machine, default_cache_bytes};
 
 /// Reads the host's figures.
 pub trait Host: fmt::Debug + Send + Sync + 'static {
@@ -21,11 +21,11 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
 pub struct Reading {
     /// How much of all processors is in use, in percent, since the reading before.
     pub cpu_percent: f64,
-    /// How many processors there are.
+    /// How many processors the node may use, within the CPU quota of its control group.
     pub cpu_count: u64,
     /// The mean number of runnable processes over the last minute.
     pub load_one_minute: f64,
-    /// Bytes of memory.
+    /// Bytes of memory: the control group's limit, or the machine's memory if that is less.
     pub memory_total_bytes: u64,
     /// Bytes of memory in use.
     pub memory_used_bytes: u64,

@@ -62,6 +62,8 @@ pub enum Waiting {
     Differs(SocketAddr),
     /// This seed founds.
     Lower(SocketAddr),
+    /// A seed name has no address yet.
+    Unresolved,
 }
 
 /// A node without a cluster, among its seeds.
@@ -78,13 +80,22 @@ pub struct Founding {
     is_told: bool,
     /// How often all seeds were asked.
     rounds: u32,
+    /// Whether a seed name has no address. It counts as a silent seed.
+    has_unresolved: bool,
 }
 
 impl Founding {
     /// A node that has just started with nothing. `is_told` founds though seeds stay silent.
     #[must_use]
     pub fn new(me: DiskId, seeds: BTreeSet<SocketAddr>, is_told: bool) -> Self {
-        Self { me, seeds, answers: BTreeMap::new(), turned_away: None, is_told, rounds: 0 }
+        let (answers, has_unresolved) = (BTreeMap::new(), false);
+        Self { me, seeds, answers, turned_away: None, is_told, rounds: 0, has_unresolved }
+    }
+
+    /// Replaces the seeds after their names were resolved again.
+    pub fn set_seeds(&mut self, seeds: BTreeSet<SocketAddr>, has_unresolved: bool) {
+        self.answers.retain(|seed, _| seeds.contains(seed));
+        (self.seeds, self.has_unresolved) = (seeds, has_unresolved);
     }
 
     /// Whom to ask.
@@ -125,6 +136,9 @@ impl Founding {
 
     /// Who is behind the seeds, and this node; unknown until all have answered.
     fn set(&self) -> Option<BTreeSet<DiskId>> {
+        if self.has_unresolved {
+            return None;
+        }
         let silence =
             |seed: &&SocketAddr| !planted(Bug::FoundsInSilence) || self.answers.contains_key(seed);
         let counted = self.seeds.iter().filter(silence);
@@ -143,6 +157,9 @@ impl Founding {
         }
         if self.is_told && self.rounds >= TOLD_AFTER {
             return Verdict::Found;
+        }
+        if self.has_unresolved {
+            return Verdict::Wait(Waiting::Unresolved);
         }
         let Some(set) = self.set() else {
             let silent = self.seeds.iter().filter(|seed| !self.answers.contains_key(seed));
@@ -324,6 +341,20 @@ mod tests {
             assert_eq!(founding.verdict(), Verdict::Join(address(expected)));
             founding.turned_away(address(expected));
         }
+    }
+
+    #[test]
+    fn unresolved_name_blocks_bootstrap_but_not_joining() {
+        let mut founding = Founding::new(DiskId(1), BTreeSet::new(), false);
+        founding.set_seeds(BTreeSet::new(), true);
+        assert_eq!(founding.verdict(), Verdict::Wait(Waiting::Unresolved));
+        assert_eq!(founding.answer().set, None);
+        founding.set_seeds([address(2)].into(), true);
+        let cluster = Some(ClusterId(7));
+        founding.answered(address(2), SeedAnswer { disk: DiskId(2), cluster, set: None });
+        assert_eq!(founding.verdict(), Verdict::Join(address(2)));
+        founding.set_seeds([address(3)].into(), false);
+        assert_eq!(founding.verdict(), Verdict::Wait(Waiting::Silent(vec![address(3)])));
     }
 
     #[test]

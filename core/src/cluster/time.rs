@@ -21,6 +21,28 @@ const READING_AGE_MAX: Duration = Duration::from_secs(10);
 /// How many voters' clocks are needed before one of them may be wrong.
 const VOTERS_TRUSTED_MIN: usize = 3;
 
+/// The margin by which a stored time must be ahead of the clocks before it is taken for the result
+/// of a wrong clock, and no longer holds cluster time up (rule T5).
+pub const STORED_AHEAD_MAX: Duration = Duration::from_secs(60);
+/// The start of 2025. A wall clock that shows an earlier time has not been set.
+const WALL_MIN: WallTime = WallTime(1_735_689_600_000);
+
+/// Whether `stored` was written under a clock that was far ahead, given that `now` is right.
+#[must_use]
+pub fn is_far_ahead(stored: WallTime, now: WallTime) -> bool {
+    now >= WALL_MIN && Duration::from_millis(stored.0.saturating_sub(now.0)) > STORED_AHEAD_MAX
+}
+
+/// Cluster time at the start of a node, before it has heard of other clocks.
+///
+/// It is never before `newest`, the newest time on the disk, with one exception: in a cluster of
+/// fewer than three `nodes` no other clocks can correct a time that is far ahead, so the wall
+/// clock does.
+#[must_use]
+pub fn start_time(wall: WallTime, newest: WallTime, nodes: usize) -> WallTime {
+    if nodes < VOTERS_TRUSTED_MIN && is_far_ahead(newest, wall) { wall } else { wall.max(newest) }
+}
+
 /// Cluster time on this node: where it was at one moment, and what is still to be corrected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ClusterClock {
@@ -192,15 +214,23 @@ impl VoterClocks {
     /// at least, of all voters' clocks the median. It is not ahead of a right clock while more than
     /// half are right: time that is ahead has ids forgotten and messages removed, time that is
     /// behind has them wait. Nor is it before what cluster time has reached, as the own disk says
-    /// or a voter's: as many clocks may be behind as like, while others start.
+    /// or a voter's: as many clocks may be behind as like, while others start. The exception is a
+    /// stored time that is far ahead of a time which the clocks confirm.
     pub fn beginning(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Option<u64> {
         let clocks = self.shown(now, me, voters);
         let majority = voters.len() / 2 + 1;
         let shown = || clocks.get(clocks.len().checked_sub(majority)?).copied();
-        let begins = self
-            .told(now.since_start)
-            .or_else(|| shown().filter(|_| voters.len() >= VOTERS_TRUSTED_MIN));
-        begins.map(|begins| begins.max(self.reached(now.since_start)))
+        let told = self.told(now.since_start);
+        let begins = told.or_else(|| shown().filter(|_| voters.len() >= VOTERS_TRUSTED_MIN))?;
+        let agrees = |clock: u64| Duration::from_micros(clock.abs_diff(begins)) <= CLOCK_OFF_MAX;
+        let agreeing = clocks.iter().filter(|clock| agrees(**clock)).count();
+        let is_confirmed = match told {
+            Some(_) => agreeing >= majority || agrees(now.wall.0.saturating_mul(1_000)),
+            None => agreeing == voters.len(),
+        };
+        let reached = self.reached(now.since_start);
+        let is_wrong = is_far_ahead(WallTime(reached / 1_000), WallTime(begins / 1_000));
+        Some(if is_confirmed && is_wrong { begins } else { begins.max(reached) })
     }
 
     /// What the voters' clocks show now, ascending, in microseconds. Others are forgotten.
@@ -324,6 +354,39 @@ mod tests {
         // Nor by a voter that took them for right.
         clocks.answered(b, (Time(10), Time(10)), WallTime(1_000), Some(1_000_000));
         assert_eq!(clocks.beginning(now(10, 1_000), me, &[me, b, c]), Some(9_000_003));
+    }
+
+    const TODAY: u64 = WALL_MIN.0 + 1_000_000_000;
+    const TOMORROW: u64 = TODAY + 86_400_000;
+
+    #[test]
+    fn lone_node_drops_a_stored_time_that_is_far_ahead() {
+        let start = |wall, newest, nodes| start_time(WallTime(wall), WallTime(newest), nodes).0;
+        assert_eq!(start(TODAY, TOMORROW, 1), TODAY);
+        assert_eq!(start(TODAY, TOMORROW, 2), TODAY);
+        assert_eq!(start(TODAY, TOMORROW, 3), TOMORROW, "the voters' clocks decide");
+        assert_eq!(start(TODAY, TODAY + 60_000, 1), TODAY + 60_000, "a small correction");
+        assert_eq!(start(5_000, TODAY, 1), TODAY, "a clock that was never set");
+    }
+
+    #[test]
+    fn voters_drop_a_stored_time_that_is_far_ahead_only_if_their_clocks_agree() {
+        let [me, b, c] = [1, 2, 3].map(DiskId);
+        let begins = |own, others: &[(DiskId, u64)], told: Option<u64>| {
+            let mut clocks = VoterClocks::after(WallTime(TOMORROW));
+            for &(voter, wall) in others {
+                let told = told.map(|told| told * 1_000);
+                clocks.answered(voter, (Time(0), Time(0)), WallTime(wall), told);
+            }
+            clocks.beginning(now(0, own), me, &[me, b, c]).map(|micros| micros / 1_000)
+        };
+        assert_eq!(begins(TODAY, &[(b, TODAY), (c, TODAY)], None), Some(TODAY));
+        assert_eq!(begins(TODAY, &[(b, TODAY), (c, TOMORROW)], None), Some(TOMORROW));
+        assert_eq!(begins(TODAY, &[(b, TODAY)], None), Some(TOMORROW));
+        // A later restart of one node does not bring the stored time back.
+        assert_eq!(begins(TODAY, &[(b, TODAY)], Some(TODAY)), Some(TODAY));
+        assert_eq!(begins(TOMORROW, &[(b, TODAY), (c, TODAY)], Some(TODAY)), Some(TODAY));
+        assert_eq!(begins(TOMORROW, &[(b, TODAY)], Some(TODAY)), Some(TOMORROW));
     }
 
     #[test]

@@ -20,3 +20,4 @@ mod tidy;
 mod tiering;
 mod waiting;
 mod world;
+mod wrong_clock;

@@ -34,6 +34,13 @@ impl Cache {
         Self { inner: Arc::new(Mutex::new(Inner { indexes, blocks, bytes: 0 })), bytes_max }
     }
 
+    /// Like [`Cache::new`], scaled down to the memory limit of the control group.
+    pub(super) fn scaled(bytes_max: usize) -> Self {
+        #[cfg(not(madsim))]
+        let bytes_max = crate::cgroup::scaled(bytes_max);
+        Self::new(bytes_max)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -7,6 +7,7 @@ mod confirming;
 pub mod contract;
 #[cfg(not(madsim))]
 pub mod folder;
+mod health;
 mod leftovers;
 mod library;
 mod looks;
@@ -16,6 +17,8 @@ mod misses;
 pub mod objects;
 #[cfg(not(madsim))]
 pub mod s3;
+#[cfg(not(madsim))]
+mod s3_http;
 mod segment;
 
 use std::collections::BTreeSet;
@@ -37,6 +40,7 @@ use tokio::time::Instant;
 use self::cache::Cache;
 pub(crate) use self::catalogue::Copier;
 use self::confirming::Signs;
+use self::health::StoreHealth;
 pub use self::library::{Checked, Legacy};
 use self::mark::Marked;
 use self::metered::Metered;
@@ -118,6 +122,7 @@ pub struct Archivist {
     signs: Arc<Signs>,
     /// What readers did not get.
     misses: Arc<Misses>,
+    health: Arc<StoreHealth>,
 }
 
 /// A segment, and whose it is.
@@ -168,9 +173,21 @@ impl Archivist {
         let workers = Arc::new(Semaphore::new(WORKERS_MAX));
         let restorers = Arc::new(Semaphore::new(WORKERS_MAX));
         let free = Arc::new(Mutex::new(Instant::now()));
-        let (cache, marked) = (Cache::new(CACHE_BYTES), Arc::default());
-        let (signs, misses) = (Arc::default(), Arc::default());
-        Self { objects, options, workers, restorers, free, cache, view, marked, signs, misses }
+        let (cache, marked) = (Cache::scaled(CACHE_BYTES), Arc::default());
+        let (signs, misses, health) = (Arc::default(), Arc::default(), StoreHealth::new());
+        Self {
+            objects,
+            options,
+            workers,
+            restorers,
+            free,
+            cache,
+            view,
+            marked,
+            signs,
+            misses,
+            health,
+        }
     }
 
     /// Waits for an answer, not for ever.
@@ -188,7 +205,9 @@ impl Archivist {
             *free = Instant::now() + takes;
         }
         let span = PATIENCE + objects::time_for(content.len());
-        answered(span, self.objects.put(name, content)).await
+        let result = answered(span, self.objects.put(name, content)).await;
+        self.health.on_upload(&result);
+        result
     }
 
     /// Does what a partition's leader wants done, or says in one line why it is not done.

@@ -14,10 +14,13 @@ use aws_sdk_s3::config::{
 };
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::primitives::ByteStream;
-use aws_smithy_http_client::tls::{Provider, rustls_provider::CryptoMode};
+use base64::Engine as _;
 use bytes::Bytes;
+use md5::{Digest as _, Md5};
 
 use super::objects::{Awaited, LISTED_MAX, ObjectError, Objects, S3Keys, S3Options, time_for};
+pub use super::s3_http::{CaBundle, CaBundleError};
+use super::s3_http::{bucket_client, credentials_client};
 
 /// How long it may take to connect.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
@@ -38,21 +41,24 @@ impl S3 {
     /// they are looked for as Amazon's tools do: in variables and files, and with the platform,
     /// which gives new ones in time.
     pub async fn open(options: S3Options) -> Self {
+        Self::open_with(options, &CaBundle::default()).await
+    }
+
+    /// Like [`S3::open`], and also trusts the certificates in `bundle`.
+    pub async fn open_with(options: S3Options, bundle: &CaBundle) -> Self {
         let S3Options { bucket, endpoint, region, keys } = options;
         let region = Region::new(region);
-        let tls = Provider::Rustls(CryptoMode::Ring);
-        let http = aws_smithy_http_client::Builder::new().tls_provider(tls).build_https();
         let credentials = match keys {
             Some(S3Keys { access_key, secret_key }) => {
                 let given = Credentials::new(access_key, secret_key, None, None, "sprawl");
                 SharedCredentialsProvider::new(given)
             }
-            None => found(region.clone(), http.clone()).await,
+            None => found(region.clone(), credentials_client(bundle)).await,
         };
         let timeouts = TimeoutConfig::builder().connect_timeout(CONNECT_MAX).read_timeout(READ_MAX);
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
-            .http_client(http)
+            .http_client(bucket_client(bundle))
             .region(region)
             .credentials_provider(credentials)
             // Not every service has what newer clients ask for unasked.
@@ -87,6 +93,10 @@ fn failed<E>(error: SdkError<E>) -> ObjectError
 where
     E: ProvideErrorMetadata + Error + 'static,
 {
+    if let Some(region) = right_region(&error) {
+        let why = format!("the bucket is in region {region}: start with --s3-region {region}");
+        return ObjectError::Failed(why);
+    }
     if let Some(said) = error.as_service_error() {
         let (code, message) = (said.code(), said.message());
         if code == Some("NoSuchKey") {
@@ -108,6 +118,22 @@ where
     ObjectError::Failed(why)
 }
 
+/// The bucket's region, if the request failed because it was made for another one.
+fn right_region<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Option<&str> {
+    let response = error.raw_response()?;
+    let is_redirect = matches!(response.status().as_u16(), 301 | 307);
+    let codes = ["AuthorizationHeaderMalformed", "IllegalLocationConstraintException"];
+    let is_misdirected = is_redirect || error.code().is_some_and(|code| codes.contains(&code));
+    response.headers().get("x-amz-bucket-region").filter(|_| is_misdirected)
+}
+
+/// The value of `Content-MD5`, which buckets with Object Lock require on every upload.
+async fn content_md5(content: Bytes) -> Result<String, ObjectError> {
+    let digest = tokio::task::spawn_blocking(move || Md5::digest(&content)).await;
+    let digest = digest.map_err(|error| ObjectError::Failed(error.to_string()))?;
+    Ok(base64::engine::general_purpose::STANDARD.encode(digest))
+}
+
 impl Objects for S3 {
     fn kind(&self) -> &'static str {
         "s3"
@@ -119,8 +145,11 @@ impl Objects for S3 {
         let timeouts = TimeoutConfig::builder().connect_timeout(CONNECT_MAX).read_timeout(read_max);
         let patient = aws_sdk_s3::Config::builder().timeout_config(timeouts.build());
         let put = self.client.put_object().bucket(&self.bucket).key(name);
-        let put = put.body(ByteStream::from(content)).customize().config_override(patient).send();
-        Box::pin(async move { put.await.map(drop).map_err(failed) })
+        Box::pin(async move {
+            let put = put.content_md5(content_md5(content.clone()).await?);
+            let put = put.body(ByteStream::from(content)).customize().config_override(patient);
+            put.send().await.map(drop).map_err(failed)
+        })
     }
 
     fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> Awaited<'a, (Bytes, u64)> {

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{Awaited, Driven};
 use crate::clock::Clock;
 use crate::handle::{Asked, Ended};
-use crate::peer::{Answerer, Incoming, Lane, Network, Runs};
+use crate::peer::{Answerer, Incoming, Lane, Network, Peer, Runs};
 use crate::raft::{Decision, Group, Visitor};
 use crate::signal::{Follower, Signal};
 use crate::trace::Trace;
@@ -220,7 +220,8 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         match known.or(stranger) {
             Some(address) => {
                 let message = wire::encode(message).into();
-                self.network.tell((address, to), Lane::Control, message);
+                let peer = Peer { address, disk: Some(to), moves: run.is_none() };
+                self.network.tell(peer, Lane::Control, message);
             }
             None => tracing::debug!(%to, "a message to a node that is not known is lost"),
         }

@@ -33,6 +33,8 @@ pub(crate) struct Inbox {
     pub(crate) asked: mpsc::Receiver<Incoming>,
     /// Who this node is to others: its cluster, once it has one.
     pub(crate) me: Follower<PeerIdentity>,
+    /// The addresses of members that discovery has found.
+    pub(crate) contacts: Follower<Vec<SocketAddr>>,
     /// The identities that the metadata have retired.
     pub(crate) retired: Follower<Arc<BTreeSet<DiskId>>>,
     /// Whether this node leaves its cluster for good.
@@ -123,6 +125,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
                     self.join(&me);
                     None
                 }
+                addresses = self.inbox.contacts.changed() => Some(GossipInput::Join { addresses }),
                 all = self.inbox.retired.changed() => Some(retire(&mut self.retired, all)),
                 Some((exchange, answer)) = self.answers.recv() => {
                     Some(GossipInput::Answered { exchange, answer })

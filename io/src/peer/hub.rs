@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use sprawl_core::ids::ClusterId;
+use sprawl_core::ids::{ClusterId, DiskId};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::answer::Datagram;
@@ -20,6 +20,7 @@ use super::{
     Class, ClusterKey, DATAGRAM_BYTES_MAX, NotDelivered, Options, Pace, Peer, PeerIdentity,
     Refusal, Runs, Sockets, lock,
 };
+use crate::discovery::Location;
 use crate::signal::Signal;
 
 /// How many connections a node makes at most.
@@ -58,6 +59,8 @@ pub(super) struct Hub<S> {
     versions: (u16, u16),
     /// What the metadata say of runs.
     runs: Mutex<Arc<Runs>>,
+    /// The new addresses of members that have moved and have not registered yet.
+    relocated: Mutex<BTreeMap<DiskId, Location>>,
     /// Set when another node has said that this run is not the registered one.
     pub(super) fenced: Signal<Option<Refusal>>,
     links: Mutex<BTreeMap<(SocketAddr, Class), Arc<Link>>>,
@@ -92,6 +95,7 @@ impl<S: Sockets> Hub<S> {
             key,
             versions,
             runs: Mutex::default(),
+            relocated: Mutex::default(),
             fenced: Signal::new(None),
             links: Mutex::default(),
             openings,
@@ -122,7 +126,25 @@ impl<S: Sockets> Hub<S> {
 
     /// Where a peer is reached.
     pub(super) fn whereabouts(&self, peer: Peer) -> Peer {
-        lock(&self.runs).whereabouts(peer)
+        let relocated = |disk| lock(&self.relocated).get(&disk).copied();
+        let location = peer.disk.filter(|_| peer.moves).and_then(relocated);
+        let runs = lock(&self.runs);
+        let is_unregistered = |location: &Location| {
+            runs.registered.get(&location.disk).is_none_or(|(boot, _)| *boot < location.boot)
+        };
+        match location.filter(is_unregistered) {
+            Some(Location { address, .. }) => Peer { address, ..peer },
+            None => runs.whereabouts(peer),
+        }
+    }
+
+    /// Sets or clears the address at which a member is reached until it has registered.
+    pub(super) fn relocate(&self, disk: DiskId, to: Option<Location>) {
+        let mut relocated = lock(&self.relocated);
+        match to {
+            Some(to) => relocated.insert(disk, to),
+            None => relocated.remove(&disk),
+        };
     }
 
     /// Another node has refused this one.

@@ -16,6 +16,7 @@ use super::{
     CallError, ClusterKey, Counters, Lane, Network, NotDelivered, Peer, PeerIdentity, Refusal,
     Runs, Sockets, Unknown, VERSIONS, visitor,
 };
+use crate::discovery::Location;
 use crate::signal::Follower;
 
 /// How often a message looks for its link: one may be retired just when it is found.
@@ -148,6 +149,12 @@ impl<S: Sockets> Peers<S> {
     /// Why others say for good that this data directory is not the node, once one has said so.
     pub(crate) fn fenced(&self) -> Follower<Option<Refusal>> {
         self.hub.fenced.follow()
+    }
+
+    /// Sets or clears the address at which a member is reached until it has registered. It applies
+    /// to peers with [`Peer::moves`].
+    pub(crate) fn relocate(&self, disk: DiskId, to: Option<Location>) {
+        self.hub.relocate(disk, to);
     }
 
     /// Ends it: nothing is sent or received any more; requests under way are unknown.

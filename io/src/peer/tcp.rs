@@ -1,7 +1,7 @@
 //! The operating system's sockets: one port for TCP and for UDP.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -84,10 +84,19 @@ impl Sockets for TcpSockets {
     }
 
     fn send_datagram(&self, to: SocketAddr, message: &[u8]) -> io::Result<()> {
+        // A dual-stack socket takes IPv4 addresses in their mapped form.
+        let to = match to.ip() {
+            IpAddr::V4(ip) if self.shared.local.is_ipv6() => {
+                (ip.to_ipv6_mapped(), to.port()).into()
+            }
+            IpAddr::V4(_) | IpAddr::V6(_) => to,
+        };
         self.shared.datagrams.try_send_to(message, to).map(drop)
     }
 
     async fn receive_datagram(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        self.shared.datagrams.recv_from(buffer).await
+        let (length, mut from) = self.shared.datagrams.recv_from(buffer).await?;
+        from.set_ip(from.ip().to_canonical());
+        Ok((length, from))
     }
 }

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::stored::Membership;
 use crate::peer::{Incoming, Lane, Network};
+use crate::seeds::{ResolvedSeeds, Seeds};
 use crate::signal::Signal;
 
 /// How often the seeds are asked.
@@ -40,6 +41,9 @@ pub(crate) enum DoorAsk {
     Seed(SeedQuestion),
     /// Register me.
     Join(Registration),
+    /// Asks a member for its identity and address, and announces the requester's. Version 0.1.0
+    /// does not answer it.
+    Locate,
 }
 
 /// A node that looks for its cluster.
@@ -47,7 +51,7 @@ pub(super) struct Newcomer<'a, N> {
     pub(super) network: &'a N,
     pub(super) door: &'a mut mpsc::Receiver<Incoming>,
     pub(super) said: Registration,
-    pub(super) seeds: BTreeSet<SocketAddr>,
+    pub(super) seeds: Seeds,
     /// Whether to found though seeds stay silent.
     pub(super) founds: bool,
     /// The identity of the cluster, should this node found one.
@@ -64,11 +68,14 @@ impl<N: Network> Newcomer<'_, N> {
     /// When it does not take this node, in one line.
     pub(super) async fn enter(mut self) -> Result<Membership, String> {
         let me = self.said.disk;
-        let mut founding = Founding::new(me, std::mem::take(&mut self.seeds), self.founds);
+        let mut founding = Founding::new(me, self.seeds.addresses.clone(), self.founds);
+        // Before the first lookup no name has an address.
+        founding.set_seeds(self.seeds.addresses.clone(), !self.seeds.names.is_empty());
         let mut refused: Option<(Instant, String)> = None;
         loop {
             let next = Instant::now() + ASK_INTERVAL;
-            self.ask(&mut founding).await;
+            let resolved = self.resolve(&founding).await;
+            self.ask(&mut founding, &resolved).await;
             match founding.verdict() {
                 Verdict::Found => return Ok(Membership { node: FOUNDER, cluster: self.fresh }),
                 Verdict::Join(seed) => match self.join(seed, &founding).await {
@@ -89,18 +96,38 @@ impl<N: Network> Newcomer<'_, N> {
                         self.waits.set(Some(line));
                     }
                 },
-                Verdict::Wait(why) => drop(self.waits.set(Some(told(&why)))),
+                Verdict::Wait(why) => {
+                    let line = told(&why, &resolved);
+                    if self.waits.set(Some(line.clone())) && why == Waiting::Unresolved {
+                        tracing::warn!("waiting: {line}");
+                    }
+                }
             }
             self.serve_until(next, &founding).await;
         }
     }
 
-    /// Asks all seeds, and answers who asks meanwhile.
-    async fn ask(&mut self, founding: &mut Founding) {
+    /// Resolves the seed names, and answers requests meanwhile.
+    async fn resolve(&mut self, founding: &Founding) -> ResolvedSeeds {
+        let answer = founding.answer();
+        let mut resolving = Box::pin(self.seeds.resolve());
+        loop {
+            tokio::select! {
+                biased;
+                resolved = &mut resolving => return resolved,
+                Some(incoming) = self.door.recv() => decline_or(&answer, incoming),
+            }
+        }
+    }
+
+    /// Asks all seeds, and answers who asks meanwhile. An address that a name no longer has remains
+    /// a seed for as long as it answers: its node may be bootstrapping a cluster.
+    async fn ask(&mut self, founding: &mut Founding, resolved: &ResolvedSeeds) {
         let question = Bytes::from(wire::encode(&DoorAsk::Seed(founding.question())));
         let (network, answer) = (self.network, founding.answer());
-        let mut asked: FuturesUnordered<_> = founding
-            .seeds()
+        let targets: BTreeSet<_> = founding.seeds().chain(resolved.all.iter().copied()).collect();
+        let mut asked: FuturesUnordered<_> = targets
+            .into_iter()
             .map(|seed| {
                 let question = question.clone();
                 async move {
@@ -109,17 +136,22 @@ impl<N: Network> Newcomer<'_, N> {
                 }
             })
             .collect();
+        let mut answers = Vec::new();
         loop {
             tokio::select! {
                 biased;
                 told = asked.next() => match told {
-                    Some((seed, Some(told))) => founding.answered(seed, told),
+                    Some((seed, Some(told))) => answers.push((seed, told)),
                     Some((_, None)) => {}
-                    None => return founding.asked(),
+                    None => break,
                 },
                 Some(incoming) = self.door.recv() => decline_or(&answer, incoming),
             }
         }
+        let seeds = answers.iter().map(|(seed, _)| seed).chain(&resolved.required);
+        founding.set_seeds(seeds.copied().collect(), !resolved.unresolved.is_empty());
+        answers.into_iter().for_each(|(seed, told)| founding.answered(seed, told));
+        founding.asked();
     }
 
     async fn serve_until(&mut self, end: Instant, founding: &Founding) {
@@ -163,11 +195,11 @@ async fn knock<N: Network>(
 pub(super) async fn turned_away<N: Network>(
     network: N,
     said: Registration,
-    seeds: BTreeSet<SocketAddr>,
+    seeds: Seeds,
 ) -> String {
     loop {
-        for seed in &seeds {
-            match knock(&network, *seed, &said).await {
+        for seed in seeds.resolve().await.all {
+            match knock(&network, seed, &said).await {
                 Some(JoinAnswer::Refused(why)) if !why.may_pass() => return why.to_string(),
                 Some(JoinAnswer::Joined(_)) => std::future::pending().await,
                 Some(JoinAnswer::Refused(_) | JoinAnswer::Elsewhere) | None => {}
@@ -186,14 +218,18 @@ fn decline_or(answer: &SeedAnswer, incoming: Incoming) {
         (Ok(DoorAsk::Join(_)), Some(answerer)) => {
             answerer.answer(Bytes::from(wire::encode(&JoinAnswer::Elsewhere)));
         }
+        (Ok(DoorAsk::Locate), Some(_)) => {}
         (Ok(_), None) | (Err(_), _) => {
             tracing::debug!("somebody at the door says what nobody understands");
         }
     }
 }
 
-fn told(why: &Waiting) -> String {
+fn told(why: &Waiting, resolved: &ResolvedSeeds) -> String {
     match why {
+        Waiting::Unresolved => {
+            format!("these seeds do not resolve: {}", resolved.unresolved.join(", "))
+        }
         Waiting::Silent(seeds) => {
             let seeds: Vec<String> = seeds.iter().map(SocketAddr::to_string).collect();
             format!("these seeds have not answered: {}", seeds.join(", "))

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::{Config, SnapshotPolicy};
@@ -18,7 +19,10 @@ pub(super) const ELECTION_MS_MIN: u64 = 300;
 /// The longest. It is drawn anew for each election, so that two voters do not collide for ever.
 const ELECTION_MS_MAX: u64 = 600;
 /// How often a leader says that it is there, in milliseconds.
-const HEARTBEAT_MS: u64 = 100;
+pub(super) const HEARTBEAT_MS: u64 = 100;
+/// The timeout of a Raft RPC. It covers a connection attempt and a round trip on a slow link.
+/// Failure detection does not depend on it.
+pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// For how long a leader that no majority answers is silent, and then speaks again, in
 /// milliseconds: it is in its silence that the others elect.
 const PROBE_MS: u64 = 1_200;

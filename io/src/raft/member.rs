@@ -27,6 +27,7 @@ use super::machine::Metadata;
 use super::network::Routes;
 use super::observed::Observed;
 use super::proposals::Proposals;
+use super::rivals::Rivals;
 use super::serving::Serving;
 use super::stored::{self, Membership};
 use super::ticks::Ticks;
@@ -177,10 +178,11 @@ impl<N: Network, C: Clock> Member<N, C> {
         };
         let turned_away = self.turned_away(membership);
         tokio::pin!(turned_away);
-        let raft = self.start(membership).await?;
+        let rivals = Rivals::default();
+        let raft = self.start(membership, rivals.clone()).await?;
         self.waits.set(None);
         let mut shown = Shown { group: raft.server_metrics(), log: raft.data_metrics() };
-        let mut serving = Serving::new(raft.clone(), self.observed.clone());
+        let mut serving = Serving::new(raft.clone(), self.observed.clone(), rivals);
         let (mut changing, mut resigned): (Option<JoinHandle<()>>, _) = (None, 0);
         let (mut outcome, mut ticks) = (Ok(()), Ticks::default());
         loop {
@@ -285,7 +287,7 @@ impl<N: Network, C: Clock> Member<N, C> {
         Place { disk: self.search.said.disk, address: self.search.said.address }
     }
 
-    async fn start(&mut self, membership: Membership) -> Result<Raft, String> {
+    async fn start(&mut self, membership: Membership, rivals: Rivals) -> Result<Raft, String> {
         self.observed.is_member(membership.node);
         let recovered = std::mem::take(&mut self.recovered);
         self.observed.tell(|| RaftEvent::Started);
@@ -294,7 +296,7 @@ impl<N: Network, C: Clock> Member<N, C> {
             .validate()
             .map_err(|error| error.to_string())?;
         let (log, metadata) = (self.log.clone(), self.metadata.clone());
-        let routes = Routes(self.reached.network.clone());
+        let routes = Routes { network: self.reached.network.clone(), rivals };
         let raft = Raft::new(membership.node, Arc::new(config), routes, log, metadata);
         let raft = raft.await.map_err(|error| error.to_string())?;
         let initialized = raft.is_initialized().await.map_err(|error| error.to_string())?;
@@ -318,6 +320,7 @@ impl<N: Network, C: Clock> Member<N, C> {
                 let told = SeedAnswer { disk, cluster: Some(membership.cluster), set: None };
                 answer.answer(wire::encode(&told).into());
             }
+            Ok(DoorAsk::Locate) => answer.answer(self.search.discovery.on_locate(&incoming.from)),
             // Whoever finds no room asks again.
             Ok(DoorAsk::Join(said)) => drop(self.visitors.try_send(Visitor { said, answer })),
             Err(error) => tracing::debug!(%error, "nobody understands what is said at the door"),

@@ -6,6 +6,7 @@
 
 mod channels;
 mod entry;
+mod heartbeats;
 mod kinds;
 mod log;
 mod machine;
@@ -14,20 +15,19 @@ mod network;
 mod observed;
 mod proposals;
 pub mod recover;
+mod rivals;
 mod runtime;
 mod serving;
 mod stored;
 mod ticks;
 mod watch;
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
 use sprawl_core::cluster::metadata::{Change, Registration};
 use sprawl_core::ids::ClusterId;
 use tokio::sync::mpsc;
 
+pub(crate) use self::entry::DoorAsk;
 use self::kinds::Kinds;
 pub use self::kinds::SNAPSHOT_ENTRIES;
 pub(crate) use self::machine::Decision;
@@ -37,7 +37,9 @@ pub(crate) use self::observed::Observed;
 pub use self::observed::{Pending, pending, synced};
 pub use self::stored::BadMetadata;
 pub(crate) use self::stored::{Applied, Stored};
+use crate::discovery::Discovery;
 use crate::peer::Answerer;
+use crate::seeds::Seeds;
 use crate::signal::Follower;
 
 /// How many proposals wait until there is a leader, at most.
@@ -53,7 +55,8 @@ type Raft = openraft::Raft<Kinds, Metadata>;
 #[derive(Clone, Debug)]
 pub(crate) struct Search {
     pub(crate) said: Registration,
-    pub(crate) seeds: BTreeSet<SocketAddr>,
+    pub(crate) seeds: Seeds,
+    pub(crate) discovery: Discovery,
     pub(crate) founds: bool,
     /// The identity of the cluster, should this node found one.
     pub(crate) fresh: ClusterId,

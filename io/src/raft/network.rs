@@ -22,8 +22,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sprawl_core::wire;
 use sprawl_core::zoo::{Bug, planted};
+use tokio::time::Instant;
 
-use super::kinds::{Agreed, Entry, Kinds, LogId, Place, Snapshot, SnapshotMeta, Vote};
+use super::heartbeats::{HEARTBEAT_TIMEOUT, Heartbeats};
+use super::kinds::{Agreed, Entry, Kinds, LogId, Place, RPC_TIMEOUT, Snapshot, SnapshotMeta, Vote};
+use super::rivals::{Rivals, rank};
 use crate::peer::{CallError, Lane, Network, Peer};
 
 /// How many bytes of a snapshot go at once.
@@ -75,60 +78,67 @@ pub(super) enum Proposed {
 }
 
 /// The way to the other members.
-pub(super) struct Routes<N>(pub(super) N);
+pub(super) struct Routes<N> {
+    pub(super) network: N,
+    pub(super) rivals: Rivals,
+}
 
 /// The way to one of them.
 pub(super) struct Route<N> {
     network: N,
     target: u64,
     peer: Peer,
+    rivals: Rivals,
+    /// Set on the route that carries only heartbeats.
+    heartbeats: Option<Heartbeats>,
 }
 
 impl<N: Network> RaftNetworkFactory<Kinds> for Routes<N> {
     type Network = Route<N>;
 
     async fn new_client(&mut self, target: u64, place: &Place) -> Route<N> {
-        Route { network: self.0.clone(), target, peer: place.peer() }
+        let (network, rivals) = (self.network.clone(), self.rivals.clone());
+        Route { network, target, peer: place.peer(), rivals, heartbeats: None }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, place: &Place) -> Route<N> {
+        Route { heartbeats: Some(Heartbeats::default()), ..self.new_client(target, place).await }
     }
 }
 
 impl<N: Network> Route<N> {
-    async fn ask<T: DeserializeOwned>(
+    fn ask<T: DeserializeOwned>(
         &self,
         lane: Lane,
         ask: &Ask,
         wait: Duration,
         action: RPCTypes,
-    ) -> Result<T, RPCError<Kinds>> {
+    ) -> impl Future<Output = Result<T, RPCError<Kinds>>> + Send + use<T, N> {
         let request = Bytes::from(wire::encode(ask));
-        let told = self.network.call(self.peer, lane, request, wait).await;
-        let answer = told.map_err(|error| self.failed(&error, wait, action))?;
-        let broken = |why: String| RPCError::Network(NetworkError::from_string(why));
-        let told: Told<T> = wire::decode(&answer).map_err(|error| broken(error.to_string()))?;
-        told.map_err(broken)
+        let (network, peer, target) = (self.network.clone(), self.peer, self.target);
+        async move {
+            let told = network.call(peer, lane, request, wait).await;
+            let answer = told.map_err(|error| failed(&error, target, wait, action))?;
+            let broken = |why: String| RPCError::Network(NetworkError::from_string(why));
+            let told: Told<T> = wire::decode(&answer).map_err(|error| broken(error.to_string()))?;
+            told.map_err(broken)
+        }
     }
 
     /// Asks for a vote, or whether one would be granted.
-    async fn canvass(
-        &self,
-        vote: Vote,
-        ask: &Ask,
-        option: RPCOption,
-    ) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
-        match self.ask(Lane::Raft, ask, option.hard_ttl(), RPCTypes::Vote).await {
+    async fn canvass(&self, vote: Vote, ask: &Ask) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
+        match self.ask(Lane::Raft, ask, RPC_TIMEOUT, RPCTypes::Vote).await {
             Err(_) if planted(Bug::SilenceGrantsVote) => Ok(VoteResponse::new(vote, None, true)),
             answer => answer,
         }
     }
+}
 
-    /// What openraft does next depends on whether the peer may be there.
-    fn failed(&self, error: &CallError, timeout: Duration, action: RPCTypes) -> RPCError<Kinds> {
-        match error {
-            CallError::NotDelivered(_) => RPCError::Unreachable(Unreachable::new(error)),
-            CallError::Unknown(_) => {
-                RPCError::Timeout(Timeout { action, id: self.target, target: self.target, timeout })
-            }
-        }
+/// What openraft does next depends on whether the peer may be there.
+fn failed(error: &CallError, target: u64, timeout: Duration, action: RPCTypes) -> RPCError<Kinds> {
+    match error {
+        CallError::NotDelivered(_) => RPCError::Unreachable(Unreachable::new(error)),
+        CallError::Unknown(_) => RPCError::Timeout(Timeout { action, id: target, target, timeout }),
     }
 }
 
@@ -138,11 +148,19 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
     async fn append_entries(
         &mut self,
         mut request: AppendEntriesRequest<Kinds>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<Kinds>, RPCError<Kinds>> {
         let last = leave_out(&mut request.entries);
-        let (ask, wait) = (Ask::Append(request), option.hard_ttl());
-        match self.ask(Lane::Raft, &ask, wait, RPCTypes::AppendEntries).await {
+        let heartbeat = (request.vote, request.prev_log_id);
+        let wait = if self.heartbeats.is_some() { HEARTBEAT_TIMEOUT } else { RPC_TIMEOUT };
+        let call = self.ask(Lane::Raft, &Ask::Append(request), wait, RPCTypes::AppendEntries);
+        let response = match &mut self.heartbeats {
+            Some(heartbeats) => heartbeats.send(heartbeat, call).await.unwrap_or_else(|| {
+                Err(RPCError::Network(NetworkError::from_string("no response yet")))
+            }),
+            None => call.await,
+        };
+        match response {
             Ok(AppendEntriesResponse::Success) if last.is_some() => {
                 Ok(AppendEntriesResponse::PartialSuccess(last))
             }
@@ -154,18 +172,23 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
     async fn vote(
         &mut self,
         request: VoteRequest<Kinds>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
-        self.canvass(request.vote, &Ask::Vote(request), option).await
+        self.canvass(request.vote, &Ask::Vote(request)).await
     }
 
     /// A peer that is not reached grants nothing: openraft's own default would.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Kinds>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
-        self.canvass(request.vote, &Ask::PreVote(request), option).await
+        let (own, sent) = (rank(&request), Instant::now());
+        let response = self.canvass(request.vote, &Ask::PreVote(request)).await?;
+        if response.vote_granted && self.rivals.should_yield(own, sent, Instant::now()) {
+            return Err(RPCError::Network(NetworkError::from_string("a better candidate runs")));
+        }
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -186,10 +209,9 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Kinds>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<Kinds>, RPCError<Kinds>> {
-        let (ask, wait) = (Ask::Lead(request), option.hard_ttl());
-        self.ask(Lane::Raft, &ask, wait, RPCTypes::TransferLeader).await
+        self.ask(Lane::Raft, &Ask::Lead(request), RPC_TIMEOUT, RPCTypes::TransferLeader).await
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use openraft_rt::{AsyncRuntime, OptionalSend};
 
 use super::channels::{Guarded, Once, Queue};
+use super::kinds::RPC_TIMEOUT;
 use super::watch::FifoWatch;
 use crate::alarm::Alarm;
 
@@ -72,8 +73,10 @@ impl AsyncRuntime for Runtime {
         Alarm::at(moment(deadline))
     }
 
+    /// Openraft wraps its RPCs in this, with the heartbeat interval or the shortest election
+    /// timeout as the span, and has no setting for it. Both are shorter than a slow round trip.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(span: Duration, future: F) -> Timeout<F> {
-        Timeout { future, sleep: Self::sleep(span) }
+        Timeout { future, sleep: Self::sleep(span.max(RPC_TIMEOUT)) }
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

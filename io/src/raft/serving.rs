@@ -3,12 +3,14 @@
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
 use sprawl_core::wire;
+use tokio::time::Instant;
 
 use super::Raft;
 use super::kinds::{Kinds, Snapshot, Vote};
 use super::network::{Arriving, Ask, Piece, Told, told};
 use super::observed::Observed;
 use super::proposals::propose;
+use super::rivals::{Rivals, rank};
 use crate::peer::{Answerer, Incoming};
 
 /// What a piece of a snapshot is answered: this, or nothing where more are to come.
@@ -19,11 +21,12 @@ pub(super) struct Serving {
     raft: Raft,
     observed: Observed,
     arriving: Arriving,
+    rivals: Rivals,
 }
 
 impl Serving {
-    pub(super) fn new(raft: Raft, observed: Observed) -> Self {
-        Self { raft, observed, arriving: Arriving::default() }
+    pub(super) fn new(raft: Raft, observed: Observed, rivals: Rivals) -> Self {
+        Self { raft, observed, arriving: Arriving::default(), rivals }
     }
 
     /// Answers a request, when openraft has. Gives the vote of a leader that was heard by it.
@@ -32,6 +35,9 @@ impl Serving {
             tracing::debug!("a member asks what nobody understands");
             return None;
         };
+        if let Ask::PreVote(request) = &ask {
+            self.rivals.on_pre_vote(rank(request), Instant::now());
+        }
         let heard = if let Ask::Append(request) = &ask { Some(request.vote) } else { None };
         let (raft, observed) = (self.raft.clone(), self.observed.clone());
         tokio::spawn(async move {

@@ -78,7 +78,7 @@ pub(super) fn begin<C: Clock, T: Trace<Gossip>, S: Sockets>(
     seed: GossipSeed,
     (clock, trace, network): (C, T, Peers<S>),
     inbound: &mut Inbound,
-    load: Gauges,
+    (load, contacts): (Gauges, Follower<Vec<SocketAddr>>),
     stop: &Signal<Option<Ended>>,
     known: bool,
 ) -> std::io::Result<(Gossiping, oneshot::Receiver<()>)> {
@@ -98,6 +98,7 @@ pub(super) fn begin<C: Clock, T: Trace<Gossip>, S: Sockets>(
         datagrams: inbound.datagrams(),
         asked: inbound.lane(Lane::Gossip),
         me: network.identity(),
+        contacts,
         retired: retired.follow(),
         leaves: leaves.follow(),
         load,

@@ -8,4 +8,5 @@ mod full;
 mod node;
 mod objects;
 mod peer;
+mod seed_names;
 mod trims;

@@ -43,7 +43,8 @@ pub(super) enum Level {
 /// Something that is not as it should be.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Finding {
-    /// What it is about: `cluster`, `clock`, `disk`, `load`, `partitions`, `shards` or `node`.
+    /// What it is about: `archive`, `cluster`, `clock`, `disk`, `load`, `partitions`, `seeds`,
+    /// `shards`, `storage` or `node`.
     subject: &'static str,
     /// How bad it is.
     status: Level,
@@ -94,6 +95,8 @@ pub(super) async fn health(State(face): State<Face>, _: NoQuery) -> Response {
             Ok(shards) => {
                 let mut all = findings(&face, &view, &shards);
                 all.extend(of_cluster(&face, &view).await);
+                all.extend(of_seeds(&face));
+                all.extend(of_object_store(&face).await);
                 all
             }
             Err(_) => vec![hanging()],
@@ -270,6 +273,24 @@ fn of_archive(face: &Face, shards: &[ShardStatus]) -> Option<Finding> {
     Some(Finding { subject: "archive", status: Level::Warning, detail })
 }
 
+/// Reports an object store that does not work, even if nothing waits to be archived.
+async fn of_object_store(face: &Face) -> Option<Finding> {
+    let problem = face.0.node.archive()?.problem().await?;
+    let detail = format!("the object store is not usable, so messages stay on the disk: {problem}");
+    Some(Finding { subject: "archive", status: Level::Warning, detail })
+}
+
+/// Reports seeds that belong to another cluster.
+fn of_seeds(face: &Face) -> Option<Finding> {
+    let seeds: Vec<String> = face.0.node.foreign_seeds().iter().map(ToString::to_string).collect();
+    let detail = format!(
+        "these seeds belong to another cluster: {}; correct --seeds or --cluster-key, or if this \
+         node is in the wrong cluster, start it with an empty data directory",
+        seeds.join(", ")
+    );
+    (!seeds.is_empty()).then_some(Finding { subject: "seeds", status: Level::Warning, detail })
+}
+
 /// What readers did not get of the object store.
 fn of_objects(face: &Face) -> Option<Finding> {
     let misses = face.0.node.archive()?.misses();
@@ -319,7 +340,8 @@ async fn of_cluster(face: &Face, view: &View) -> Vec<Finding> {
         && let Some(off) = status.clock_off
     {
         let detail = format!(
-            "this node's clock differs by {:.1} s from cluster time: set it right",
+            "this node's clock differs by {:.1} s from cluster time: set it right; if it is \
+             right, stop all nodes and then start them",
             off.as_secs_f64()
         );
         find("clock", Level::Warning, detail);

@@ -325,7 +325,7 @@ impl Given {
             in_memory: self.in_memory()?,
             disk_max_bytes,
             memory_max_bytes: memory_max_bytes
-                .map_or(ShardOptions::default().cache_bytes, |bytes| bytes as usize),
+                .map_or_else(crate::host::default_cache_bytes, |bytes| bytes as usize),
             memory_max_age: self.take(Key::MemoryToDiskAge, archive::age)?,
             copy_rate: self
                 .take(Key::CopyRate, rate)?

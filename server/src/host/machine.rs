@@ -1,11 +1,14 @@
 //! The host's figures, as sysinfo reads them.
 
 use std::fs;
+use std::num::NonZero;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use sysinfo::{Disks, Networks, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
+use sprawl_core::broker::ShardOptions;
+use sprawl_io::cgroup;
+use sysinfo::{Networks, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use super::{Host, Reading};
 
@@ -13,6 +16,12 @@ use super::{Host, Reading};
 const FOLDERS_DEEP_MAX: usize = 4;
 /// A block of `st_blocks`, in bytes, on every file system.
 const BLOCK_BYTES: u64 = 512;
+
+/// The default of `--memory-max-size`, within the memory limit of the control group.
+#[must_use]
+pub fn default_cache_bytes() -> usize {
+    cgroup::scaled(ShardOptions::default().cache_bytes)
+}
 
 /// The machine that this process runs on.
 #[derive(Debug)]
@@ -44,24 +53,22 @@ impl Host for Machine {
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), true, what);
         let process = system.process(me);
         let networks = Networks::new_with_refreshed_list();
-        let disks = Disks::new_with_refreshed_list();
-        // The longest mount point that leads to the directory is the one that holds it.
-        let disk = disks
-            .iter()
-            .filter(|disk| self.data.starts_with(disk.mount_point()))
-            .max_by_key(|disk| disk.mount_point().as_os_str().len());
+        let (disk_total_bytes, disk_available_bytes) = rustix::fs::statvfs(&self.data)
+            .map_or((0, 0), |disk| (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize));
+        let cgroup = cgroup::memory().filter(|memory| memory.limit < system.total_memory());
+        let processors = std::thread::available_parallelism();
         Reading {
             cpu_percent: f64::from(system.global_cpu_usage()),
-            cpu_count: system.cpus().len() as u64,
+            cpu_count: processors.map_or(system.cpus().len(), NonZero::get) as u64,
             load_one_minute: System::load_average().one,
-            memory_total_bytes: system.total_memory(),
-            memory_used_bytes: system.used_memory(),
+            memory_total_bytes: cgroup.map_or(system.total_memory(), |memory| memory.limit),
+            memory_used_bytes: cgroup.map_or(system.used_memory(), |memory| memory.used),
             process_resident_bytes: process.map_or(0, sysinfo::Process::memory),
             process_cpu_percent: process.map_or(0.0, |process| f64::from(process.cpu_usage())),
             network_received_bytes: networks.values().map(|n| n.total_received()).sum(),
             network_sent_bytes: networks.values().map(|n| n.total_transmitted()).sum(),
-            disk_total_bytes: disk.map_or(0, sysinfo::Disk::total_space),
-            disk_available_bytes: disk.map_or(0, sysinfo::Disk::available_space),
+            disk_total_bytes,
+            disk_available_bytes,
             data_bytes: size_of(&self.data, FOLDERS_DEEP_MAX),
             data_bytes_max: self.data_bytes_max,
         }
@@ -87,6 +94,14 @@ fn size_of(folder: &Path, deep: usize) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn disk_figures_describe_a_virtual_file_system() {
+        // Like tmpfs and NFS, procfs is in no list of disks. Unlike `/`, it has no blocks.
+        assert_eq!(Machine::new(Path::new("/proc/sys/vm"), None).read().disk_total_bytes, 0);
+        assert!(Machine::new(Path::new("/dev/shm"), None).read().disk_total_bytes > 0);
+    }
 
     #[test]
     fn the_figures_are_real() -> std::io::Result<()> {

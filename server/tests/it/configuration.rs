@@ -151,8 +151,6 @@ fn what_cannot_be_served_stops_the_start_in_one_line() {
     assert!(refuses(&["-storageType=tape"], &[]).contains("disk, memory, folder or s3"));
     assert!(refuses(&["-storageType=memory", "--seeds=a:1"], &[]).contains("is alone"));
     assert!(refuses(&["--seeds=a"], &[]).contains("'a' is no seed"));
-    let said = refuses(&["--seeds=nowhere.invalid:1"], &[]);
-    assert!(said.contains("cannot find the address of 'nowhere.invalid'"), "{said}");
     assert!(refuses(&["--colour=red"], &[]).contains("--colour"));
     assert!(refuses(&[], &[("SPRAWL_HTTP_PORT", "x")]).contains("SPRAWL_HTTP_PORT: 'x'"));
 }

@@ -1,6 +1,7 @@
 //! The real binaries, from outside: processes, sockets, signals, a disk.
 #![cfg(not(madsim))]
 
+mod addresses;
 mod bad_input;
 mod browsers;
 mod cluster;
@@ -28,7 +29,9 @@ mod process;
 mod recover;
 mod restart;
 mod s3;
+mod s3_environment;
 mod shutdown;
+mod slow_network;
 mod sprawlctl;
 mod sprawlctl_bench;
 mod sprawlctl_test;

@@ -326,7 +326,10 @@ impl Replica {
             self.next.1 = self.state.end;
         }
         let offset = self.log_end();
-        let timing = Timing::of(terms, topic_ttl, self.next.2.max(now));
+        // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T5).
+        let is_ahead = crate::cluster::time::is_far_ahead(self.next.2, now);
+        let timing =
+            Timing::of(terms, topic_ttl, if is_ahead { now } else { self.next.2.max(now) });
         let sequence = draft.envelope.sequence.clone();
         sequence.iter().for_each(|sequence| self.numbered.insert(sequence, offset));
         let what = What::Message(id, timing, sequence);

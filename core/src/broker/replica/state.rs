@@ -125,6 +125,8 @@ impl State {
             self.epoch = step.epoch;
             self.epochs.push(step.epoch, step.index);
         }
+        // Entry times repeat while they are ahead of cluster time, and then make nothing due.
+        let has_advanced = step.time > self.time;
         self.time = step.time;
         let mut chain = Digest::default();
         // The chain is stored and compared between nodes, so it does not go through `Hash`.
@@ -147,6 +149,7 @@ impl State {
         }
         while let Some(&(due, offset)) = self.delayed.first()
             && due <= step.time
+            && has_advanced
         {
             self.delayed.pop_first();
             self.lately.push_back((due, offset));
@@ -169,7 +172,7 @@ impl State {
     }
 
     fn schedule(&mut self, offset: Offset, timing: &Timing) {
-        if timing.due > self.time {
+        if timing.due != WallTime(0) && timing.due != self.time {
             self.delayed.insert((timing.due, offset));
         }
         if timing.priority != Priority::NORMAL {

@@ -88,10 +88,13 @@ impl Exchanges {
         }
     }
 
-    /// More addresses where the cluster may be; beyond [`CONTACTS_MAX`] they are left out.
+    /// More addresses where the cluster may be; beyond [`CONTACTS_MAX`] they replace the oldest.
     pub(super) fn add_contacts(&mut self, addresses: &[SocketAddr]) {
         for address in addresses {
-            if self.contacts.len() < CONTACTS_MAX && !self.contacts.contains(address) {
+            if !self.contacts.contains(address) {
+                if self.contacts.len() == CONTACTS_MAX {
+                    self.contacts.remove(0);
+                }
                 self.contacts.push(*address);
             }
         }

@@ -16,6 +16,7 @@ mod member;
 mod members;
 mod news;
 mod probe;
+mod round_trips;
 mod seal;
 mod spread;
 mod suspicion;

@@ -12,6 +12,7 @@ use super::Gossip;
 use super::datagram::{Asking, Head, Word};
 use super::exchange::Purpose;
 use super::news::News;
+use super::round_trips::RoundTrips;
 use super::table::MEMBERS_MAX;
 use crate::ids::DiskId;
 use crate::machine::{Broken, GossipEffect, Time};
@@ -61,13 +62,15 @@ pub(super) struct Probing {
     health: u32,
     /// Ascending by number and by time.
     relays: VecDeque<Relay>,
+    round_trips: RoundTrips,
 }
 
 impl Probing {
     /// Begins at some moment; questions are numbered from there on.
     pub(super) fn new(next_at: Time, number: u64) -> Self {
         let (order, relays) = (Vec::new(), VecDeque::new());
-        Self { order, at: 0, next_at, current: None, number: number + PLEA, health: 0, relays }
+        let (number, round_trips) = (number + PLEA, RoundTrips::default());
+        Self { order, at: 0, next_at, current: None, number, health: 0, relays, round_trips }
     }
 
     /// When something is to be done; no probe begins where there is nobody.
@@ -173,8 +176,10 @@ impl Gossip {
         let Some(target) = self.next_target() else { return };
         let (now, pace) = (self.now.since_start, 1 + self.probing.health);
         let number = self.probing.next_number();
-        let indirect_at = now + self.thresholds.direct_timeout * pace;
-        let ends_at = indirect_at + self.thresholds.indirect_timeout * pace;
+        let round_trip = self.probing.round_trips.to(target);
+        let indirect_at = now + (self.thresholds.direct_timeout * pace).max(round_trip * 3 / 2);
+        let ends_at = indirect_at + (self.thresholds.indirect_timeout * pace).max(round_trip * 2);
+        self.probing.round_trips.on_probe(number, target, now);
         self.probing.current = Some(Probe {
             number,
             target,
@@ -253,6 +258,8 @@ impl Gossip {
         head: &Head,
         effects: &mut Vec<GossipEffect>,
     ) -> bool {
+        let (now, timeout) = (self.now.since_start, self.thresholds.direct_timeout);
+        self.probing.round_trips.on_ack(number, head.from, now, timeout);
         if self.probing.current.as_ref().is_some_and(|probe| probe.number == number) {
             let probe = self.probing.current.take().expect("it is under way");
             self.probing.well();

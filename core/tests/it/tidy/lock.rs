@@ -21,7 +21,7 @@ const AT_BUILD: [(&str, &str); 1] =
     [("chrono-tz-build", "makes tables for openraft's display-more")];
 
 /// Packages that are not compiled for simulation: io/Cargo.toml has them under `cfg(not(madsim))`.
-const REAL: [&str; 2] = ["aws-sdk-s3", "aws-smithy-http-client"];
+const REAL: [&str; 3] = ["aws-sdk-s3", "aws-smithy-http-client", "rustls"];
 
 /// The packages of a lock file, by name and version, each with those that it needs.
 fn graph(lock: &str) -> BTreeMap<(String, String), Vec<String>> {

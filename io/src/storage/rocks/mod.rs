@@ -90,7 +90,8 @@ impl RocksStorage {
         let disk = space::of_disk(path.parent().unwrap_or(path));
         let disk = disk.map_err(|error| OpenError::Failed(error.to_string()))?;
         let disk_max_bytes = options.disk_max_bytes;
-        let sizes = Sizes::of(disk_max_bytes.map_or(disk.capacity, |max| max.min(disk.capacity)));
+        let capacity = disk_max_bytes.map_or(disk.capacity, |max| max.min(disk.capacity));
+        let sizes = Sizes::within_memory_limit(capacity);
         let (db, note) = opening::open(path, sizes)?;
         let (partitions, freed, starts) = Default::default();
         let mut open = Open { db, note, partitions, freed, starts };

@@ -62,6 +62,12 @@ impl Sizes {
         Self { log_buffer, other_buffer }
     }
 
+    /// The sizes for a disk of `capacity` bytes, within the memory limit of the control group.
+    pub(super) fn within_memory_limit(capacity: u64) -> Self {
+        let log_buffer_max = crate::cgroup::scaled(LOG_BUFFER_BYTES_MAX as usize) as u64;
+        Self::of(capacity.min(log_buffer_max * LOG_BUFFER_SHARE))
+    }
+
     /// What all buffers together take on the disk when they are flushed: so much is left free by
     /// those who write, so that what was taken on can always be put down.
     pub(super) fn reserve(self) -> u64 {

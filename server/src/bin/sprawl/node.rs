@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,11 +15,13 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::folder::Folder;
 use sprawl_io::archive::objects::Objects;
-use sprawl_io::archive::s3::S3;
+use sprawl_io::archive::s3::{CaBundle, S3};
+use sprawl_io::cgroup;
 use sprawl_io::data_dir::{DataDir, Name};
 use sprawl_io::handle::{Ended, NodeHandle};
 use sprawl_io::peer::tcp::TcpSockets;
 use sprawl_io::peer::{ClusterKey, Sockets as _};
+use sprawl_io::seeds::{Resolver, SeedName, SystemResolver};
 use sprawl_io::start::{Cluster, Options, start_here};
 use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::VERSION;
@@ -35,6 +37,8 @@ const ACCEPT_QUEUE_MAX: u32 = 1_024;
 /// For how long a starting node has clients wait for what it is about to serve. A node that waits
 /// for others says so, instead.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
+/// The pause between attempts to resolve the advertised name.
+const RESOLVE_RETRY: Duration = Duration::from_secs(1);
 /// How many threads read disks at most.
 const READERS_MAX: usize = 32;
 /// The descriptor limit to ask for where an unlimited one is rejected, as on macOS.
@@ -108,7 +112,12 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
     let data = data_dir(&config);
     let memory = config.in_memory.then(|| Memory::take(&data)).transpose()?;
     let http = doors.api.local_addr().context("the listener has no address")?;
-    let cluster = cluster(&config, http).await?;
+    let address = tokio::select! {
+        biased;
+        address = advertised_address(&config, &SystemResolver) => address,
+        () = told.stop() => return Ok(()),
+    };
+    let cluster = cluster(&config, address, http)?;
     let node = start_node(&config, &data, sockets, cluster).await?;
     // Whoever connects meanwhile waits in the listener's queue instead of being refused.
     node.settled(SETTLE_MAX).await;
@@ -192,7 +201,14 @@ fn limits(config: &Config) -> Limits {
     let descriptors = rustix::process::getrlimit(Resource::Nofile).current;
     let half = descriptors.map_or(usize::MAX, |descriptors| descriptors as usize / 2);
     let connections_max = default.connections_max.min(half).max(1);
-    Limits { body_bytes_max: config.body_max_bytes, connections_max, ..default }
+    let bodies_bytes_max = within_memory_limit(default.bodies_bytes_max, config);
+    Limits { body_bytes_max: config.body_max_bytes, bodies_bytes_max, connections_max, ..default }
+}
+
+/// Scales a budget for requests down to the memory limit of the control group. One client gets half
+/// of such a budget, so it keeps room for the largest body twice over, with a margin.
+fn within_memory_limit(default_bytes: usize, config: &Config) -> usize {
+    cgroup::scaled(default_bytes).max(3 * config.body_max_bytes).min(default_bytes)
 }
 
 /// Takes the port for other nodes; a free one where 0 is configured.
@@ -209,14 +225,12 @@ async fn bind(config: &mut Config) -> anyhow::Result<TcpSockets> {
 }
 
 /// How the node is reached, and finds its cluster.
-async fn cluster(config: &Config, http: SocketAddr) -> anyhow::Result<Cluster> {
-    let (host, port) = &config.advertise;
-    let address = resolve(host, *port).await?;
-    let (mut seeds, mut lost_seeds) = (BTreeSet::new(), Vec::new());
-    for (host, port) in &config.seeds {
-        match resolve(host, *port).await {
-            Ok(seed) => drop(seeds.insert(seed)),
-            Err(error) => lost_seeds.push(format!("{host}:{port} ({error:#})")),
+fn cluster(config: &Config, address: SocketAddr, http: SocketAddr) -> anyhow::Result<Cluster> {
+    let (mut seeds, mut seed_names) = (BTreeSet::new(), Vec::new());
+    for (host, port) in config.seeds.iter().cloned() {
+        match host.parse::<IpAddr>() {
+            Ok(ip) => drop(seeds.insert(SocketAddr::new(ip, port))),
+            Err(_) => seed_names.push(SeedName { host, port, resolver: Arc::new(SystemResolver) }),
         }
     }
     anyhow::ensure!(
@@ -232,7 +246,7 @@ async fn cluster(config: &Config, http: SocketAddr) -> anyhow::Result<Cluster> {
     let reached_at = if http.ip().is_unspecified() { address.ip() } else { http.ip() };
     Ok(Cluster {
         seeds,
-        lost_seeds,
+        seed_names,
         founds: config.founds,
         zone: config.zone.clone(),
         capacity: config.capacity,
@@ -251,11 +265,26 @@ fn cluster_key(config: &Config) -> anyhow::Result<Option<ClusterKey>> {
     Ok(config.cluster_key.as_ref().and_then(|key| ClusterKey::new(key.0.as_bytes())))
 }
 
-/// The address behind a name; of several, the first.
-async fn resolve(host: &str, port: u16) -> anyhow::Result<SocketAddr> {
-    let found = tokio::net::lookup_host((host, port)).await;
-    let found = found.with_context(|| format!("cannot find the address of '{host}'"))?.next();
-    found.with_context(|| format!("'{host}' has no address"))
+/// Resolves the advertised name, and waits until it has an address. Of several addresses it prefers
+/// the one that the node listens on, then one of the same family.
+async fn advertised_address(config: &Config, resolver: &dyn Resolver) -> SocketAddr {
+    let ((host, port), bind) = (&config.advertise, config.bind);
+    let rank = |one: &SocketAddr| (one.ip() != bind.ip(), one.is_ipv4() != bind.is_ipv4());
+    let mut logged = None;
+    loop {
+        let why = match resolver.resolve(host, *port).await {
+            Ok(found) => match found.into_iter().min_by_key(rank) {
+                Some(address) => return address,
+                None => "no addresses".to_owned(),
+            },
+            Err(error) => error.to_string(),
+        };
+        if logged.as_ref() != Some(&why) {
+            tracing::warn!(host, why, "waiting: the name in --advertise-addr does not resolve");
+            logged = Some(why);
+        }
+        tokio::time::sleep(RESOLVE_RETRY).await;
+    }
 }
 
 fn advertised(config: &Config) -> String {
@@ -318,6 +347,7 @@ async fn start_node(
         Some(name) => Name::Given(name.clone()),
         None => Name::Default(advertised(config)),
     };
+    let default = ShardOptions::default();
     let options = Options {
         name,
         cluster,
@@ -326,7 +356,9 @@ async fn start_node(
             cache_bytes: config.memory_max_bytes,
             cache_age: config.memory_max_age,
             older_rate: config.copy_rate,
-            ..Default::default()
+            in_flight_bytes: cgroup::scaled(default.in_flight_bytes),
+            waiting_bytes: within_memory_limit(default.waiting_bytes, config),
+            ..default
         },
         archive: match &config.archive {
             Some(wanted) => Some(archive(wanted).await?),
@@ -346,7 +378,9 @@ async fn archive(archive: &config::Archive) -> anyhow::Result<Archive> {
             let folder = Folder::open(path);
             Arc::new(folder.with_context(|| format!("the folder {}", path.display()))?)
         }
-        Place::S3(options) => Arc::new(S3::open(options.clone()).await),
+        Place::S3(options) => {
+            Arc::new(S3::open_with(options.clone(), &CaBundle::from_env()?).await)
+        }
     };
     Ok(Archive { objects, options: archive.options })
 }
@@ -390,5 +424,39 @@ impl Told {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use sprawl_io::seeds::Lookup;
+
+    use super::*;
+
+    /// Fails once, and then returns an IPv6 and an IPv4 address.
+    #[derive(Debug, Default)]
+    struct LateResolver(AtomicBool);
+
+    impl Resolver for LateResolver {
+        fn resolve<'a>(&'a self, _: &'a str, port: u16) -> Lookup<'a> {
+            let found: Vec<SocketAddr> =
+                vec![([0, 0, 0, 0, 0, 0, 0, 1_u16], port).into(), ([10, 0, 0, 1], port).into()];
+            let is_published = self.0.swap(true, Ordering::Relaxed);
+            Box::pin(async move {
+                is_published.then_some(found).ok_or_else(|| io::Error::other("no such name"))
+            })
+        }
+    }
+
+    #[tokio::test]
+    async fn advertised_name_is_awaited_and_matches_the_bound_family() {
+        let flags = ["--bind-addr=0.0.0.0", "--advertise-addr=pod"].map(str::to_owned);
+        let Ok(Asked::Start(config)) = config::read(flags.into(), &|_| None) else {
+            panic!("the flags are valid");
+        };
+        let address = advertised_address(&config, &LateResolver::default()).await;
+        assert_eq!(address.to_string(), "10.0.0.1:7946");
     }
 }

@@ -13,6 +13,10 @@ use crate::output::{self, Format};
 /// The endpoint that shows the whole cluster.
 const CLUSTER: &str = "/cluster/status";
 
+/// Subjects whose findings fail the diagnosis. `/health` only warns of them, because the node still
+/// serves clients and must stay behind its load balancer.
+const ALWAYS_WRONG: [&str; 2] = ["archive", "seeds"];
+
 /// What is checked: the endpoint, and what to do when it does not answer as it should.
 const CHECKS: [(&str, &str); 12] = [
     ("/health/live", "the process runs but the node has ended: look at its log, start it again"),
@@ -110,15 +114,17 @@ fn judge(node: &str, path: &str, advice: &str, asked: Result<Answer, Failure>) -
     };
     let mut all = Vec::new();
     for found in answer.body["findings"].as_array().into_iter().flatten() {
-        let level = if found["status"] == "critical" { "critical" } else { "warning" };
         let subject = output::plain(&found["subject"]);
+        let is_wrong = found["status"] == "critical" || ALWAYS_WRONG.contains(&subject.as_str());
+        let level = if is_wrong { "critical" } else { "warning" };
         let detail = output::plain(&found["detail"]);
         all.push(finding(level, format!("{subject}: {detail}"), ""));
     }
-    if answer.status.is_success() {
-        all.insert(0, finding("ok", String::new(), ""));
-    } else if all.is_empty() {
-        all.push(finding("critical", answer.detail(), advice));
+    if all.is_empty() {
+        all.push(match answer.status.is_success() {
+            true => finding("ok", String::new(), ""),
+            false => finding("critical", answer.detail(), advice),
+        });
     }
     all
 }

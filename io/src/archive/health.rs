@@ -1,0 +1,95 @@
+//! Checks on demand that the object store works, also while there is nothing to archive.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::Archivist;
+use super::objects::ObjectError;
+use crate::signal::Signal;
+
+/// The time for which a probe's result is reused. It limits the requests that monitors cause.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The timeout of a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest wait for a probe when the previous one has failed, so that health checks stay fast
+/// during an outage.
+const OUTAGE_WAIT: Duration = Duration::from_millis(250);
+/// The time for which a failed upload is reported. Uploads are retried at least every minute.
+const UPLOAD_FAILURE_AGE_MAX: Duration = Duration::from_secs(120);
+
+/// The latest results of probes and uploads.
+#[derive(Debug)]
+pub(super) struct StoreHealth {
+    is_probing: Signal<bool>,
+    results: Mutex<Results>,
+}
+
+#[derive(Debug, Default)]
+struct Results {
+    probed_at: Option<Instant>,
+    probe_failure: Option<String>,
+    upload_failure: Option<(Instant, String)>,
+}
+
+impl StoreHealth {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self { is_probing: Signal::new(false), results: Mutex::default() })
+    }
+
+    /// Records the result of an upload. Probes only read, and so miss a lack of write access.
+    pub(super) fn on_upload(&self, result: &Result<(), ObjectError>) {
+        let failure = result.as_ref().err().map(|error| format!("an upload failed: {error}"));
+        self.results().upload_failure = failure.map(|why| (Instant::now(), why));
+    }
+
+    fn results(&self) -> MutexGuard<'_, Results> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Archivist {
+    /// Returns the reason why the object store cannot be used, if there is one. Takes at most
+    /// three seconds.
+    pub async fn problem(&self) -> Option<String> {
+        let health = &self.health;
+        let (is_due, has_failed) = {
+            let results = health.results();
+            let is_due = results.probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL);
+            (is_due, results.probe_failure.is_some())
+        };
+        if is_due && health.is_probing.set(true) {
+            // A task of its own, so that the probe ends even if the caller goes away.
+            tokio::spawn(self.clone().probe());
+        }
+        let mut is_probing = health.is_probing.follow();
+        let finished = is_probing.until(|is_probing| !is_probing);
+        if has_failed {
+            // After the timeout the previous failure is reported.
+            let _ = timeout(OUTAGE_WAIT, finished).await;
+        } else {
+            finished.await;
+        }
+        let results = health.results();
+        let upload = results.upload_failure.clone();
+        let upload = upload.filter(|(at, _)| at.elapsed() < UPLOAD_FAILURE_AGE_MAX);
+        results.probe_failure.clone().or(upload.map(|(_, why)| why))
+    }
+
+    async fn probe(self) {
+        let view = self.view();
+        let read = async {
+            match view.cluster.filter(|_| view.store.is_some()) {
+                Some(cluster) => self.still_belongs(cluster).await,
+                // No marker exists yet. A missing object still shows that the store answers.
+                None => self.has("health-probe").await.map(drop),
+            }
+        };
+        let result = timeout(PROBE_TIMEOUT, read).await;
+        let result = result.unwrap_or_else(|_| Err(format!("no answer within {PROBE_TIMEOUT:?}")));
+        let mut results = self.health.results();
+        (results.probed_at, results.probe_failure) = (Some(Instant::now()), result.err());
+        self.health.is_probing.set(false);
+    }
+}

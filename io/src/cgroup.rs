@@ -1,0 +1,152 @@
+//! The memory limit of this process's control group (cgroup v1 or v2), and sizes derived from it.
+//!
+//! CPU quotas need no code here: `std::thread::available_parallelism` honours them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The memory limit from which all buffers have their full default sizes.
+const FULL_SIZE_LIMIT: u64 = 2 << 30;
+/// Cgroup v1 reports "no limit" as a number above this.
+const UNLIMITED: u64 = 1 << 60;
+
+/// A control group's memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CgroupMemory {
+    /// The limit in bytes.
+    pub limit: u64,
+    /// Bytes in use, without the page cache that the kernel can reclaim at once.
+    pub used: u64,
+}
+
+/// The names that differ between the cgroup versions.
+struct Version {
+    filesystem: &'static str,
+    /// Empty in v2, which has one hierarchy for all controllers.
+    controller: &'static str,
+    limits: &'static [&'static str],
+    usage: &'static str,
+    reclaimable: &'static str,
+}
+
+const VERSIONS: [Version; 2] = [
+    Version {
+        filesystem: "cgroup",
+        controller: "memory",
+        limits: &["memory.limit_in_bytes"],
+        usage: "memory.usage_in_bytes",
+        reclaimable: "total_inactive_file ",
+    },
+    Version {
+        filesystem: "cgroup2",
+        controller: "",
+        limits: &["memory.max", "memory.high"],
+        usage: "memory.current",
+        reclaimable: "inactive_file ",
+    },
+];
+
+/// The tightest memory limit of this process's group and its ancestors, if there is one.
+#[must_use]
+pub fn memory() -> Option<CgroupMemory> {
+    memory_under(Path::new("/"))
+}
+
+/// Scales a default buffer size down in proportion to a memory limit below 2 GiB.
+#[must_use]
+pub fn scaled(default_bytes: usize) -> usize {
+    scale(default_bytes, memory().map(|memory| memory.limit))
+}
+
+fn scale(bytes: usize, limit: Option<u64>) -> usize {
+    let limit = limit.map_or(FULL_SIZE_LIMIT, |limit| limit.min(FULL_SIZE_LIMIT));
+    (bytes as u128 * u128::from(limit) / u128::from(FULL_SIZE_LIMIT)) as usize
+}
+
+fn memory_under(root: &Path) -> Option<CgroupMemory> {
+    let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
+    let mounts = fs::read_to_string(root.join("proc/self/mountinfo")).ok()?;
+    VERSIONS.iter().find_map(|version| {
+        let (mount, group) = version.locate(&groups, &mounts)?;
+        let mount = root.join(mount.trim_start_matches('/'));
+        let limited = group.ancestors().filter_map(|group| version.read(&mount.join(group)));
+        limited.min_by_key(|memory| memory.limit)
+    })
+}
+
+impl Version {
+    /// Returns the hierarchy's mount point, and the process's group relative to it.
+    fn locate<'a>(&self, groups: &str, mounts: &'a str) -> Option<(&'a str, PathBuf)> {
+        let has_controller = |list: &str| list.split(',').any(|one| one == self.controller);
+        let group = groups.lines().find_map(|line| {
+            let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+            has_controller(controllers).then_some(Path::new(group))
+        })?;
+        mounts.lines().find_map(|line| {
+            let (mount, source) = line.split_once(" - ")?;
+            let (mut mount, mut source) = (mount.split(' ').skip(3), source.split(' '));
+            let (mounted_group, mount_point) = (mount.next()?, mount.next()?);
+            let is_match = source.next()? == self.filesystem
+                && (self.controller.is_empty() || has_controller(source.nth(1)?));
+            // A container may have only its own part of the hierarchy mounted.
+            let relative = group.strip_prefix(mounted_group).ok().filter(|_| is_match)?;
+            Some((mount_point, relative.to_owned()))
+        })
+    }
+
+    fn read(&self, group: &Path) -> Option<CgroupMemory> {
+        let text = |name: &str| fs::read_to_string(group.join(name)).ok();
+        let number = |name: &str| text(name)?.trim().parse::<u64>().ok();
+        let limit = self.limits.iter().filter_map(|name| number(name)).min()?;
+        let stat = text("memory.stat").unwrap_or_default();
+        let reclaimable = stat.lines().find_map(|line| line.strip_prefix(self.reclaimable));
+        let reclaimable = reclaimable.and_then(|bytes| bytes.parse().ok()).unwrap_or(0);
+        let used = number(self.usage).unwrap_or(0).saturating_sub(reclaimable);
+        (limit < UNLIMITED).then_some(CgroupMemory { limit, used })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<(u64, u64)> {
+        let root = tempfile::tempdir().expect("a folder");
+        let own = [("proc/self/cgroup", groups), ("proc/self/mountinfo", mounts)];
+        for (name, content) in own.iter().chain(files) {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+            fs::write(path, content).expect("a file");
+        }
+        memory_under(root.path()).map(|memory| (memory.limit, memory.used))
+    }
+
+    #[test]
+    fn v2_limit_of_an_ancestor_applies() {
+        let mounts = "30 25 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw\n";
+        let files = [
+            ("cg/pod/app/memory.max", "max\n"),
+            ("cg/pod/memory.max", "5000\n"),
+            ("cg/pod/memory.current", "900\n"),
+            ("cg/pod/memory.stat", "active_file 7\ninactive_file 200\n"),
+        ];
+        assert_eq!(read("0::/pod/app\n", mounts, &files), Some((5_000, 700)));
+        assert_eq!(read("0::/pod/app\n", mounts, &files[..1]), None);
+    }
+
+    #[test]
+    fn v1_limit_is_found_in_a_container() {
+        let groups = "4:memory:/docker/a\n1:cpu,cpuacct:/docker/a\n0::/\n";
+        let mounts = "37 36 0:33 /docker/a /cg/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+                      40 36 0:36 /docker/a /cg/memory rw - cgroup cgroup rw,memory\n";
+        let limit = |bytes| read(groups, mounts, &[("cg/memory/memory.limit_in_bytes", bytes)]);
+        assert_eq!(limit("4096\n"), Some((4_096, 0)));
+        assert_eq!(limit("9223372036854771712\n"), None);
+    }
+
+    #[test]
+    fn sizes_shrink_only_below_two_gibibytes() {
+        let limits = [None, Some(8 << 30), Some(256 << 20)];
+        assert_eq!(limits.map(|limit| scale(64 << 20, limit)), [64 << 20, 64 << 20, 8 << 20]);
+    }
+}

@@ -1,0 +1,227 @@
+//! Finds members that restarted at new addresses, and seeds that belong to another cluster.
+//!
+//! Nodes reach each other at the addresses in the metadata, and a new address gets there only
+//! through a Raft leader. If a majority of the voters moves at once, no leader can be elected that
+//! way. So nodes ask their seeds who they are, and use a member's new address until it has
+//! registered (rule I6 in docs/protocol.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::founding::SeedQuestion;
+use sprawl_core::cluster::metadata::{NODES_MAX, View};
+use sprawl_core::ids::{Boot, DiskId};
+use sprawl_core::wire;
+use tokio::time::sleep;
+
+use crate::peer::{CallError, Lane, Network, NotDelivered, PeerIdentity, Peers, Refusal, Sockets};
+use crate::raft::DoorAsk;
+use crate::seeds::Seeds;
+use crate::signal::Signal;
+
+/// The pause between rounds while this node, or a member that it has found, is not registered.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between rounds otherwise.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// The timeout of one request, including the connection attempt.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most addresses that are asked in one round. The next round continues with the others.
+const ROUND_ADDRESSES_MAX: usize = 128;
+
+/// One boot of a node, and its advertised address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Location {
+    pub(crate) disk: DiskId,
+    pub(crate) boot: Boot,
+    pub(crate) address: SocketAddr,
+}
+
+impl Location {
+    /// Whether this is a later boot than the registered one, at another address.
+    fn is_new(&self, view: &View) -> bool {
+        let registered = view.nodes.get(&self.disk);
+        !view.retired.contains_key(&self.disk)
+            && registered.is_none_or(|node| node.boot < self.boot && node.address != self.address)
+    }
+}
+
+/// The response to [`DoorAsk::Locate`].
+#[derive(Debug, Serialize, Deserialize)]
+struct LocateResponse {
+    responder: Location,
+    /// The addresses of other members that have moved. The requester asks them itself.
+    moved: Vec<SocketAddr>,
+}
+
+/// The state that discovery shares with the rest of the node. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Discovery {
+    me: Location,
+    /// The newest metadata.
+    pub(crate) view: Arc<RwLock<Arc<View>>>,
+    /// Members that told this node of an address that the metadata do not have yet.
+    moved: Arc<Mutex<BTreeMap<DiskId, Location>>>,
+    /// Whether `moved` has entries.
+    has_moved: Signal<bool>,
+    /// The addresses of the members that answered lately, for gossip.
+    pub(crate) contacts: Signal<Vec<SocketAddr>>,
+    /// The seeds that have another cluster id or cluster key.
+    pub(crate) foreign_seeds: Signal<BTreeSet<SocketAddr>>,
+}
+
+impl Discovery {
+    pub(crate) fn new(me: Location, view: Arc<View>) -> Self {
+        Self {
+            me,
+            view: Arc::new(RwLock::new(view)),
+            moved: Arc::default(),
+            has_moved: Signal::new(false),
+            contacts: Signal::new(Vec::new()),
+            foreign_seeds: Signal::new(BTreeSet::new()),
+        }
+    }
+
+    /// Answers a `Locate` request, and notes the requester's address.
+    pub(crate) fn on_locate(&self, from: &PeerIdentity) -> Bytes {
+        // The handshake has refused nodes of other clusters.
+        if from.cluster.is_some() {
+            self.note(Location { disk: from.disk, boot: from.boot, address: from.address });
+        }
+        let moved = self.moved().values().map(|location| location.address).collect();
+        wire::encode(&LocateResponse { responder: self.me, moved }).into()
+    }
+
+    /// Runs for as long as it is polled. Start it only after the node has checked that it is not
+    /// a copy of a running node: other members use the address that it announces.
+    pub(crate) async fn run<S: Sockets>(&self, network: &Peers<S>, seeds: &Seeds) {
+        tokio::join!(self.search(network, seeds), self.relocate(network));
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.view.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn moved(&self) -> MutexGuard<'_, BTreeMap<DiskId, Location>> {
+        self.moved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note(&self, location: Location) {
+        if location.disk == self.me.disk || !location.is_new(&self.view()) {
+            return;
+        }
+        let mut moved = self.moved();
+        let known = moved.get(&location.disk);
+        if known.map_or(moved.len() < NODES_MAX, |known| known.boot < location.boot) {
+            moved.insert(location.disk, location);
+            self.has_moved.set(true);
+        }
+    }
+
+    /// Asks the seeds, and the addresses that they name, round after round.
+    async fn search<S: Sockets>(&self, network: &Peers<S>, seeds: &Seeds) {
+        let (mut hints, mut next, mut unresolved) = (BTreeSet::new(), 0, Vec::new());
+        loop {
+            let resolved = seeds.resolve().await;
+            if resolved.unresolved != unresolved {
+                unresolved = resolved.unresolved;
+                unresolved.iter().for_each(|seed| tracing::warn!(seed, "a seed does not resolve"));
+            }
+            let view = self.view();
+            let mut targets = &resolved.all | &hints;
+            targets.extend(self.moved().values().map(|location| location.address));
+            if self.me.is_new(&view) {
+                let others = view.nodes.iter().filter(|(disk, _)| **disk != self.me.disk);
+                targets.extend(others.map(|(_, node)| node.address));
+            }
+            targets.remove(&self.me.address);
+            let count = targets.len().min(ROUND_ADDRESSES_MAX);
+            let first = next % targets.len().max(1);
+            next = first + count;
+            let round: Vec<_> = targets.iter().copied().cycle().skip(first).take(count).collect();
+            hints = self.ask(network, round, &resolved.all).await;
+
+            let is_registered = self.view().has_registered(self.me.disk, self.me.boot);
+            let is_idle = is_registered && hints.is_empty();
+            sleep(if is_idle { IDLE_INTERVAL } else { SEARCH_INTERVAL }).await;
+        }
+    }
+
+    /// Sends `Locate` to all `targets`. Returns the addresses that they name.
+    async fn ask<S: Sockets>(
+        &self,
+        network: &Peers<S>,
+        targets: Vec<SocketAddr>,
+        seeds: &BTreeSet<SocketAddr>,
+    ) -> BTreeSet<SocketAddr> {
+        let request = Bytes::from(wire::encode(&DoorAsk::Locate));
+        let mut calls = FuturesUnordered::new();
+        for to in targets {
+            let call = network.call(to, Lane::Join, request.clone(), REQUEST_TIMEOUT);
+            calls.push(async move { (to, call.await) });
+        }
+        let (mut hints, mut contacts) = (BTreeSet::new(), BTreeSet::new());
+        let mut foreign = &self.foreign_seeds.follow().get() & seeds;
+        while let Some((to, result)) = calls.next().await {
+            let is_foreign = matches!(
+                result,
+                Err(CallError::NotDelivered(NotDelivered::Refused(
+                    Refusal::OtherCluster(_) | Refusal::WrongKey
+                )))
+            );
+            if is_foreign && seeds.contains(&to) {
+                foreign.insert(to);
+            } else {
+                foreign.remove(&to);
+            }
+            self.foreign_seeds.set(foreign.clone());
+            let response = result.ok().and_then(|body| wire::decode(&body).ok());
+            if let Some(LocateResponse { responder, moved }) = response {
+                self.note(responder);
+                contacts.insert(responder.address);
+                hints.extend(moved.into_iter().take(NODES_MAX.saturating_sub(hints.len())));
+            }
+        }
+        contacts.remove(&self.me.address);
+        self.contacts.set(contacts.into_iter().collect());
+        hints
+    }
+
+    /// Has the network use the new address of each member that is gone from its registered one.
+    /// The check is repeated until the member has registered, so a copy of a data directory never
+    /// keeps the traffic of an original that is reachable.
+    async fn relocate<S: Sockets>(&self, network: &Peers<S>) {
+        loop {
+            self.has_moved.follow().until(|has_moved| *has_moved).await;
+            let view = self.view();
+            let moved: Vec<Location> = self.moved().values().copied().collect();
+            let checks = moved.iter().map(|location| self.has_left(network, &view, *location));
+            let results = join_all(checks).await;
+            for (location, has_left) in moved.into_iter().zip(results) {
+                let mut moved = self.moved();
+                if !has_left && moved.get(&location.disk) == Some(&location) {
+                    moved.remove(&location.disk);
+                }
+                self.has_moved.set(!moved.is_empty());
+                network.relocate(location.disk, has_left.then_some(location));
+            }
+            sleep(SEARCH_INTERVAL).await;
+        }
+    }
+
+    async fn has_left<S: Sockets>(&self, network: &Peers<S>, view: &View, to: Location) -> bool {
+        if !to.is_new(view) {
+            return false;
+        }
+        let Some(registered) = view.nodes.get(&to.disk) else { return true };
+        let request = wire::encode(&DoorAsk::Seed(SeedQuestion { disk: self.me.disk })).into();
+        let original = (registered.address, to.disk);
+        network.call(original, Lane::Join, request, REQUEST_TIMEOUT).await.is_err()
+    }
+}

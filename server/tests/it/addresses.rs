@@ -1,0 +1,76 @@
+//! Nodes that move, seed names, IPv6, and seeds of another cluster.
+
+use serde_json::json;
+
+use crate::http::{get, request};
+use crate::nodes::{Nodes, all_healthy, vote};
+use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, free_port, run};
+
+/// Publishes until a message with this id is acknowledged.
+#[track_caller]
+pub(crate) fn publish(node: &Node, id: &str) {
+    let body = json!({"topic": "t", "id": id, "payload": id}).to_string();
+    eventually(id, || {
+        (request(&node.address, "POST", "/publish", &body).status == 200).then_some(())
+    });
+}
+
+/// Starts each node on a new port of `host`, with the first `seeds` nodes as its seeds.
+fn start_on_new_ports(nodes: &mut Nodes, (host, seed_host): (&str, &str), seeds: usize) {
+    let ports: Vec<String> = nodes.ports.iter().map(|_| free_port()).collect();
+    let seeds: Vec<_> = ports[..seeds].iter().map(|port| format!("{seed_host}:{port}")).collect();
+    nodes.nodes = std::thread::scope(|scope| {
+        let launch = |(at, port): (usize, &String)| {
+            let mut node = command(SPRAWL);
+            node.args(["--bind-addr", host, "--bind-port", port, "--seeds", &seeds.join(",")]);
+            node.args(["--node-id", &format!("n{at}"), "--http-port", "0", "--data-dir"]);
+            node.arg(nodes.data(at));
+            let log = nodes.folder.path().join(format!("{at}.log"));
+            scope.spawn(move || Node::launch(node, log))
+        };
+        let launched: Vec<_> = ports.iter().enumerate().map(launch).collect();
+        launched.into_iter().map(|node| Some(node.join().expect("it starts"))).collect()
+    });
+}
+
+#[test]
+fn cluster_recovers_after_all_nodes_move() {
+    let mut nodes = Nodes::new(3);
+    start_on_new_ports(&mut nodes, ("127.0.0.1", "localhost"), 3);
+    nodes.settled("three voters", |shown| all_healthy(shown, 3) && vote(shown, 3));
+    nodes.voters_changed(3);
+    publish(nodes.node(0), "before");
+    nodes.kill_together(&[0, 1, 2]);
+
+    // One seed is enough. The nodes change to IPv6 where the machine has it.
+    let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+    let hosts = if has_ipv6 { ("::1", "[::1]") } else { ("127.0.0.1", "127.0.0.1") };
+    start_on_new_ports(&mut nodes, hosts, 1);
+    publish(nodes.node(1), "after");
+    nodes.settled("all nodes at their new addresses", |shown| all_healthy(shown, 3));
+    let stored = crate::http::read_all(&nodes.node(2).address, "t");
+    assert_eq!(
+        stored.iter().map(|message| &message["id"]).collect::<Vec<_>>(),
+        ["before", "after"]
+    );
+}
+
+#[test]
+fn seed_of_another_cluster_is_reported() {
+    let mut nodes = Nodes::new(2);
+    nodes.start_together(&[0, 1], &[]);
+    nodes.node(0).ready();
+    nodes.node(1).ready();
+    nodes.kill(1);
+    nodes.start(1);
+    let (node, wanted) = (nodes.node(1), format!("another cluster: {}", nodes.name(0)));
+    let shown = eventually("a finding about the seed", || {
+        Some(get(&node.address, "/health").json())
+            .filter(|shown| shown.to_string().contains(&wanted))
+    });
+    assert_eq!(shown["status"], "warning");
+    let output =
+        run(command(SPRAWLCTL).args(["-n", &format!("http://{}", node.address), "diagnose"]));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success() && printed.contains(&wanted), "{printed}");
+}

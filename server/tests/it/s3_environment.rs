@@ -1,0 +1,145 @@
+//! A node and its S3 endpoint: health, redirects, proxies, certificates and checksums, against a
+//! mock on loopback.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+
+use crate::http::get;
+use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, free_port, run};
+
+/// Answers uploads with one status and all other requests with one error, and records the requests.
+struct Mock {
+    url: String,
+    heads: Arc<Mutex<Vec<String>>>,
+}
+
+impl Mock {
+    fn start(upload_status: u16, status: u16, code: &'static str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        let heads = Arc::new(Mutex::new(Vec::new()));
+        let recorded = heads.clone();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let head = read_request(&stream);
+                let status = if head.starts_with("PUT") { upload_status } else { status };
+                recorded.lock().expect("no panic").push(head);
+                let error = format!("<Error><Code>{code}</Code></Error>");
+                let body = if status == 200 { "" } else { &error };
+                // An error means that the node has gone.
+                let _ = write!(
+                    stream,
+                    "HTTP/1.1 {status} Mock\r\nx-amz-bucket-region: eu-north-1\r\n\
+                     connection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                    body.len()
+                );
+            }
+        });
+        Self { url, heads }
+    }
+
+    #[track_caller]
+    fn request(&self, prefix: &str) -> String {
+        eventually(prefix, || {
+            let heads = self.heads.lock().expect("no panic");
+            heads.iter().find(|head| head.starts_with(prefix)).cloned()
+        })
+    }
+}
+
+/// Reads one request, and returns its head.
+fn read_request(stream: &TcpStream) -> String {
+    let mut reader = BufReader::new(stream);
+    let lines = reader.by_ref().lines().map_while(Result::ok);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    // An error means that the node has gone.
+    let _ = reader.read_exact(&mut vec![0; length.unwrap_or(0)]);
+    head.join("\n")
+}
+
+fn node_command(folder: &Path, endpoint: &str, variables: &[(&str, &str)]) -> Command {
+    let mut node = command(SPRAWL);
+    node.args(["--http-port", "0", "--data-dir"]).arg(folder.join("data"));
+    node.args(["--storage-type", "s3", "--s3-bucket", "bucket", "--s3-endpoint", endpoint]);
+    node.args(["--s3-access-key", "somebody", "--s3-secret-key", "secret"]);
+    node.env("AWS_EC2_METADATA_DISABLED", "true").envs(variables.iter().copied());
+    node
+}
+
+/// Starts a node. Keep the folder for as long as the node runs.
+fn start(endpoint: &str, variables: &[(&str, &str)]) -> (Node, tempfile::TempDir) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = node_command(folder.path(), endpoint, variables);
+    (Node::spawn(node, folder.path().join("log")), folder)
+}
+
+fn health(node: &Node) -> String {
+    get(&node.address, "/health").json().to_string()
+}
+
+fn dead_endpoint(scheme: &str) -> String {
+    format!("{scheme}://127.0.0.1:{}", free_port())
+}
+
+#[test]
+fn unusable_store_is_reported_before_anything_is_archived() {
+    let missing = Mock::start(404, 404, "NoSuchBucket").url;
+    let moved = Mock::start(301, 301, "PermanentRedirect").url;
+    for (endpoint, cause) in [
+        (missing, "NoSuchBucket"),
+        (moved, "--s3-region eu-north-1"),
+        (dead_endpoint("http"), "onnection refused"),
+    ] {
+        let (node, _folder) = start(&endpoint, &[]);
+        let shown = health(&node);
+        assert!(shown.contains(cause) && !shown.contains(r#""ok""#), "{shown}");
+        let url = format!("http://{}", node.address);
+        let output = run(command(SPRAWLCTL).args(["-n", &url, "diagnose"]));
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(!output.status.success() && printed.contains(cause), "{printed}");
+    }
+}
+
+#[test]
+fn read_only_bucket_is_reported_and_uploads_carry_content_md5() {
+    let mock = Mock::start(403, 404, "NoSuchKey");
+    let (node, _folder) = start(&mock.url, &[]);
+    // The first upload is the store marker, whose content is fixed.
+    let upload = mock.request("PUT /bucket/");
+    assert!(upload.contains("content-md5: xWEDN4oDn+QchShPAt3SQA=="), "{upload}");
+    eventually("a failed upload", || health(&node).contains("an upload failed").then_some(()));
+}
+
+#[test]
+fn proxy_variables_are_honoured() {
+    let proxy = Mock::start(200, 404, "NoSuchKey");
+    let (plain, secure) = (dead_endpoint("http"), dead_endpoint("https"));
+    let _plain = start(&plain, &[("HTTP_PROXY", &proxy.url)]);
+    proxy.request(&format!("PUT {plain}/bucket/"));
+    let _secure = start(&secure, &[("https_proxy", &proxy.url)]);
+    proxy.request(&secure.replace("https://", "CONNECT "));
+
+    let store = Mock::start(200, 404, "NoSuchKey");
+    let _direct = start(&store.url, &[("HTTP_PROXY", &plain), ("NO_PROXY", "127.0.0.1")]);
+    store.request("PUT /bucket/");
+}
+
+#[test]
+fn unusable_ca_bundle_stops_the_start() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let corrupt = folder.path().join("corrupt.pem");
+    let text = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    std::fs::write(&corrupt, text).expect("a file");
+    let missing = folder.path().join("missing.pem");
+    for (path, cause) in [(corrupt, "no valid PEM certificate"), (missing, "cannot be read")] {
+        let mut node = node_command(folder.path(), &dead_endpoint("https"), &[]);
+        let output = run(node.env("AWS_CA_BUNDLE", path));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{said}");
+        assert!(said.contains("AWS_CA_BUNDLE") && said.contains(cause), "{said}");
+    }
+}
