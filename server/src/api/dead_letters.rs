@@ -173,7 +173,7 @@ fn submission(
         }
     }
     headers.retain(|(name, _)| !name.starts_with(ORIGIN));
-    let place = format!("{topic} {partition} {offset} {} {}", record.header().time.0, envelope.id);
+    let place = format!("{topic} {partition} {offset} {}", record.header().time.0);
     let id = format!("redriven-{:032x}", IdHash::of(place.as_bytes()).0);
     let id: MessageId = id.parse().map_err(|_| not_dead())?;
     let draft = Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload };

@@ -109,7 +109,10 @@ fn expect_again(shared: &Shared, topic: u32, letter: &Value) {
     let place = format!("{} 0 {offset} {time}", dead_letters_name(topic));
     let id = format!("redriven-{:032x}", IdHash::of(place.as_bytes()).0);
     let text = |value: &Value| value.as_str().map(str::to_owned);
+    let ttl = letter["headers"]["Sprawl-Dead-Ttl"].as_str();
     let terms = Terms {
+        ttl_ms: ttl.and_then(|ttl| ttl.strip_suffix("ms")?.parse().ok()),
+        priority: letter["priority"].as_u64(),
         key: text(&letter["key"]),
         kind: text(&letter["headers"]["kind"]),
         poison: letter["headers"]["poison"] == "yes",
