@@ -204,6 +204,12 @@ pub enum Bug {
     OlderIncarnationTaken,
     /// Each time that a suspect is asked once more, its time to object begins anew.
     PleaPutsVerdictOff,
+    /// A forwarded publish loses its delay.
+    ForwardDropsDelay,
+    /// A forwarded publish loses its TTL.
+    ForwardDropsTtl,
+    /// A forwarded publish loses its priority.
+    ForwardDropsPriority,
     /// Owners are chosen by their ranks, however much they hold.
     LoadIgnored,
     /// The hash of what was applied is not read back with a stored state.

@@ -51,6 +51,11 @@ const OF_A_CLUSTER: Conditions<ClusterPlan> = &[
     ("tails", |plan| plan.newest_first_bytes == 0 && plan.early < 2),
     ("small-cache", |plan| plan.cache_bytes <= 1_000),
     ("old-logs", |plan| plan.age_ms > 0),
+    ("ttl", |plan| plan.workload.ttls > 0),
+    ("delays", |plan| plan.workload.delays > 0),
+    ("priorities", |plan| plan.workload.priorities > 0),
+    ("filters", |plan| plan.subscribers.iter().any(|one| one.filter.is_some())),
+    ("pipeline", |plan| plan.workload.pipeline.is_some()),
     ("upgrade", |plan| !plan.upgrades_ms.is_empty()),
 ];
 

@@ -187,6 +187,14 @@ pub(crate) struct Bench {
     pub(crate) clock: ClusterClock,
 }
 
+impl super::Shard {
+    /// Returns this shard's estimate of cluster time.
+    #[must_use]
+    pub fn cluster_time(&self, now: Now) -> WallTime {
+        self.bench.clock.at(now)
+    }
+}
+
 impl Bench {
     pub(crate) fn new(options: ShardOptions, origin: Now) -> Self {
         Self { options, clock: ClusterClock::new(origin), ..Self::default() }

@@ -89,6 +89,10 @@ pub(crate) enum Event {
     Join,
     /// A node is told to leave for good: at once, or when others have what it holds.
     Leave { node: u64, at_once: bool },
+    /// A node restarts at a new address; the old one drops packets or refuses connections.
+    Readdress { node: u64, silent: bool, down_ms: u64 },
+    /// All running nodes restart at once, at new addresses or at one another's.
+    ReaddressAll { swap: bool, silent: bool, down_ms: u64 },
 }
 
 /// A step of the group's that a disk is handed.
@@ -149,6 +153,8 @@ impl Event {
             Event::Join => "join",
             Event::Leave { at_once: true, .. } => "leave at once",
             Event::Leave { at_once: false, .. } => "leave",
+            Event::Readdress { .. } => "address change",
+            Event::ReaddressAll { .. } => "address change of all",
         }
     }
 
@@ -176,7 +182,7 @@ fn any(dice: &mut Draw) -> u64 {
     dice.range(0, 1 << 32)
 }
 
-pub(crate) const CLASSES: [Class<Event>; 38] = [
+pub(crate) const CLASSES: [Class<Event>; 40] = [
     Class {
         most: 10,
         draw: |dice| Event::Crash { node: any(dice), down_ms: dice.log_range(10, 8_000) },
@@ -281,6 +287,8 @@ pub(crate) const CLASSES: [Class<Event>; 38] = [
     },
     Class { most: 5, draw: |dice| Event::Misdirect { node: any(dice), pick: any(dice) } },
     Class { most: 8, draw: power_in },
+    Class { most: 3, draw: readdress },
+    Class { most: 2, draw: readdress_all },
 ];
 
 /// The names of all classes.
@@ -318,6 +326,16 @@ fn power_at(dice: &mut Draw) -> Event {
 fn power_in(dice: &mut Draw) -> Event {
     let (phase, passes) = (dice.pick(Phase::OF_A_CLUSTER), dice.log_range(1, 8) - 1);
     Event::PowerIn { phase, passes, down_ms: dice.log_range(50, 5_000) }
+}
+
+fn readdress(rng: &mut Draw) -> Event {
+    let (node, silent) = (any(rng), rng.percent(50));
+    Event::Readdress { node, silent, down_ms: rng.log_range(50, 5_000) }
+}
+
+fn readdress_all(rng: &mut Draw) -> Event {
+    let (swap, silent) = (rng.percent(30), rng.percent(50));
+    Event::ReaddressAll { swap, silent, down_ms: rng.log_range(50, 5_000) }
 }
 
 fn jump(dice: &mut Draw) -> Event {

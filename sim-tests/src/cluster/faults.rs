@@ -63,9 +63,7 @@ impl World {
                 }
             }
             Event::PowerAll { down_ms } => {
-                for machine in self.some(u64::MAX) {
-                    machine.restart(true, ms(down_ms));
-                }
+                self.some(u64::MAX).iter().for_each(|machine| machine.restart(true, ms(down_ms)));
             }
             Event::PowerAnswered { draw, down_ms } => {
                 self.power_answered(what.class(), draw, down_ms);
@@ -116,6 +114,7 @@ impl World {
                 self.machine().start();
             }
             Event::Leave { node, at_once } => self.leave(&self.pick(node)?, at_once)?,
+            Event::Readdress { .. } | Event::ReaddressAll { .. } => self.readdress(what)?,
         }
         Some(())
     }

@@ -55,9 +55,14 @@ pub(super) enum Standing {
     Gone,
 }
 
-/// Where a machine of this number is reached.
+/// The first address of a machine, which also names it in the faults of links.
 pub(super) fn ip(number: usize) -> IpAddr {
-    [10, 1, (number / 200) as u8, (number % 200) as u8 + 1].into()
+    ip_in(1, number)
+}
+
+/// The address of a machine in a subnet.
+pub(super) fn ip_in(subnet: u8, number: usize) -> IpAddr {
+    [10, subnet, (number / 200) as u8, (number % 200) as u8 + 1].into()
 }
 
 /// A machine. A clone is the same one.
@@ -197,6 +202,11 @@ impl Machine {
         format!("n{}", self.name)
     }
 
+    /// Its current IP address.
+    pub(super) fn address(&self) -> IpAddr {
+        self.net.address_of(ip(self.number))
+    }
+
     /// How often a replica on its disk was given the state.
     pub(super) fn installed(&self) -> u64 {
         self.lock().disk.installed()
@@ -246,7 +256,7 @@ impl Machine {
     /// Kills the process, by itself or with the power.
     pub(super) fn kill(&self, power: bool) {
         if power {
-            self.net.lose_power(ip(self.number));
+            self.net.lose_power(self.address());
         }
         let (stand, what) =
             if power { (Stand::Dark, "loses power") } else { (Stand::Ended, "is killed") };
@@ -416,6 +426,12 @@ impl Machine {
         dice.range(0, 2 * most) as i64 - most as i64
     }
 
+    /// The current addresses of the initial machines, and of every machine that has moved.
+    fn seeds(&self) -> BTreeSet<SocketAddr> {
+        let initial = (0..self.plan.starts_ms.len()).map(|seed| self.net.address_of(ip(seed)));
+        initial.chain(self.net.changed_addresses()).map(|seed| (seed, PORT).into()).collect()
+    }
+
     async fn live(self) {
         let reason = self.serve().await;
         self.watch.process(self.number, Stand::Ended, &reason);
@@ -430,10 +446,9 @@ impl Machine {
 
     async fn serve(&self) -> String {
         let clock = SimClock::start(self.began, self.wall_error.clone()).drifting(self.drift());
-        let address: SocketAddr = (ip(self.number), PORT).into();
-        let seeds = if self.founds { 0 } else { self.plan.starts_ms.len() };
-        let seeds: BTreeSet<SocketAddr> = (0..seeds).map(|seed| (ip(seed), PORT).into()).collect();
-        let alone = Cluster::alone(address, (ip(self.number), HTTP_PORT).into());
+        let address: SocketAddr = (self.address(), PORT).into();
+        let seeds = if self.founds { BTreeSet::new() } else { self.seeds() };
+        let alone = Cluster::alone(address, (address.ip(), HTTP_PORT).into());
         // Each earlier level is the starting point of some upgrades.
         let old_level = 1 + (self.plan.seed % u64::from(FEATURE_LEVEL - 1)) as u32;
         let cluster = Cluster {

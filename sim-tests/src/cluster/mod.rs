@@ -2,6 +2,7 @@
 //!
 //! All that one node does by itself is the other world's matter (`world/`).
 
+mod addresses;
 mod ambush;
 mod clients;
 mod crowd;
@@ -18,6 +19,7 @@ mod subscribers;
 mod third;
 mod trap;
 mod watch;
+mod workload;
 mod world;
 
 use std::collections::BTreeMap;
@@ -72,6 +74,8 @@ pub(crate) struct Outcome {
     pub(crate) removed: u64,
     /// Messages that were acknowledged before they were synced, and lost when all crashed.
     pub(crate) forgotten: u64,
+    /// How often each message feature was exercised.
+    pub(crate) features: Vec<(&'static str, u64)>,
     /// What subscriptions came to.
     pub(crate) subscribers: Counts,
     /// Copies and leads that were moved between nodes that lived, and members that came with the
@@ -90,6 +94,8 @@ pub(crate) struct Outcome {
     pub(crate) forbidden: u64,
     /// What they have met.
     pub(crate) reached: Reached,
+    /// Whether a node had not registered its new address when the faults healed.
+    pub(crate) healed_while_moving: bool,
     /// How long it took from healing until there was a leader, and until all agreed.
     pub(crate) led_after: Duration,
     pub(crate) settled_after: Duration,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::event::{CLASSES, Event};
 use super::mail::TOPICS;
 use super::subscribers::{self, ClusterSubscriber};
+use super::workload::{self, Workload};
 use crate::bucket::BucketPlan;
 use crate::plan::{DiskPace, Draw, schedule};
 use crate::shrink::Parts;
@@ -101,6 +102,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) packs: bool,
     /// Who subscribes.
     pub(crate) subscribers: Vec<ClusterSubscriber>,
+    /// The attributes of messages, and the pipelined publisher.
+    #[serde(default)]
+    pub(crate) workload: Workload,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
 }
@@ -171,9 +175,11 @@ impl ClusterPlan {
                 &mut Draw::new(seed, Purpose::Subscribers as u64),
                 TOPICS,
             ),
+            workload: Workload::default(),
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };
+        workload::add_features(&mut plan);
         if plan.early > 0 {
             // Where messages are acknowledged early a copy counts when it has everything: entry by
             // entry that would take longer than any disk or link does.
@@ -195,13 +201,19 @@ impl ClusterPlan {
     /// What may become smaller.
     pub(crate) const PARTS: Parts = Parts {
         lists: &[("/faults", 0), ("/subscribers", 0), ("/starts_ms", 1), ("/upgrades_ms", 0)],
-        options: &["/bucket"],
+        options: &["/bucket", "/workload/pipeline"],
         numbers: &[
             ("/age_ms", 0),
             ("/clients", 0),
             ("/early", 0),
             ("/alone", 0),
             ("/drift_ppm", 0),
+            ("/workload/keys", 0),
+            ("/workload/delays", 0),
+            ("/workload/ttls", 0),
+            ("/workload/priorities", 0),
+            ("/workload/headers", 0),
+            ("/workload/poison", 0),
             ("/link/tail_permille", 0),
             ("/link/loss_permille", 0),
             ("/link/duplicate_permille", 0),

@@ -21,6 +21,8 @@ const FAULTS_PERCENT: u64 = 30;
 const OFTEN_REJECTED_PERCENT: u64 = 80;
 /// RNG stream that selects the cluster size and the faults.
 const STREAM: u64 = 10_010;
+/// RNG stream that selects the address changes.
+const ADDRESS_STREAM: u64 = 10_011;
 
 impl ClusterPlan {
     /// Returns the short plan of a seed. `nodes` overrides the initial cluster size, and `calm`
@@ -31,7 +33,10 @@ impl ClusterPlan {
         let mut plan = Self::of_seed(seed, Some(nodes.unwrap_or(sampled)), calm);
         plan.chaos_ms = CHAOS_MS;
         let mut size = plan.starts_ms.len();
+        let mut address_rng = Draw::new(seed, ADDRESS_STREAM);
         plan.faults.retain(|fault| {
+            let moves = matches!(fault.what, Event::Readdress { .. } | Event::ReaddressAll { .. });
+            let rng = if moves { &mut address_rng } else { &mut rng };
             let is_kept = rng.percent(kept_percent(&fault.what));
             let joins = is_kept && fault.what == Event::Join;
             size += usize::from(joins);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::plan::Draw;
+use crate::plan::{Draw, Filter};
 
 /// How long a message may stay unacknowledged, in ms.
 const ACK_WAIT_MS: (u64, u64) = (200, 8_000);
@@ -31,6 +31,11 @@ pub(crate) struct ClusterSubscriber {
     pub(crate) nack_delay_ms: u64,
     /// How many of a hundred pulls it forgets: their leases end.
     pub(crate) forgets_percent: u64,
+    /// Share of deliveries that it sends to the dead-letter topic, in percent.
+    #[serde(default)]
+    pub(crate) rejects_percent: u64,
+    #[serde(default)]
+    pub(crate) filter: Option<Filter>,
 }
 
 /// The subscribers of a run, one to three, of so many topics.
@@ -53,5 +58,7 @@ fn one(dice: &mut Draw, topics: u64) -> ClusterSubscriber {
         nacks_percent: dice.pick(&[0, 0, 5, 30]),
         nack_delay_ms: dice.pick(&[0, 1_000]),
         forgets_percent: dice.pick(&[0, 0, 5, 30]),
+        rejects_percent: 0,
+        filter: None,
     }
 }

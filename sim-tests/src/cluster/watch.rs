@@ -550,12 +550,14 @@ impl Trace<Gossip> for NodeTrace {
 }
 
 impl Trace<Shard> for NodeTrace {
-    fn input(&self, _: &Shard, now: Now, input: &ShardInput) {
+    fn input(&self, shard: &Shard, now: Now, input: &ShardInput) {
         let mut watched = self.watch.lock();
         watched.chronicle.event((self.machine, now, input));
         if watched.chronicle.is_full() {
             watched.chronicle.print(&format!("shard {}", self.machine), &format!("<- {input:?}"));
         }
+        let true_time = crate::clock::wall(elapsed().as_millis() as u64);
+        watched.findings.lock().skew.sample(shard.cluster_time(now), true_time);
         if let Some(phase) = Phase::of_input(input) {
             watched.phases.passes(self.machine, phase);
         }

@@ -28,6 +28,8 @@ enum Purpose {
     Readers = 33_000,
     Subscribers = 34_000,
     Bucket = 35_000,
+    Attributes = 36_000,
+    Pipeline = 37_000,
 }
 
 /// After how long a process that has ended by itself is started again.
@@ -78,7 +80,7 @@ impl World {
         let crowd = Crowd::default();
         let book = Book::new(crowd.clone(), findings.clone(), watch.clone());
         let mail = Mail::new(crowd.clone(), findings.clone(), watch.clone());
-        let subscribers = Subscribers::new(mail.clone(), began);
+        let subscribers = Subscribers::new(mail.clone(), began, bucket.is_some());
         let replicas = Replicas::new(findings.clone(), watch.clone());
         Self {
             plan,
@@ -161,7 +163,12 @@ impl World {
         }
         for client in 0..u64::from(self.plan.clients) * 2 {
             let dice = Draw::new(self.plan.seed, Purpose::Mail as u64 + client);
-            tokio::spawn(self.mail.clone().publish(client, self.plan.pause_ms, dice));
+            let attributes = Draw::new(self.plan.seed, Purpose::Attributes as u64 + client);
+            tokio::spawn(self.mail.clone().publish(client, self.plan.clone(), dice, attributes));
+        }
+        if let Some(pipeline) = self.plan.workload.pipeline {
+            let rng = Draw::new(self.plan.seed, Purpose::Pipeline as u64);
+            tokio::spawn(self.mail.clone().pipeline(pipeline, self.plan.pause_ms, rng));
         }
         tokio::spawn(self.mail.clone().acknowledge_early(self.plan.early, self.plan.seed));
         tokio::spawn(self.mail.clone().go_on_alone(self.plan.alone, self.plan.seed));
@@ -239,6 +246,7 @@ impl World {
         self.watch.world("all heals");
         self.outcome.operations = self.operations();
         self.outcome.stored_before_healing = self.mail.counts().0;
+        self.outcome.healed_while_moving = self.is_address_change_pending();
         self.crowd.close();
         self.weather.drain(..).for_each(|fault| fault.abort());
         self.net.heal();
@@ -291,6 +299,7 @@ impl World {
         (self.outcome.agreed, self.outcome.unknown) = self.book.counts();
         self.outcome.mail = self.mail.counts();
         self.outcome.subscribers = self.subscribers.counts();
+        self.outcome.features = self.mail.feature_counts();
         self.outcome.observed = self.mail.observed();
         (self.outcome.removed, self.outcome.forgotten) = self.mail.removed();
         self.outcome.installed = self.machines.iter().map(Machine::installed).sum();

@@ -77,6 +77,15 @@ impl Delivered {
         Err(Broken { invariant: "CursorNeverRegresses", detail })
     }
 
+    /// Checks the attempt number that a delivery carries.
+    pub(crate) fn check_attempt(&self, id: &str, attempt: u32) -> Result<(), Broken> {
+        if (1..=self.max_deliver).contains(&u64::from(attempt)) {
+            return Ok(());
+        }
+        let detail = format!("{id} came as attempt {attempt} of {}", self.max_deliver);
+        Err(Broken { invariant: "MaxDeliveries", detail })
+    }
+
     /// An acknowledgement was taken, or may have been.
     pub(crate) fn acknowledged(&mut self, place: Place, id: &str, at_ms: Option<u64>) {
         let got = self.got.entry((place, id.to_owned())).or_default();
@@ -130,6 +139,12 @@ mod tests {
         );
         let mut one = subscribed(false, &[]);
         assert_eq!([1, 1, 2].map(|epoch| receive(&mut one, at(0, epoch, None))), ["", "", ""]);
+    }
+
+    #[test]
+    fn attempt_numbers_run_from_one_to_max_deliver() {
+        let is_valid = |attempt| subscribed(false, &[]).check_attempt("a", attempt).is_ok();
+        assert_eq!([0, 1, 2, 3].map(is_valid), [false, true, true, false]);
     }
 
     #[test]

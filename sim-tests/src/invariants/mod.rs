@@ -5,8 +5,10 @@
 //! a bug breaks.
 
 mod at_least_once;
+mod attributes_preserved;
 mod batch_keeps_order;
 mod bounds_hold;
+mod clock_skew;
 mod commit_never_regresses;
 mod committed_prefix_agrees;
 mod content;
@@ -29,6 +31,7 @@ mod number_stands_once;
 mod one_cluster_per_seeds;
 mod one_leader_per_epoch;
 mod only_wanted;
+mod pipeline_keeps_order;
 mod polls;
 mod restore_is_a_prefix;
 #[cfg(test)]
@@ -45,6 +48,7 @@ use sprawl_core::broker::Shard;
 use sprawl_core::machine::Broken;
 
 pub(crate) use at_least_once::check_subscriptions;
+pub(crate) use attributes_preserved::{check_attributes, check_letter_attributes};
 pub(crate) use batch_keeps_order::check_batch;
 pub(crate) use bounds_hold::BoundsHold;
 pub(crate) use commit_never_regresses::CommitNeverRegresses;
@@ -69,9 +73,10 @@ pub(crate) use number_stands_once::check_numbers;
 pub(crate) use one_cluster_per_seeds::OneClusterPerSeeds;
 pub(crate) use one_leader_per_epoch::OneLeaderPerEpoch;
 pub(crate) use only_wanted::check_wanted;
+pub(crate) use pipeline_keeps_order::check_pipeline;
 pub(crate) use polls::{Page, check_page, check_skipped, check_sought};
 pub(crate) use restore_is_a_prefix::Original;
-pub(crate) use sent::{Found, Place, Sent, check_dense, note_record};
+pub(crate) use sent::{Found, Place, Sent, note_record};
 pub(crate) use tiers::{Object, Tiers};
 pub(crate) use views_are_prefixes::ViewsArePrefixes;
 
@@ -112,6 +117,7 @@ pub(crate) struct Noted {
     pub(crate) log: Log,
     /// Where there is an object store.
     pub(crate) tiers: Option<Tiers>,
+    pub(crate) skew: clock_skew::ClockSkew,
     levels: FeatureLevels,
     story: Story,
 }

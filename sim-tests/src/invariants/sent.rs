@@ -34,6 +34,10 @@ pub(crate) struct Sent {
     pub(crate) trimmed: BTreeSet<TopicName>,
     /// Topics that acknowledge what is not synced.
     pub(crate) early: BTreeSet<TopicName>,
+    /// Messages whose TTL ends during the run, with their topics. They need not be read back.
+    pub(crate) expiring: BTreeMap<String, TopicName>,
+    /// The messages of the pipelined publisher, in submission order.
+    pub(crate) pipelined: Vec<String>,
     /// How each partition read at the end, and those of which a copy was taken on trust.
     pub(crate) found: ByPartition<Found>,
     pub(crate) trusted: BTreeSet<(TopicName, u32)>,
@@ -51,6 +55,8 @@ pub(crate) struct Fates {
     pub(crate) removed: u64,
     /// Lost, because whoever had received them crashed before they were synced.
     pub(crate) forgotten: u64,
+    /// Not expected in the log, because their TTL ends during the run.
+    pub(crate) expired: u64,
 }
 
 impl Sent {
@@ -96,6 +102,7 @@ impl Sent {
             match found.get(&place) {
                 None if gone.contains(topic) => fates.lost += 1,
                 Some(messages) if messages.get(id) == Some(offset) => fates.read += 1,
+                Some(_) if self.expiring.contains_key(id) => fates.expired += 1,
                 Some(messages) if *offset < self.first_kept(topic, messages) => fates.removed += 1,
                 Some(_) if self.early.contains(topic) && is_trusted() => fates.forgotten += 1,
                 messages => {
@@ -106,14 +113,17 @@ impl Sent {
             }
         }
         for ((topic, number, offset), id) in &self.seen {
-            let is_there =
-                |all: &Found| all.get(id) == Some(offset) || *offset < self.first_kept(topic, all);
+            let is_there = |all: &Found| {
+                all.get(id) == Some(offset)
+                    || *offset < self.first_kept(topic, all)
+                    || self.expiring.contains_key(id)
+            };
             if !found.get(&(topic.clone(), *number)).map_or(gone.contains(topic), is_there) {
                 let detail = format!("{id} was read in '{topic}' at {offset}, and is not there");
                 findings.violated("NothingObservedIsLost", detail);
             }
         }
-        for id in found.values().flat_map(BTreeMap::keys) {
+        for id in found.values().flat_map(BTreeMap::keys).chain(self.seen.values()) {
             if self.refused.contains(id) {
                 findings.violated("RefusedMeansAbsent", format!("{id} was refused and stands"));
             } else if !self.tried.contains(id) {
@@ -121,6 +131,17 @@ impl Sent {
             }
         }
         fates
+    }
+
+    /// Checks that a partition's offsets have no more gaps than messages may have expired. Then
+    /// drops the expiring messages, so that reads at different times can be compared.
+    pub(crate) fn finish_read(&self, topic: &TopicName, all: &mut Found, findings: &Findings) {
+        let may_be_gap = |(id, to): &(&String, &TopicName)| {
+            *to == topic && !all.contains_key(*id) && !self.refused.contains(*id)
+        };
+        let expired = self.expiring.iter().filter(may_be_gap).count() as u64;
+        check_dense(topic, all, expired, findings);
+        all.retain(|id, _| !self.expiring.contains_key(id));
     }
 
     /// Below which offset a topic that reads like this may have removed all. The newest ones stay.
@@ -145,11 +166,16 @@ pub(crate) fn note_record(record: &Record, all: &mut Found, findings: &Findings)
     }
 }
 
-/// Between the first and the last message none is left out.
-pub(crate) fn check_dense(topic: &TopicName, all: &Found, findings: &Findings) {
+/// Between the first and the last message none is left out, but for `expired` messages.
+fn check_dense(topic: &TopicName, all: &Found, expired: u64, findings: &Findings) {
     let mut offsets: Vec<Offset> = all.values().copied().collect();
     offsets.sort();
-    if let Some(pair) = offsets.windows(2).find(|pair| pair[1].0 != pair[0].0 + 1) {
+    let mut missing = 0;
+    let is_wrong = |pair: &&[Offset]| {
+        missing += (pair[1].0 - pair[0].0).saturating_sub(1);
+        pair[0] == pair[1] || missing > expired
+    };
+    if let Some(pair) = offsets.windows(2).find(is_wrong) {
         let detail = format!("'{topic}' has nothing between {} and {}", pair[0], pair[1]);
         findings.violated("OffsetsDense", detail);
     }
@@ -205,6 +231,16 @@ mod tests {
     }
 
     #[test]
+    fn only_expiring_messages_may_leave_gaps() {
+        let sent = Sent { expiring: [("b".to_owned(), topic())].into(), ..sent("abc") };
+        assert_eq!(judged(&sent, "a.c", None), HOLDS);
+        assert_eq!(judged(&sent, "a", None), ["NothingAckedIsLost"]);
+        let read = |log| broken(|findings| sent.finish_read(&topic(), &mut letters(log), findings));
+        assert_eq!([read("abc"), read("a.c")], [HOLDS; 2]);
+        assert_eq!([read("a.c.d"), read("ab.c")], [["OffsetsDense"]; 2]);
+    }
+
+    #[test]
     fn an_early_answer_is_excused_only_by_trust_that_came_after_it() {
         let (before, mut sent) = (Instant::now(), sent("ab"));
         let after = Instant::now() + Duration::from_secs(1);
@@ -250,7 +286,7 @@ mod tests {
             let (record, mut all) = (sealed(1, 2, offset, draft(id, None, payload)), letters("a"));
             broken(|findings| {
                 note_record(&record, &mut all, findings);
-                check_dense(&topic(), &all, findings);
+                check_dense(&topic(), &all, 0, findings);
             })
         };
         assert_eq!(second(1, "b", "b"), HOLDS);

@@ -10,6 +10,7 @@
 //! It is no part of madsim's network, which has one rate of loss for all and ends the connections
 //! of a killed node at once, even through a partition. What is under way here outlives its sender.
 
+mod addresses;
 mod agenda;
 mod flow;
 mod knobs;

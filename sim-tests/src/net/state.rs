@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::addresses::Addresses;
 use super::agenda::Agenda;
 use super::flow::{End, Segment, lost};
 use super::knobs::{Counts, Knobs};
@@ -75,6 +76,7 @@ enum Event {
 
 pub(super) struct State {
     pub(super) counts: Counts,
+    pub(super) addresses: Addresses,
     dice: Draw,
     usual: Knobs,
     links: BTreeMap<(IpAddr, IpAddr), Knobs>,
@@ -94,6 +96,7 @@ impl State {
     pub(super) fn new(usual: Knobs, dice: Draw) -> Self {
         Self {
             counts: Counts::default(),
+            addresses: Addresses::default(),
             dice,
             usual,
             links: BTreeMap::new(),
@@ -116,7 +119,8 @@ impl State {
     }
 
     fn knobs(&self, from: SocketAddr, to: SocketAddr) -> Knobs {
-        self.links.get(&(from.ip(), to.ip())).copied().unwrap_or(self.usual)
+        let link = (self.addresses.owner(from.ip()), self.addresses.owner(to.ip()));
+        self.links.get(&link).copied().unwrap_or(self.usual)
     }
 
     /// All links are as at first, but none delays a packet until its sender is taken for down; what

@@ -175,7 +175,10 @@ type Change = (Lane, Kind, Option<PartitionId>, String);
 /// The metadata became what `after` says: who leads partitions now, whose copies count, and who is
 /// down.
 pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
-    let machine = |disk: DiskId| after.nodes.get(&disk).and_then(|node| machine_at(node.address));
+    let machine = |disk: DiskId| {
+        let number = after.nodes.get(&disk)?.name.strip_prefix('n')?;
+        number.parse().ok().map(Lane::Machine)
+    };
     let name = |disk: DiskId| match machine(disk) {
         Some(Lane::Machine(number)) => number.to_string(),
         Some(Lane::World | Lane::Clients) | None => "one that is gone".to_owned(),

@@ -238,9 +238,9 @@ fn cut(text: String) -> String {
     }
 }
 
-/// Which machine of a cluster is reached at an address.
+/// Which machine of a cluster is reached at an address, unless machines have swapped addresses.
 pub(crate) fn machine_at(address: SocketAddr) -> Option<Lane> {
     let std::net::IpAddr::V4(ip) = address.ip() else { return None };
-    let [10, 1, high, low] = ip.octets() else { return None };
+    let [10, 1..=255, high, low] = ip.octets() else { return None };
     Some(Lane::Machine(usize::from(high) * 200 + usize::from(low.checked_sub(1)?)))
 }

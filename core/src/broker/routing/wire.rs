@@ -26,6 +26,7 @@ use crate::ids::{
 };
 use crate::machine::{FetchFrom, Refused, Request, Response, Unreadable, Verdict, WallTime};
 use crate::wire::{self, BadFrame};
+use crate::zoo::{Bug, planted};
 
 /// The longest body of a request or an answer between nodes, in bytes: a delivery that was full but
 /// for one message, and that message as large as one may be, with room for what names them.
@@ -315,6 +316,9 @@ fn small(count: usize) -> u32 {
 fn parcel<'a>(submission: &'a Submission, rest: &mut Vec<&'a Bytes>) -> Parcel {
     let Submission { source, topic, draft: Draft { envelope, payload }, terms } = submission;
     let Terms { ttl, delay, priority, expected } = *terms;
+    let ttl = ttl.filter(|_| !planted(Bug::ForwardDropsTtl));
+    let delay = if planted(Bug::ForwardDropsDelay) { Duration::ZERO } else { delay };
+    let priority = if planted(Bug::ForwardDropsPriority) { Priority::NORMAL } else { priority };
     rest.push(payload);
     Parcel {
         source: source.0,

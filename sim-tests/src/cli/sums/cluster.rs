@@ -40,6 +40,10 @@ pub(super) struct Clusters {
     led_after: Vec<Duration>,
     settled_after: Vec<Duration>,
     writable_after: Vec<Duration>,
+    /// The same two times, of runs that healed during an address change. A moved node first waits
+    /// for its old address to time out, so only the limits of a single run apply to these.
+    led_after_move: Vec<Duration>,
+    writable_after_move: Vec<Duration>,
     led_again_after: Vec<Duration>,
     served_on_after: Vec<Duration>,
     served_again_after: Vec<Duration>,
@@ -55,9 +59,13 @@ impl Clusters {
         self.lived.push(outcome.simulated);
         self.events += outcome.events;
         self.forbidden += outcome.forbidden;
-        self.led_after.push(outcome.led_after);
+        let (led, writable) = match outcome.healed_while_moving {
+            true => (&mut self.led_after_move, &mut self.writable_after_move),
+            false => (&mut self.led_after, &mut self.writable_after),
+        };
+        led.push(outcome.led_after);
+        writable.push(outcome.writable_after);
         self.settled_after.push(outcome.settled_after);
-        self.writable_after.push(outcome.writable_after);
         self.led_again_after.extend(outcome.led_again_after);
         self.served_on_after.extend(outcome.served_on_after);
         self.served_again_after.extend(outcome.served_again_after);
@@ -98,6 +106,9 @@ impl Clusters {
             ("votes for others", raft.votes),
         ] {
             *self.counts.entry(what).or_insert(0) += count;
+        }
+        for &(feature, count) in &outcome.features {
+            *self.counts.entry(feature).or_insert(0) += count;
         }
         for (&class, count) in &outcome.faults {
             *self.faults.entry(class).or_insert(0) += count;
@@ -151,6 +162,8 @@ impl Clusters {
             ("led after healing", &mut self.led_after),
             ("settled after healing", &mut self.settled_after),
             ("written after healing", &mut self.writable_after),
+            ("led after healing during an address change", &mut self.led_after_move),
+            ("written after healing during an address change", &mut self.writable_after_move),
             ("led again after a leader's death", &mut self.led_again_after),
             ("served on after one was told to end", &mut self.served_on_after),
             ("served again after a third's death", &mut self.served_again_after),
@@ -193,15 +206,16 @@ impl Clusters {
 
     /// The claims whose times are too long in more than one of 100 seeds, with their limits.
     fn late(&self) -> BTreeMap<&'static str, Duration> {
+        let leaders_killed = self.led_again_after.len() as u64;
         let claims = [
-            ("LeaderWithin", LED_P99_MAX, &self.led_after),
-            ("LeaderWithin", LED_P99_MAX, &self.led_again_after),
-            ("WritableWithin", WRITABLE_P99_MAX, &self.writable_after),
+            ("LeaderWithin", LED_P99_MAX, &self.led_after, self.seeds),
+            ("LeaderWithin", LED_P99_MAX, &self.led_again_after, leaders_killed),
+            ("WritableWithin", WRITABLE_P99_MAX, &self.writable_after, self.seeds),
         ];
-        let late = claims.into_iter().filter(|(_, limit, sorted)| {
-            sorted.len() as u64 >= SEEDS_FOR_ALL && quantile(sorted, 99) > *limit
+        let late = claims.into_iter().filter(|(_, limit, sorted, runs)| {
+            *runs >= SEEDS_FOR_ALL && quantile(sorted, 99) > *limit
         });
-        late.map(|(claim, limit, _)| (claim, limit)).collect()
+        late.map(|(claim, limit, ..)| (claim, limit)).collect()
     }
 
     pub(super) fn code(&self) -> u8 {
@@ -242,6 +256,16 @@ mod tests {
     fn one_of_100_clusters_may_take_messages_late_and_two_may_not() {
         let late = |outcome: &mut Outcome| outcome.writable_after += Duration::from_millis(1);
         assert_eq!([code(1, late), code(2, late)], [0, exit::LIVENESS]);
+    }
+
+    #[test]
+    fn address_changes_excuse_only_their_own_runs() {
+        let late = |outcome: &mut Outcome| outcome.writable_after += Duration::from_millis(1);
+        let moving = |outcome: &mut Outcome| {
+            outcome.healed_while_moving = true;
+            late(outcome);
+        };
+        assert_eq!([code(10, moving), code(10, late)], [0, exit::LIVENESS]);
     }
 
     #[test]

@@ -3,6 +3,9 @@
 //! What was acknowledged is lost only where disks were destroyed, and all that counted: then nobody
 //! leads the partition, and nobody expects its messages.
 
+mod attributes;
+mod deliveries;
+mod pipeline;
 mod reading;
 mod subscribing;
 
@@ -10,10 +13,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use sprawl_core::broker::replica::{Draft, Envelope, Submission, Terms};
 use sprawl_core::cluster::topic::{ConfigPatch, Durability};
-use sprawl_core::ids::{Source, TopicName};
+use sprawl_core::ids::TopicName;
 use sprawl_core::machine::{ControlRequest, ControlResponse, Response};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -23,7 +24,9 @@ pub(super) use subscribing::{Counts, Subscribers};
 
 use super::crowd::Crowd;
 use super::machine::Machine;
+use super::plan::ClusterPlan;
 use super::watch::Watch;
+use crate::history::History;
 use crate::invariants::{Findings, Sent, check_batch};
 use crate::plan::Draw;
 
@@ -63,6 +66,8 @@ pub(super) struct Mail {
     /// Somebody was told that a message is stored which may not be synced.
     early: Arc<Notify>,
     inner: Arc<Mutex<Sent>>,
+    /// The attributes of messages and the filters of subscriptions. Locked after `inner`.
+    history: Arc<Mutex<History>>,
 }
 
 /// One message to every topic, each tried until it is acknowledged.
@@ -86,7 +91,8 @@ impl Probe {
 
 impl Mail {
     pub(super) fn new(crowd: Crowd, findings: Findings, watch: Watch) -> Self {
-        Self { crowd, findings, watch, early: Arc::default(), inner: Arc::default() }
+        let (early, inner, history) = Default::default();
+        Self { crowd, findings, watch, early, inner, history }
     }
 
     fn lock(&self) -> MutexGuard<'_, Sent> {
@@ -108,6 +114,15 @@ impl Mail {
     pub(super) fn removed(&self) -> (u64, u64) {
         let sent = self.lock();
         (sent.fates.removed, sent.fates.forgotten)
+    }
+
+    /// Counts how often each message feature was exercised.
+    pub(super) fn feature_counts(&self) -> Vec<(&'static str, u64)> {
+        let sent = self.lock();
+        let pipelined = sent.pipelined.iter().filter(|id| sent.stored.contains_key(*id)).count();
+        let stored =
+            [("messages expired", sent.fates.expired), ("messages pipelined", pipelined as u64)];
+        stored.into_iter().chain(self.history().work.clone()).collect()
     }
 
     /// Has some topics keep little, and publishes to them for a while.
@@ -157,7 +172,7 @@ impl Mail {
         self.keep((0..count).map(topic).collect(), alone, Draw::new(seed, ALONE)).await;
     }
 
-    /// Has half of the topics compacted: no message has a key, so that all of them stay.
+    /// Has half of the topics compacted: their messages have no key, so that all of them stay.
     pub(super) async fn compact(self, seed: u64) {
         let compacted = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
         let wanted = (0..TOPICS).step_by(2).map(topic).collect();
@@ -175,7 +190,14 @@ impl Mail {
     }
 
     /// Publishes until all is closed.
-    pub(super) async fn publish(self, client: u64, pause_ms: u64, mut dice: Draw) {
+    pub(super) async fn publish(
+        self,
+        client: u64,
+        plan: Arc<ClusterPlan>,
+        mut dice: Draw,
+        mut attributes: Draw,
+    ) {
+        let pause_ms = plan.pause_ms;
         for number in 0_u64.. {
             tokio::time::sleep(Duration::from_millis(dice.range(1, pause_ms * 2))).await;
             if self.crowd.is_closed() {
@@ -185,6 +207,9 @@ impl Mail {
             let ids = (0..count).map(|at| format!("c{client}-{number}-{at}"));
             let mut open: Vec<(String, TopicName)> =
                 ids.map(|id| (id, topic(dice.range(0, TOPICS - 1)))).collect();
+            for (id, topic) in &open {
+                self.register(id, topic, self.sample_terms(&plan, topic, &mut attributes));
+            }
             self.begins(&open);
             // What is refused at the only try was refused for good.
             let tries = if dice.percent(ONCE_PERCENT) { 1 } else { TRIES_MAX };
@@ -229,9 +254,19 @@ impl Mail {
         doubtful: &mut BTreeSet<String>,
     ) {
         let Some(node) = machine.handle() else { return };
+        let items = open.iter().map(|(id, topic)| self.submission(client, id, topic)).collect();
+        self.record_responses(machine, node.publish_batch(items), open, doubtful).await;
+    }
+
+    /// Awaits one response for each open message, and removes the acknowledged ones from `open`.
+    async fn record_responses(
+        &self,
+        machine: &Machine,
+        answered: impl Future<Output = Vec<Response>>,
+        open: &mut Vec<(String, TopicName)>,
+        doubtful: &mut BTreeSet<String>,
+    ) {
         let (touched, asked) = (machine.touched(), Instant::now());
-        let items = open.iter().map(|(id, topic)| submission(client, id, topic));
-        let answered = node.publish_batch(items.collect());
         let outcomes = match tokio::time::timeout(ANSWER_WAIT, answered).await {
             Ok(outcomes) => outcomes,
             Err(_) => {
@@ -251,6 +286,9 @@ impl Mail {
                     self.watch.client(&format!("machine {number}: {id} at {partition}/{offset}"));
                     if sent.early.contains(&topic) {
                         self.early.notify_waiters();
+                    } else {
+                        // An unsynced message may be lost, and stored later by a delayed attempt.
+                        self.mark_stored(&id);
                     }
                     sent.stored.insert(id, ((topic, partition, offset), asked));
                 }
@@ -309,17 +347,4 @@ async fn configure(machine: &Machine, wanted: &mut BTreeSet<TopicName>, patch: &
 /// One of the topics that are published to.
 pub(super) fn topic(number: u64) -> TopicName {
     format!("mail.{number}").parse().expect("a good name")
-}
-
-fn submission(client: u64, id: &str, topic: &TopicName) -> Submission {
-    let envelope = Envelope {
-        id: id.parse().expect("a good id"),
-        key: None,
-        sequence: None,
-        content_type: None,
-        headers: Vec::new(),
-    };
-    let payload = Bytes::copy_from_slice(id.as_bytes());
-    let (source, draft) = (Source(client), Draft { envelope, payload });
-    Submission { source, topic: topic.clone(), draft, terms: Terms::default() }
 }

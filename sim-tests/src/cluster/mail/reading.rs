@@ -10,9 +10,10 @@ use sprawl_core::machine::{FetchFrom, PartitionStatus, Refused, Request, Respons
 use sprawl_io::handle::NodeHandle;
 use tokio::time::Instant;
 
+use super::attributes::now_ms;
 use super::{ANSWER_WAIT, Mail, TOPICS, topic};
 use crate::cluster::machine::Machine;
-use crate::invariants::{Found, Place, check_dense, note_record};
+use crate::invariants::{Found, Place, check_pipeline};
 use crate::plan::Draw;
 
 /// How many messages are read at once while all goes on, and how long is waited for the first.
@@ -36,13 +37,15 @@ impl Mail {
             let wait = Duration::from_millis(dice.range(0, LISTENS_MS));
             let node = self.crowd.pick(&mut dice).and_then(|machine| machine.handle());
             let Some(node) = node else { continue };
-            let request = fetch(&topic, 0, from, GLANCE, wait);
+            let (request, asked_ms) = (fetch(&topic, 0, from, GLANCE, wait), now_ms());
             let answer = tokio::time::timeout(ANSWER_WAIT, node.request(request)).await;
             let Ok(Response::Fetched { records, partition, next: behind, .. }) = answer else {
                 continue;
             };
             let mut found = Found::new();
-            records.iter().for_each(|record| note_record(record, &mut found, &self.findings));
+            for record in &records {
+                self.check_record((&topic, partition), record, asked_ms, &mut found);
+            }
             self.lock().sees((&topic, partition), found, &self.findings);
             next.insert(topic, behind.max(known));
         }
@@ -87,6 +90,7 @@ impl Mail {
         let mut sent = self.lock();
         sent.fates = sent.compare(&found, (&trusted, gone), &self.findings);
         (sent.found, sent.trusted) = (found, trusted.into_keys().collect());
+        check_pipeline(&sent.pipelined, &sent, &self.findings);
     }
 
     /// Whether a topic removes what is not among its newest.
@@ -101,6 +105,7 @@ impl Mail {
     }
 
     /// A partition's messages, read through a node; nothing when that brings none for so long.
+    /// Messages whose TTL ends during the run are checked and left out.
     pub(in crate::cluster) async fn read(
         &self,
         node: &NodeHandle,
@@ -112,10 +117,11 @@ impl Mail {
         let (mut all, mut from) = (Found::new(), Offset(0));
         while moved.elapsed() < limit {
             let request = fetch(topic, partition, from, PAGE, Duration::ZERO);
+            let asked_ms = now_ms();
             match tokio::time::timeout(limit, node.request(request)).await {
                 Ok(Response::Fetched { records, next, start, end, .. }) => {
                     for record in records {
-                        note_record(&record, &mut all, &self.findings);
+                        self.check_record((topic, partition), &record, asked_ms, &mut all);
                     }
                     if self.may_remove(topic) {
                         // Since the page before.
@@ -125,7 +131,7 @@ impl Mail {
                         (from, moved) = (next, Instant::now());
                     }
                     if next >= end {
-                        check_dense(topic, &all, &self.findings);
+                        self.lock().finish_read(topic, &mut all, &self.findings);
                         return Some(all);
                     }
                 }

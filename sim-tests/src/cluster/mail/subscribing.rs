@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sprawl_core::broker::delivery::Delivered as Delivery;
+use sprawl_core::broker::delivery::{AckToken, Delivered as Delivery};
 use sprawl_core::broker::replica::{Body, Draft};
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
 use sprawl_core::cluster::topic::dead_letters;
@@ -13,11 +13,13 @@ use sprawl_core::ids::{Epoch, Offset, PartitionId, SubscriptionId, TopicName};
 use sprawl_core::machine::{Broken, ControlRequest, ControlResponse, Request, Response, Verdict};
 use sprawl_io::handle::NodeHandle;
 
+use super::attributes::now_ms;
+use super::deliveries::{Pull, core_filter};
 use super::reading::fetch;
 use super::{ANSWER_WAIT, Mail, topic};
 use crate::cluster::machine::{Machine, Standing};
 use crate::cluster::subscribers::ClusterSubscriber;
-use crate::invariants::{Delivered, Place, Pulled, note_record};
+use crate::invariants::{Delivered, Place, Pulled};
 use crate::plan::Draw;
 
 /// How long a pull waits for a message at most.
@@ -32,6 +34,10 @@ const MAX_DELIVER: u32 = 5;
 const PAGE: usize = 500;
 /// A run whose subscriptions were given less says nothing of them.
 const DELIVERED_MIN: u64 = 10;
+/// After about this long a node abandons a pull that it has forwarded.
+const FORWARDED_PULL_MS: u64 = 4_900;
+/// For how long a leader may go on working on an abandoned pull.
+const ABANDONED_PULL_MS: u64 = 45_000;
 
 /// A message that stands in a dead-letter topic: of which subscription, and where it stood.
 type Buried = BTreeSet<(String, Place)>;
@@ -41,6 +47,7 @@ type Buried = BTreeSet<(String, Place)>;
 pub(in crate::cluster) struct Subscribers {
     mail: Mail,
     began: tokio::time::Instant,
+    has_object_store: bool,
     inner: Arc<Mutex<Inner>>,
 }
 
@@ -73,8 +80,12 @@ pub(crate) struct Counts {
 }
 
 impl Subscribers {
-    pub(in crate::cluster) fn new(mail: Mail, began: tokio::time::Instant) -> Self {
-        Self { mail, began, inner: Arc::default() }
+    pub(in crate::cluster) fn new(
+        mail: Mail,
+        began: tokio::time::Instant,
+        has_object_store: bool,
+    ) -> Self {
+        Self { mail, began, has_object_store, inner: Arc::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -117,8 +128,9 @@ impl Subscribers {
             inner.all.insert(name.clone(), delivered);
             inner.topics.insert(name.clone(), topics);
         }
+        self.mail.register_subscription(&name, &plan);
         let id = name.parse().expect("a good name");
-        let mut client = Client { all: self, name, id, plan, dice };
+        let mut client = Client { all: self, name, id, plan, dice, overlaps_until_ms: 0 };
         client.begin().await;
         while !client.all.lock().over {
             let held = client.pull().await;
@@ -159,7 +171,8 @@ impl Subscribers {
                 let trusted = trusted && sent.early.contains(topic);
                 for (id, &offset) in messages {
                     let place = (topic.clone(), *partition, offset);
-                    let Some(invariant) = one.owed(&place, id) else { continue };
+                    let invariant = one.owed(&place, id).filter(|_| self.mail.wants(name, id));
+                    let Some(invariant) = invariant else { continue };
                     let count = one.got.get(&(place.clone(), id.clone())).map_or(0, |g| g.count);
                     if buried.contains(&(name.clone(), place)) {
                         continue;
@@ -196,7 +209,7 @@ impl Subscribers {
                 let ask = fetch(&one.topic, one.number, from, PAGE, Duration::ZERO);
                 let answer = tokio::time::timeout(ANSWER_WAIT, node.request(ask)).await;
                 let Ok(Response::Fetched { records, next, end, .. }) = answer else { break };
-                buried.extend(records.iter().filter_map(letter));
+                buried.extend(records.iter().filter_map(|record| self.mail.dead_letter(record)));
                 if next >= end {
                     break;
                 }
@@ -221,22 +234,6 @@ impl Subscribers {
     }
 }
 
-/// Of which subscription a dead letter is, and where its original stands.
-fn letter(record: &sprawl_core::broker::replica::Record) -> Option<(String, Place)> {
-    let Ok(Body::Message(Draft { envelope, .. })) = record.body() else { return None };
-    let header = |name: &str| {
-        let name = format!("Sprawl-Dead-{name}");
-        let found = envelope.headers.iter().find(|(known, _)| *known == *name);
-        found.map(|(_, value)| value.to_string())
-    };
-    let place = (
-        header("Topic")?.parse().ok()?,
-        header("Partition")?.parse().ok()?,
-        Offset(header("Offset")?.parse().ok()?),
-    );
-    Some((header("Subscription")?, place))
-}
-
 /// A client at work.
 struct Client {
     all: Subscribers,
@@ -244,6 +241,8 @@ struct Client {
     id: SubscriptionId,
     plan: ClusterSubscriber,
     dice: Draw,
+    /// Until when its pulls may overlap one that was abandoned.
+    overlaps_until_ms: u64,
 }
 
 impl Client {
@@ -270,6 +269,7 @@ impl Client {
             let delivery = DeliveryAsked {
                 ack_wait: Some(Duration::from_millis(self.plan.ack_wait_ms)),
                 max_deliver: Some(self.plan.max_deliver.unwrap_or(MAX_DELIVER)),
+                filter: self.plan.filter.as_ref().map(core_filter),
                 ..DeliveryAsked::default()
             };
             let request = ControlRequest::Subscribe {
@@ -307,19 +307,28 @@ impl Client {
         let wait = Duration::from_millis(self.dice.range(0, WAIT_MS));
         let subscription = self.id.clone();
         let asked_ms = self.all.now_ms();
+        let pull = self.all.mail.begin_pull(now_ms() < self.overlaps_until_ms);
         let answer = self.ask(Request::Pull { subscription, count_max, wait }).await;
+        // An abandoned pull releases its messages if its client has timed out, or if it fails to
+        // read them from the object store. They then follow those of later pulls.
+        let took_ms = self.all.now_ms() - asked_ms;
+        let is_abandoned =
+            took_ms >= FORWARDED_PULL_MS || matches!(answer, Some(Response::Unknown));
+        if is_abandoned && (self.all.has_object_store || answer.is_none()) {
+            self.overlaps_until_ms = now_ms() + ABANDONED_PULL_MS;
+        }
         let Some(Response::Pulled(held)) = answer else { return Vec::new() };
         for one in &held {
-            self.received(one, asked_ms);
+            self.received(one, asked_ms, &pull);
         }
         held
     }
 
     /// NoPhantom, NoCorruptByteServed, CommittedIsImmutable, and what a subscription may be given.
-    fn received(&self, one: &Delivery, asked_ms: u64) {
+    fn received(&self, one: &Delivery, asked_ms: u64, pull: &Pull) {
         let mail = &self.all.mail;
         let mut found = BTreeMap::new();
-        note_record(&one.record, &mut found, &mail.findings);
+        mail.check_delivery(&self.name, one, pull, &mut found);
         let pulled = self.all.led(one.token.partition, asked_ms);
         for (id, offset) in &found {
             if !mail.lock().tried.contains(id) {
@@ -332,7 +341,9 @@ impl Client {
             ));
             let mut inner = self.all.lock();
             let delivered = inner.all.get_mut(&self.name).expect("it is there");
-            if let Err(Broken { invariant, detail }) = delivered.receive(place, id, pulled) {
+            let checked =
+                delivered.receive(place, id, pulled).and(delivered.check_attempt(id, attempt));
+            if let Err(Broken { invariant, detail }) = checked {
                 mail.findings.violated(invariant, format!("{}: {detail}", self.name));
             }
         }
@@ -341,8 +352,12 @@ impl Client {
 
     /// Does what it does with messages.
     async fn work(&mut self, held: Vec<Delivery>) {
+        let (poison, held): (Vec<_>, Vec<_>) =
+            held.into_iter().partition(|one| self.all.mail.is_poison(&one.record));
+        let mut back: Vec<_> = poison.iter().map(|one| one.token).collect();
         if self.is_calm() {
-            return self.acknowledge(held).await;
+            self.acknowledge(held).await;
+            return self.nack(back, None, false).await;
         }
         if self.plan.work_ms > 0 {
             let work = Duration::from_millis(self.dice.range(0, self.plan.work_ms));
@@ -351,10 +366,11 @@ impl Client {
         if self.dice.share(self.plan.forgets_percent) {
             return;
         }
-        let (mut good, mut back) = (Vec::new(), Vec::new());
+        let (mut good, mut rejected) = (Vec::new(), Vec::new());
         for one in held {
             match self.dice.share(self.plan.nacks_percent) {
                 true => back.push(one.token),
+                false if self.dice.share(self.plan.rejects_percent) => rejected.push(one.token),
                 false => good.push(one),
             }
         }
@@ -362,12 +378,19 @@ impl Client {
         if !back.is_empty() {
             let pause = self.plan.nack_delay_ms;
             let delay = (pause > 0).then(|| Duration::from_millis(self.dice.range(1, pause)));
-            let verdict = Verdict::Nack { delay, dead_letter: false };
-            let subscription = self.id.clone();
-            let answer = self.ask(Request::Settle { subscription, tokens: back, verdict }).await;
-            if let Some(Response::Settled { count, .. }) = answer {
-                self.all.lock().counts.given_back += u64::from(count);
-            }
+            self.nack(back, delay, false).await;
+        }
+        self.nack(rejected, None, true).await;
+    }
+
+    async fn nack(&mut self, tokens: Vec<AckToken>, delay: Option<Duration>, dead_letter: bool) {
+        if tokens.is_empty() {
+            return;
+        }
+        let (subscription, verdict) = (self.id.clone(), Verdict::Nack { delay, dead_letter });
+        let answer = self.ask(Request::Settle { subscription, tokens, verdict }).await;
+        if let Some(Response::Settled { count, .. }) = answer {
+            self.all.lock().counts.given_back += u64::from(count);
         }
     }
 

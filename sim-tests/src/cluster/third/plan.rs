@@ -97,6 +97,7 @@ impl ThirdPlan {
             early: 0,
             alone: 0,
             subscribers: Vec::new(),
+            workload: Default::default(),
             cache_bytes: plan::CACHE_BYTES,
             checkpoint_entries: 4_096,
             newest_first_bytes: knobs.pick(&plan::NEWEST_FIRST_BYTES),

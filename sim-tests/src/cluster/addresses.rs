@@ -1,0 +1,61 @@
+//! Address changes: nodes restart with their disks at other IP addresses, as pods do.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::event::Event;
+use super::machine::{Machine, Standing, ip, ip_in};
+use super::world::World;
+
+impl World {
+    /// Restarts the machines that an address change names. With `swap` each takes the address of
+    /// the next one. The old addresses drop packets if `silent`, and otherwise refuse connections.
+    pub(super) fn readdress(&self, what: &Event) -> Option<()> {
+        let (moved, swap, silent, down_ms) = match *what {
+            Event::Readdress { node, silent, down_ms } => {
+                (vec![self.pick(node)?], false, silent, down_ms)
+            }
+            Event::ReaddressAll { swap, silent, down_ms } => {
+                (self.crowd.up(), swap, silent, down_ms)
+            }
+            _ => return None,
+        };
+        let stays = |other: &&Machine| moved.iter().all(|one| one.number != other.number);
+        let are_seeds_needed = self.machines.iter().filter(stays).any(needs_its_seeds);
+        (!moved.is_empty() && !are_seeds_needed).then_some(())?;
+        moved.iter().for_each(|machine| machine.restart(silent, Duration::from_millis(down_ms)));
+        let mut old: Vec<_> = moved.iter().map(Machine::address).collect();
+        old.rotate_left(1);
+        for (machine, next) in moved.iter().zip(old) {
+            let first = ip(machine.number);
+            let address = if swap && moved.len() > 1 { next } else { self.unused_address(machine) };
+            self.net.assign(first, address);
+            self.watch.world(&format!("machine {} moves to {address}", machine.number));
+        }
+        Some(())
+    }
+
+    /// Whether a machine has moved, and the metadata still have its old address.
+    pub(super) fn is_address_change_pending(&self) -> bool {
+        let view = self.watch.newest();
+        self.machines.iter().any(|machine| {
+            let (name, address) = (machine.name(), machine.address());
+            view.nodes.values().any(|node| node.name == name && node.address.ip() != address)
+        })
+    }
+
+    /// Returns an address that no machine has had. Its last two bytes identify the machine.
+    fn unused_address(&self, machine: &Machine) -> IpAddr {
+        let mut candidates = (2..=u8::MAX).map(|subnet| ip_in(subnet, machine.number));
+        candidates.find(|address| !self.net.was_assigned(*address)).expect("a plan has fewer moves")
+    }
+}
+
+/// Whether a process runs that has not joined yet. Seeds are fixed for the life of a simulated
+/// process, so it could never join if they moved.
+fn needs_its_seeds(machine: &Machine) -> bool {
+    match machine.handle() {
+        Some(node) => node.waits().is_some(),
+        None => machine.standing() == Standing::Up,
+    }
+}

@@ -1,0 +1,108 @@
+//! AttributesPreserved: a stored message has the key, content type, headers, delay, TTL and
+//! priority that it was published with. A dead letter keeps the key, content type and headers.
+
+use std::time::Duration;
+
+use sprawl_core::broker::replica::{Envelope, Header, Submission};
+
+use super::Findings;
+
+/// Delays and TTLs count from the entry's time, unless that is more than this ahead of the leader's
+/// cluster time (rule T5).
+const LOG_AHEAD_MS_MAX: u64 = 60_000;
+
+/// Checks a message that was read or delivered against its publish request. `skew_ms` bounds the
+/// difference between the clocks of the run.
+pub(crate) fn check_attributes(
+    published: &Submission,
+    (header, envelope): (&Header, &Envelope),
+    skew_ms: u64,
+    findings: &Findings,
+) {
+    let (timing, terms) = (header.timing, published.terms);
+    let (end, span) = timing.expires.zip(terms.ttl).unwrap_or((timing.due, terms.delay));
+    let ahead_ms = (header.time.0 + span.as_millis() as u64).saturating_sub(end.0);
+    let is_log_ahead = ahead_ms > LOG_AHEAD_MS_MAX && ahead_ms <= skew_ms;
+    let appended = header.time.0 - if is_log_ahead { ahead_ms } else { 0 };
+    let after_append = |at: u64| Duration::from_millis(at.saturating_sub(appended));
+    let ttl = timing.expires.map(|expires| after_append(expires.0));
+    let stored = (envelope, after_append(timing.due.0), ttl, timing.priority);
+    let expected = (&published.draft.envelope, terms.delay, terms.ttl, terms.priority);
+    if stored != expected {
+        let detail = format!("published as {expected:?}, stored as {stored:?}");
+        findings.violated("AttributesPreserved", detail);
+    }
+}
+
+/// Checks a dead letter against its original. The broker appends headers of its own.
+pub(crate) fn check_letter_attributes(original: &Envelope, letter: &Envelope, findings: &Findings) {
+    if (&letter.key, &letter.content_type) != (&original.key, &original.content_type)
+        || !letter.headers.starts_with(&original.headers)
+    {
+        let detail = format!("published as {original:?}, dead-lettered as {letter:?}");
+        findings.violated("AttributesPreserved", detail);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::broker::replica::{Terms, Timing};
+    use sprawl_core::ids::{Priority, Source};
+    use sprawl_core::machine::WallTime;
+
+    use super::super::samples::{HOLDS, broken, draft, sealed};
+    use super::*;
+
+    const CHANGES: [fn(&mut Envelope); 3] = [
+        |envelope| envelope.key = None,
+        |envelope| envelope.content_type = None,
+        |envelope| envelope.headers.clear(),
+    ];
+
+    fn published() -> Submission {
+        let mut draft = draft("a", None, "a");
+        draft.envelope.key = Some("k".to_owned());
+        draft.envelope.content_type = Some("text/plain".to_owned());
+        draft.envelope.headers.push(("kind".to_owned(), "b".to_owned()));
+        let (delay, ttl) = (Duration::from_millis(20), Some(Duration::from_millis(50)));
+        let terms = Terms { delay, ttl, priority: Priority::MAX, expected: None };
+        Submission { source: Source(1), topic: "t".parse().expect("a name"), draft, terms }
+    }
+
+    #[test]
+    fn each_changed_attribute_is_a_violation() {
+        let published = published();
+        let check = |timing, envelope: &Envelope| {
+            let plain = *sealed(1, 1, 0, published.draft.clone()).header();
+            let header = Header { time: WallTime(100), timing, ..plain };
+            broken(|findings| check_attributes(&published, (&header, envelope), 0, findings))
+        };
+        let right =
+            Timing { due: WallTime(120), expires: Some(WallTime(150)), priority: Priority::MAX };
+        assert_eq!(check(right, &published.draft.envelope), HOLDS);
+        for wrong in [
+            Timing { due: WallTime(0), ..right },
+            Timing { expires: None, ..right },
+            Timing { priority: Priority::NORMAL, ..right },
+        ] {
+            assert_eq!(check(wrong, &published.draft.envelope), ["AttributesPreserved"]);
+        }
+        for change in CHANGES {
+            let mut envelope = published.draft.envelope.clone();
+            change(&mut envelope);
+            assert_eq!(check(right, &envelope), ["AttributesPreserved"]);
+        }
+    }
+
+    #[test]
+    fn dead_letter_may_only_gain_headers() {
+        let original = published().draft.envelope;
+        let check = |change: fn(&mut Envelope)| {
+            let mut letter = original.clone();
+            change(&mut letter);
+            broken(|findings| check_letter_attributes(&original, &letter, findings))
+        };
+        assert_eq!(check(|letter| letter.headers.push(Default::default())), HOLDS);
+        assert_eq!(CHANGES.map(check), [["AttributesPreserved"]; 3]);
+    }
+}
