@@ -115,7 +115,8 @@ impl<N: Network, C: Clock> Member<N, C> {
         let is_alone = membership.is_some_and(|me| all.voters().eq([me.node]));
         let disk = Disk::new(writer);
         let said = &search.said;
-        let registered_at = applied.view.nodes.get(&said.disk).map(|node| node.address);
+        // The stored commit index lags, so the last registration may lie beyond it.
+        let registered_at = all.view.nodes.get(&said.disk).map(|node| node.address);
         let moved_from = registered_at.filter(|address| *address != said.address);
         let knows_others = !applied.view.nodes.is_empty();
         let recovered = observed.recovered(&stored);
