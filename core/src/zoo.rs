@@ -36,6 +36,8 @@ pub enum Bug {
     LobbyWithoutShares,
     /// Messages of a batch that have waited for their topic go on one by one.
     BatchFallsApart,
+    /// A publish is sent while an earlier one of its key may still be retried.
+    RetriesReordered,
     /// A message is done before its dead letter is stored.
     BuriedAfterDone,
     /// A subscription from the latest message begins at its first poll.
@@ -202,6 +204,12 @@ pub enum Bug {
     OlderIncarnationTaken,
     /// Each time that a suspect is asked once more, its time to object begins anew.
     PleaPutsVerdictOff,
+    /// A forwarded publish loses its delay.
+    ForwardDropsDelay,
+    /// A forwarded publish loses its TTL.
+    ForwardDropsTtl,
+    /// A forwarded publish loses its priority.
+    ForwardDropsPriority,
     /// Owners are chosen by their ranks, however much they hold.
     LoadIgnored,
     /// The hash of what was applied is not read back with a stored state.

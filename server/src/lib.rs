@@ -15,15 +15,18 @@ mod gate;
 mod guests;
 pub mod host;
 pub mod message;
+pub mod origins;
 #[cfg(not(madsim))]
 mod preface;
 pub mod problem;
 pub mod quiet;
 pub mod serve;
+pub mod size;
 mod stall;
 mod stop;
 #[cfg(not(madsim))]
 mod streams;
+pub mod text;
 mod traffic;
 
 /// The version of this build, as `--version`, `/health` and the metrics show it.

@@ -92,6 +92,8 @@ pub(crate) enum ReplyTo {
     Peer(RequestId),
     /// To a request of this shard that was handed to other nodes before and is served here now.
     Errand(RequestId),
+    /// To a group of ordered publishes of this shard.
+    Group(RequestId),
 }
 
 /// A read under way.
@@ -183,6 +185,14 @@ pub(crate) struct Bench {
     /// Partitions whose dead letters wait until fewer are being stored.
     pub(crate) burials_put_off: BTreeSet<PartitionId>,
     pub(crate) clock: ClusterClock,
+}
+
+impl super::Shard {
+    /// Returns this shard's estimate of cluster time.
+    #[must_use]
+    pub fn cluster_time(&self, now: Now) -> WallTime {
+        self.bench.clock.at(now)
+    }
 }
 
 impl Bench {

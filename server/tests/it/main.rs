@@ -1,7 +1,9 @@
 //! The real binaries, from outside: processes, sockets, signals, a disk.
 #![cfg(not(madsim))]
 
+mod addresses;
 mod bad_input;
+mod browsers;
 mod cluster;
 mod compat;
 mod compression;
@@ -21,12 +23,15 @@ mod load;
 mod many_connections;
 mod meddler;
 mod nodes;
+mod ordinary_input;
 mod printed;
 mod process;
 mod recover;
 mod restart;
 mod s3;
+mod s3_environment;
 mod shutdown;
+mod slow_network;
 mod sprawlctl;
 mod sprawlctl_bench;
 mod sprawlctl_test;
