@@ -16,6 +16,7 @@ mod matches;
 mod names;
 mod purity;
 mod reference;
+mod requests;
 mod size;
 mod source;
 
