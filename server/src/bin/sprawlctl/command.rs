@@ -27,7 +27,7 @@ struct Line {
     )]
     nodes: Vec<String>,
     /// In which form answers are printed.
-    #[arg(long, global = true, value_enum, default_value_t = Format::Text)]
+    #[arg(long, global = true, value_enum, ignore_case = true, default_value_t = Format::Text)]
     output: Format,
     #[command(subcommand)]
     command: Command,
@@ -75,7 +75,7 @@ enum Command {
     /// Prints what makes a shell complete the words of this command
     Completions {
         /// The shell
-        #[arg(value_enum)]
+        #[arg(value_enum, ignore_case = true)]
         shell: Shell,
     },
 }

@@ -35,7 +35,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_parser = duration::parse)]
     wait: Option<Duration>,
     /// How messages are printed: the payload alone, or all of it as JSON
-    #[arg(short, long, value_enum)]
+    #[arg(short, long, value_enum, ignore_case = true)]
     format: Option<Format>,
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max: Option<u64>,
     /// How messages are printed: the payload alone, or all of it as JSON
-    #[arg(short, long, value_enum)]
+    #[arg(short, long, value_enum, ignore_case = true)]
     format: Option<Format>,
 }
 

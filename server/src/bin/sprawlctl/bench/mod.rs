@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use reqwest::Method;
-use sprawl_server::duration;
+use sprawl_server::{duration, size};
 
 use self::delivery::Delivery;
 use self::load::Load;
@@ -56,7 +56,7 @@ pub(crate) struct Arguments {
     /// The payload of each message, in bytes
     #[arg(
         long, default_value_t = 1_024,
-        value_parser = clap::value_parser!(u64).range(0..=SIZE_MAX)
+        value_parser = payload_size
     )]
     size: u64,
     /// Over how many topics the messages go; they are made for the run
@@ -77,6 +77,11 @@ pub(crate) struct Arguments {
     /// How long after the end to try again what may yet pass, and to wait for messages
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
     patience: Duration,
+}
+
+fn payload_size(text: &str) -> Result<u64, String> {
+    let bytes = Some(size::parse(text)?).filter(|bytes| *bytes <= SIZE_MAX);
+    bytes.ok_or_else(|| format!("it is at most {}", size::render(SIZE_MAX)))
 }
 
 /// Puts the load on and reports; gives whether every message was stored, and received.
