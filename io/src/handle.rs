@@ -9,6 +9,7 @@ use sprawl_core::broker::replica::Submission;
 use sprawl_core::broker::routing::Routed;
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::control::FAREWELL_WAIT;
+use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, ShardId};
 use sprawl_core::machine::{
@@ -71,6 +72,7 @@ pub struct NodeHandle {
     pub(crate) traffic: Arc<Counters>,
     pub(crate) reclaimer: Reclaimer,
     pub(crate) archive: Option<Archivist>,
+    pub(crate) creation: CreationPolicy,
     pub(crate) stop: mpsc::Sender<()>,
     pub(crate) ended: Follower<Option<Ended>>,
 }
@@ -116,6 +118,12 @@ impl NodeHandle {
     #[must_use]
     pub fn traffic(&self) -> &Counters {
         &self.traffic
+    }
+
+    /// The node's limits on creating topics and subscriptions.
+    #[must_use]
+    pub fn creation_policy(&self) -> CreationPolicy {
+        self.creation
     }
 
     /// The object store that old messages go to, if there is one.

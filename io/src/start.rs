@@ -394,12 +394,12 @@ where
         let Gossiping { membership, verdicts, retired, leaves, registered } = gossiping;
         let stopped = self.stop.follow();
         let inbox = control::Inbox { reports: reported, requests, peers, verdicts, stopped };
-        let face_of = face.clone();
+        let (face_of, writer) = (face.clone(), self.to_writer.clone());
         let shown =
             control::Shown { shards: views, face: face_of, retired, leaves, registered, fence };
         let (status, waits) = (group.status.clone(), group.waits.clone());
         let hands = (self.clock.clone(), self.trace.clone(), group, network);
-        let (control, writer) = (Control::recover(seed), self.to_writer.clone());
+        let control = Control::recover(seed).with_policy(share.creation);
         let driver = ControlLoop::new(control, inbox, hands, self.stop.clone(), writer, shown);
         spawn("sprawl-control".to_owned(), &self.stop, driver.run())?;
         let data = DataLoop::new(data, ears, face.clone(), traffic.clone(), self.stop.follow());
@@ -425,6 +425,7 @@ where
             traffic,
             reclaimer: self.to_writer.reclaimer,
             archive: archivist,
+            creation: share.creation,
             stop,
             ended,
         })

@@ -238,6 +238,7 @@ impl From<Refused> for Problem {
     fn from(refused: Refused) -> Self {
         let kind = match &refused {
             Refused::NoTopic(_)
+            | Refused::AutoCreateDisabled(_)
             | Refused::NoPartition(..)
             | Refused::NoSubscription(_)
             | Refused::NoNode(_)
@@ -245,6 +246,8 @@ impl From<Refused> for Problem {
             Refused::SubscriptionDiffers(..)
             | Refused::PartitionsFixed(..)
             | Refused::TopicExists(_)
+            | Refused::TooManyTopics(_)
+            | Refused::TooManySubscriptions(_)
             | Refused::LastNode
             | Refused::FeatureLevel { .. }
             | Refused::Changed(_)
@@ -252,6 +255,7 @@ impl From<Refused> for Problem {
             | Refused::NumberPassed { .. } => Kind::Conflict,
             Refused::PayloadTooLarge(..) | Refused::TooLargeToForward => Kind::TooLarge,
             Refused::ExpiresBeforeDue | Refused::Settings(_) => Kind::Impossible,
+            Refused::MinInSyncAboveReplication { .. } => Kind::Impossible,
             Refused::OverShare { .. } => Kind::OverShare,
             Refused::Overloaded(_) | Refused::Busy { .. } => Kind::Overloaded,
             Refused::NotReady | Refused::Frozen | Refused::Unread(_) => Kind::NotReady,

@@ -11,6 +11,7 @@ use super::replica::{
     APPEND_BYTES_MAX, DUE_KEPT, Duty, IN_FLIGHT_BYTES_MAX, Images, Record, Submission, Thresholds,
 };
 use crate::cluster::ClusterClock;
+use crate::cluster::creation::CreationPolicy;
 use crate::cluster::metadata::View;
 use crate::ids::{
     ChangeIndex, DiskId, EntryIndex, Offset, PartitionId, ReadId, RequestId, ShardId,
@@ -47,6 +48,8 @@ pub struct ShardOptions {
     pub due_kept: Duration,
     /// How logs go to the object store; none where there is no such store.
     pub archive: Option<ArchiveOptions>,
+    /// The limits on creating topics and subscriptions.
+    pub creation: CreationPolicy,
 }
 
 impl ShardOptions {
@@ -69,6 +72,7 @@ impl Default for ShardOptions {
             older_rate: NonZeroU64::new(64 << 20),
             due_kept: DUE_KEPT,
             archive: None,
+            creation: CreationPolicy::default(),
         }
     }
 }

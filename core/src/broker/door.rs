@@ -3,6 +3,7 @@
 use imbl::ordmap::DiffItem;
 
 use super::admission::{Waiting, source};
+use super::auto_create::topic_wanted;
 use super::desk::{Desk, ReplyTo};
 use super::partition::{BURIALS_MAX, Partition};
 use super::replica::Submission;
@@ -12,7 +13,7 @@ use super::routing::{Forwarded, Routed, TOPIC_WAIT, target, target_of};
 use super::shard::Shard;
 use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, PartitionId, RequestId, ShardId, Source, TopicName};
-use crate::machine::{DiskSpace, Message, Now, Refused, Report, Request, Response, ShardEffect};
+use crate::machine::{DiskSpace, Message, Now, Refused, Request, Response, ShardEffect};
 use crate::zoo::{Bug, planted};
 
 impl Shard {
@@ -289,8 +290,8 @@ impl Shard {
         if !desk.may_write() {
             return desk.refuse(reply, Refused::DiskFull);
         }
-        let wanted = Report::TopicWanted(submission.topic.clone());
-        let deadline = now.since_start + self.routes.wanting.wait();
+        let wanted = topic_wanted(&submission);
+        let deadline = self.topic_deadline(&submission, now);
         match self.routes.wanting.push(reply, submission, deadline) {
             Ok(()) => effects.push(ShardEffect::Report(wanted)),
             Err(refused) => self.bench.desk(now, effects).refuse(reply, refused),
@@ -330,7 +331,9 @@ impl Shard {
     /// Ends what waited too long.
     pub(super) fn give_up(&mut self, now: Now, effects: &mut Vec<ShardEffect>) {
         while let Some(wanting) = self.routes.wanting.pop_expired(now.since_start) {
-            self.bench.desk(now, effects).refuse(wanting.reply, wanting.timeout());
+            let refused = self.check_auto_create(&wanting.submission).err();
+            let refused = refused.unwrap_or_else(|| wanting.timeout());
+            self.bench.desk(now, effects).refuse(wanting.reply, refused);
         }
         while let Some((&(deadline, id), ())) = self.routes.pull_deadlines.first_key_value() {
             if deadline > now.since_start {

@@ -1,6 +1,7 @@
 //! The life of a message: the data plane.
 
 pub mod admission;
+mod auto_create;
 mod batches;
 pub mod delivery;
 mod desk;

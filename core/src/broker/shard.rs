@@ -205,11 +205,12 @@ impl Shard {
             match item {
                 DiffItem::Add(id, _) => self.fix_cursors(id, now, effects),
                 DiffItem::Update { old: (_, old), new: (id, new) } => {
-                    // Topics that came are fixed with their partitions; nothing else changes in a
-                    // subscription of the same birth.
+                    // Topics that came are fixed with their partitions.
                     if old.created != new.created {
                         self.drop_cursors(id, old, now, effects);
                         self.fix_cursors(id, now, effects);
+                    } else if old.delivery != new.delivery {
+                        self.update_deliveries(new, now, effects);
                     }
                 }
                 DiffItem::Remove(id, old) => self.drop_cursors(id, old, now, effects),
@@ -309,6 +310,17 @@ impl Shard {
             self.on(partition.id, now, effects, |held, desk| {
                 held.fix_cursor(subscription, desk);
             });
+        }
+    }
+
+    fn update_deliveries(
+        &mut self,
+        new: &Arc<Subscription>,
+        now: Now,
+        effects: &mut Vec<ShardEffect>,
+    ) {
+        for partition in self.view.clone().partitions_of(new) {
+            self.on(partition.id, now, effects, |held, _| held.update_subscription(new));
         }
     }
 

@@ -3,6 +3,7 @@
 pub mod consensus;
 pub mod control;
 pub mod controller;
+pub mod creation;
 pub mod dht;
 pub mod founding;
 pub mod gossip;

@@ -17,6 +17,9 @@ pub const BACKOFF_STEPS_MAX: usize = 32;
 pub const FILTER_TEXTS_MAX: usize = 200;
 /// How many bytes they have at most together: thousands of filters have room in a frame.
 pub const FILTER_BYTES_MAX: usize = 32 << 10;
+/// The value of [`Delivery::expires`] that means "never". It is 1 000 years, so that nodes of
+/// release 0.1.0, which take it for an ordinary duration, keep the subscription too.
+pub const EXPIRES_NEVER: Duration = Duration::from_secs(1_000 * 365 * 24 * 3_600);
 
 /// Where a subscription begins in a partition that exists when it is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -59,6 +62,12 @@ impl Default for Delivery {
 }
 
 impl Delivery {
+    /// The idle time after which the subscription is removed; `None` if it never expires.
+    #[must_use]
+    pub fn lifetime(&self) -> Option<Duration> {
+        (self.expires < EXPIRES_NEVER).then_some(self.expires)
+    }
+
     /// The pause before the delivery with this number, which is 2 or more.
     #[must_use]
     pub fn pause(&self, attempt: u32) -> Duration {
@@ -68,7 +77,9 @@ impl Delivery {
 }
 
 /// What a client says of a delivery; what it does not say is the default, or as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+///
+/// This is a stored form: it cannot gain fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DeliveryAsked {
     /// See [`Delivery::ack_wait`].
     pub ack_wait: Option<Duration>,
@@ -101,7 +112,8 @@ impl DeliveryAsked {
 pub struct Filter {
     /// What the key must be.
     pub key: Option<Test>,
-    /// What headers must be, by name; of two headers of one name the first counts.
+    /// Tests of headers, by name. A test reads the first header with exactly that name, or else the
+    /// first one whose name differs only in ASCII case: HTTP does not preserve the case of names.
     pub headers: Vec<(String, Test)>,
 }
 
@@ -154,7 +166,9 @@ impl Filter {
     #[must_use]
     pub fn passes(&self, key: Option<&str>, headers: &[(String, String)]) -> bool {
         let header = |name: &str| {
-            headers.iter().find(|(held, _)| held == name).map(|(_, value)| value.as_str())
+            let exact = headers.iter().find(|(held, _)| held == name);
+            let any_case = || headers.iter().find(|(held, _)| held.eq_ignore_ascii_case(name));
+            exact.or_else(any_case).map(|(_, value)| value.as_str())
         };
         self.key.as_ref().is_none_or(|test| test.passes(key))
             && self.headers.iter().all(|(name, test)| test.passes(header(name)))
@@ -198,6 +212,20 @@ mod tests {
         assert!(filter(prefix, Test::Exists(true)).passes(Some("eu-1"), &headers));
         assert!(!filter(None, Test::Exists(false)).passes(None, &headers));
         assert!(Filter::default().is_open() && Filter::default().passes(None, &[]));
+    }
+
+    #[test]
+    fn header_names_match_in_any_case_and_the_exact_name_wins() {
+        let test = Test::OneOf(vec!["eu".to_owned()]);
+        let filter = Filter { key: None, headers: vec![("Region".to_owned(), test)] };
+        let passes = |headers: &[(&str, &str)]| {
+            let owned = headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
+            filter.passes(None, &owned.collect::<Vec<_>>())
+        };
+        assert!(passes(&[("region", "eu")]) && passes(&[("REGION", "eu")]));
+        assert!(!passes(&[("region", "EU")]), "values keep their case");
+        assert!(passes(&[("region", "us"), ("Region", "eu")]));
+        assert!(!passes(&[("region", "eu"), ("Region", "us")]));
     }
 
     #[test]

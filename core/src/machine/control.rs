@@ -218,6 +218,13 @@ pub enum ControlRequest {
     Status,
     /// Write or remove settings, all or none.
     Set(Vec<SettingUpdate>),
+    /// Change the delivery settings of a subscription.
+    UpdateSubscription {
+        /// Its id.
+        id: SubscriptionId,
+        /// The settings to change.
+        patch: DeliveryAsked,
+    },
 }
 
 /// What became of a [`ControlRequest`].
@@ -243,6 +250,8 @@ pub enum ControlResponse {
 pub enum Report {
     /// A message waits for a topic that the view does not have.
     TopicWanted(TopicName),
+    /// A dead letter or an event of the node itself waits for its topic. No limit applies.
+    InternalTopicWanted(TopicName),
     /// A partition has committed where a subscription begins.
     CursorFixed {
         /// The subscription.

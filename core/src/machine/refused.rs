@@ -19,8 +19,35 @@ pub enum Refused {
     #[error("there is no subscription '{0}'")]
     NoSubscription(SubscriptionId),
     /// The subscription exists otherwise.
-    #[error("subscription '{0}' exists with other {1}; delete it first or choose another id")]
+    #[error(
+        "subscription '{0}' exists with other {1}; delete it first, choose another id, or change \
+         its delivery settings with PATCH /subscriptions/{0}"
+    )]
     SubscriptionDiffers(SubscriptionId, &'static str),
+    /// The topic does not exist, and the node does not create topics implicitly.
+    #[error(
+        "there is no topic '{0}', and --auto-create-topics is off; create it with PUT /topics/{0}"
+    )]
+    AutoCreateDisabled(TopicName),
+    /// The request would exceed the limit of topics.
+    #[error("the cluster may have at most {0} topics; delete some, or raise --max-topics")]
+    TooManyTopics(usize),
+    /// The request would exceed the limit of subscriptions.
+    #[error(
+        "the cluster may have at most {0} subscriptions; delete some, or raise --max-subscriptions"
+    )]
+    TooManySubscriptions(usize),
+    /// A topic would need more in-sync replicas than it has replicas.
+    #[error(
+        "min_in_sync: {min_in_sync} is above replication, which is {replication}; lower \
+         min_in_sync or raise replication"
+    )]
+    MinInSyncAboveReplication {
+        /// The minimum number of in-sync replicas.
+        min_in_sync: u32,
+        /// The replication factor.
+        replication: u32,
+    },
     /// The number of partitions is fixed when a topic is made.
     #[error("topic '{0}' has {1} partitions, and their number is fixed when a topic is made")]
     PartitionsFixed(TopicName, u32),

@@ -2,6 +2,7 @@
 //! failures, changes of leader, copies, replacements, leaves.
 
 mod cluster;
+mod resubscribe;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -16,7 +16,7 @@ use sprawl_core::cluster::metadata::{
     SettingScope, SettingValue, Standing, Subscriber, View,
 };
 use sprawl_core::cluster::origin::{Home, Origin, StoreMark};
-use sprawl_core::cluster::subscription::{Delivery, Filter, StartFrom, Test};
+use sprawl_core::cluster::subscription::{Delivery, DeliveryAsked, Filter, StartFrom, Test};
 use sprawl_core::cluster::topic::{ConfigPatch, Durability, Tier, TopicConfig};
 use sprawl_core::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId,
@@ -216,6 +216,14 @@ fn settings_and_snapshots_have_their_bytes() {
     forms.add("snapshot-level-3", &upgraded);
     forms.change("create-topic-with-settings", create);
     forms.change("set", set);
+    let (id, created) = (name("s"), ChangeIndex(4));
+    let patch = DeliveryAsked {
+        max_deliver: Some(7),
+        filter: Some(Filter::default()),
+        expires: Some(Duration::from_secs(60)),
+        ..DeliveryAsked::default()
+    };
+    forms.change("update-subscription", Change::UpdateSubscription { id, created, patch, at });
     insta::assert_snapshot!(forms.0);
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the whole crate, and of the whole workspace, in one binary.
 
 mod controllers;
+mod creation_limits;
 mod dead_letters;
 mod delivery;
 mod failover;
@@ -15,6 +16,7 @@ mod partitions;
 mod placement;
 mod raft_model;
 mod replication;
+mod settings_changes;
 mod subscriptions;
 mod tidy;
 mod tiering;

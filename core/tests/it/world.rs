@@ -168,7 +168,8 @@ impl Node {
             view: shown,
             origin: now,
             newest: WallTime(0),
-        });
+        })
+        .with_policy(options.creation);
         let (unsynced, answers) = (VecDeque::new(), BTreeMap::new());
         let (next, subscribed) = (RequestId(0), BTreeMap::new());
         let (holds, held) = (None, Vec::new());

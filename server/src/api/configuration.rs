@@ -20,7 +20,7 @@ use utoipa::ToSchema;
 
 use super::query::{Named, NoQuery, Query};
 use super::subscriptions::Deleted;
-use super::{Face, answer, body, forms, json, whole};
+use super::{Face, answer, body, byte_size, forms, json, whole};
 use crate::duration::Span;
 use crate::problem::{Kind, Problem, ProblemDocument};
 
@@ -45,7 +45,7 @@ pub(super) struct Wishes {
     #[schema(minimum = 1, maximum = 5)]
     replication: Option<u32>,
     /// How many of these have to be there and in sync, or nothing is acknowledged; `null` is half
-    /// of them, rounded up.
+    /// of them, rounded up. It may not exceed `replication`.
     #[serde(default, deserialize_with = "whole::whole_or_null")]
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 5)]
     min_in_sync: Option<Option<u32>>,
@@ -59,16 +59,16 @@ pub(super) struct Wishes {
     #[schema(value_type = Option<forms::Span>, inline)]
     retention: Option<Option<Span>>,
     /// How many bytes a partition retains, about; `null` is without bound.
-    #[serde(default, deserialize_with = "whole::whole_or_null")]
-    #[schema(value_type = Option<forms::Retained>, inline)]
+    #[serde(default, deserialize_with = "byte_size::size_or_null")]
+    #[schema(value_type = Option<byte_size::RetentionSize>, inline)]
     retention_bytes: Option<Option<u64>>,
     /// After how long a message that does not say itself is not delivered any more.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<forms::Span>, inline)]
     ttl: Option<Option<Span>>,
     /// The largest payload, in bytes.
-    #[serde(default, deserialize_with = "whole::whole_or_null")]
-    #[schema(value_type = Option<u32>, maximum = 67_108_864)]
+    #[serde(default, deserialize_with = "byte_size::size_or_null")]
+    #[schema(value_type = Option<byte_size::MessageSize>, inline)]
     max_message_bytes: Option<Option<u32>>,
     /// Where messages go that cannot be delivered; `null` is `_dead.` and the topic's name.
     #[serde(default, deserialize_with = "given")]
@@ -118,6 +118,9 @@ pub(super) struct Config {
     compaction: bool,
     /// Where its messages stay, whatever their age; `null` is by age.
     tier: Option<&'static str>,
+    /// Settings that are stored but cannot take full effect at present; only after PUT and PATCH.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl Config {
@@ -134,6 +137,7 @@ impl Config {
             dead_letter_topic: config.dead_letter_topic.as_ref().map(ToString::to_string),
             compaction: config.compaction,
             tier: config.pinned.map(Tier::name),
+            warnings: Vec::new(),
         }
     }
 }
@@ -286,13 +290,38 @@ async fn configure(
         face.archivist()?;
     }
     if let Some(Some(target)) = &patch.dead_letter_topic {
+        if is_dead_letters(&topic) {
+            let why = format!("'{topic}' holds dead letters, which are never dead-lettered again");
+            return Err(impossible("dead_letter_topic", &why));
+        }
         check_end(&face.0.node.view(), &topic, target)?;
     }
     let name = topic.clone();
     face.change(ControlRequest::ConfigureTopic { name, patch, reset }).await?;
     let view = face.0.node.view();
     let held = view.topics.get(&topic).ok_or(Refused::NoTopic(topic))?;
-    Ok(json(StatusCode::OK, &Config::of(&held.config)))
+    let warnings = warnings(&view, &held.config, face.0.limits.body_bytes_max);
+    Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&held.config) }))
+}
+
+/// Describes the settings that the present cluster limits. They are stored all the same, because
+/// nodes may be added or restarted with other options.
+fn warnings(view: &View, config: &TopicConfig, body_bytes_max: usize) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let in_effect = view.min_in_sync_wanted(config);
+    if let Some(wanted) = config.min_in_sync.filter(|wanted| *wanted > in_effect) {
+        warnings.push(format!(
+            "min_in_sync is {wanted}, but only {in_effect} is in effect: a partition has no more \
+             replicas than `replication`, and than the cluster has nodes"
+        ));
+    }
+    if let Some(wanted) = config.message_bytes_max.filter(|max| *max as usize > body_bytes_max) {
+        warnings.push(format!(
+            "max_message_bytes is {wanted}, but this node takes requests of at most \
+             {body_bytes_max} bytes; raise --body-max-size"
+        ));
+    }
+    warnings
 }
 
 /// Checks that a topic's dead letters do not come back to it, from topic to topic: they would go
@@ -418,6 +447,18 @@ mod tests {
         };
         assert_eq!(patch, wanted);
         assert_eq!(read("{}"), Ok(ConfigPatch::default()));
+    }
+
+    #[test]
+    fn sizes_are_numbers_or_text() {
+        let patch = read(r#"{"retention_bytes":"1GiB","max_message_bytes":"64KiB"}"#);
+        let sizes = patch.map(|patch| (patch.retention_bytes, patch.message_bytes_max));
+        assert_eq!(sizes, Ok((Some(Some(1 << 30)), Some(Some(64 << 10)))));
+        let patch = read(r#"{"retention_bytes":2e6,"max_message_bytes":null}"#);
+        let sizes = patch.map(|patch| (patch.retention_bytes, patch.message_bytes_max));
+        assert_eq!(sizes, Ok((Some(Some(2_000_000)), Some(None))));
+        assert_eq!(read(r#"{"retention_bytes":"much"}"#), Err(Kind::Malformed));
+        assert_eq!(read(r#"{"retention_bytes":-1}"#), Err(Kind::Malformed));
     }
 
     #[test]

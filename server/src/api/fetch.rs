@@ -11,7 +11,7 @@ use sprawl_core::machine::{self, FetchFrom, Refused, Request};
 use utoipa::ToSchema;
 
 use super::query::{Named, Query};
-use super::{Face, answer, forms, json};
+use super::{Face, answer, forms, json, start_position};
 use crate::duration::{self, BadMoment};
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
@@ -82,6 +82,12 @@ pub(super) async fn fetch(
     };
     let (count_max, wait) = (query.max()?, query.wait()?);
     query.end("partition, offset, at, id, max, wait")?;
+    if let FetchFrom::Time(at) = from
+        && !wait.is_zero()
+    {
+        // The read would wait for the next message, which is older than a future time.
+        start_position::check_time(&face, "at", at).await?;
+    }
     let request = |wait| {
         let (topic, from) = (topic.clone(), from.clone());
         Request::Fetch { topic, partition, from, count_max, wait }

@@ -2,10 +2,17 @@
 //! of texts, `{"prefix": "…"}` or `{"exists": true}`.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use sprawl_core::cluster::subscription::{self, FILTER_BYTES_MAX, FILTER_TEXTS_MAX};
 use utoipa::ToSchema;
+
+use super::bounded_list;
+
+/// The forms that a test may have.
+const TEST_FORMS: &str = r#"a text, a list of texts, {"prefix": "…"} or {"exists": true}"#;
 
 /// Which messages a subscription wants: those that pass every test.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -14,18 +21,18 @@ pub(super) struct Filter {
     /// What the key must be.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<Test>,
-    /// What headers must be, by name.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    /// Tests of headers, by name. The case of a name does not matter.
+    #[serde(
+        default,
+        deserialize_with = "header_tests",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     headers: BTreeMap<String, Test>,
 }
 
 /// What a text must be.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(
-    untagged,
-    deny_unknown_fields,
-    expecting = "a text, a list of texts, {\"prefix\": \"…\"} or {\"exists\": true}"
-)]
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(untagged, deny_unknown_fields)]
 enum Test {
     /// This.
     Is(String),
@@ -45,6 +52,74 @@ enum Test {
     },
 }
 
+// Not derived: an untagged enum buffers its whole input before it looks at it.
+impl<'de> Deserialize<'de> for Test {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(TestVisitor)
+    }
+}
+
+struct TestVisitor;
+
+impl<'de> Visitor<'de> for TestVisitor {
+    type Value = Test;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(TEST_FORMS)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Test, E> {
+        Ok(Test::Is(text.to_owned()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Test, A::Error> {
+        bounded_list::read(list, FILTER_TEXTS_MAX).map(Test::OneOf)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Test, A::Error> {
+        let test = match map.next_key::<String>()?.as_deref() {
+            Some("prefix") => Test::Prefix { prefix: map.next_value()? },
+            Some("exists") => Test::Exists { exists: map.next_value()? },
+            Some(_) | None => return Err(Error::custom(TEST_FORMS)),
+        };
+        match map.next_key::<IgnoredAny>()? {
+            Some(_) => Err(Error::custom(TEST_FORMS)),
+            None => Ok(test),
+        }
+    }
+}
+
+/// Reads one test more than a filter may have, and skips the rest: [`Filter::checked`] refuses it.
+fn header_tests<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Test>, D::Error> {
+    from.deserialize_map(HeadersVisitor)
+}
+
+struct HeadersVisitor;
+
+impl<'de> Visitor<'de> for HeadersVisitor {
+    type Value = BTreeMap<String, Test>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object with a test for each header name")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut tests = BTreeMap::new();
+        while let Some(name) = map.next_key::<String>()? {
+            if tests.contains_key(&name) {
+                let why = format!("header '{name}' is named twice; write its values as one list");
+                return Err(Error::custom(why));
+            }
+            tests.insert(name, map.next_value()?);
+            if tests.len() > FILTER_TEXTS_MAX {
+                IgnoredAny.visit_map(map)?;
+                break;
+            }
+        }
+        Ok(tests)
+    }
+}
+
 impl Filter {
     /// The filter, if its bounds hold.
     ///
@@ -60,6 +135,10 @@ impl Filter {
         }
         if filter.texts().map(String::len).sum::<usize>() > FILTER_BYTES_MAX {
             return Err(format!("its names and texts have more than {FILTER_BYTES_MAX} bytes"));
+        }
+        let mut tests = filter.headers.iter().map(|(_, test)| test).chain(&filter.key);
+        if tests.any(|test| *test == subscription::Test::OneOf(Vec::new())) {
+            return Err("an empty list matches no message, so all would be dropped".to_owned());
         }
         Ok(filter)
     }
@@ -112,8 +191,19 @@ mod tests {
     }
 
     #[test]
+    fn a_huge_filter_is_cut_while_it_is_parsed() {
+        let texts = vec!["\"x\""; 1_000].join(",");
+        let headers: Vec<_> = (0..1_000).map(|name| format!(r#""{name}":"x""#)).collect();
+        let text = format!(r#"{{"key":[{texts}],"headers":{{{}}}}}"#, headers.join(","));
+        let filter: Filter = serde_json::from_str(&text).expect("a filter");
+        assert_eq!(filter.headers.len(), FILTER_TEXTS_MAX + 1);
+        assert!(matches!(&filter.key, Some(Test::OneOf(all)) if all.len() == FILTER_TEXTS_MAX + 1));
+        assert!(filter.checked().is_err());
+    }
+
+    #[test]
     fn a_filter_has_its_bounds() {
-        let nothing = |number: u32| (number.to_string(), Test::OneOf(Vec::new()));
+        let nothing = |number: u32| (number.to_string(), Test::Exists { exists: true });
         let many = Filter { key: None, headers: (0..201).map(nothing).collect() };
         assert!(many.checked().is_err());
         let long = Filter { key: Some(Test::Is("x".repeat(32_769))), ..Filter::default() };

@@ -32,11 +32,14 @@ mod answer;
 mod archives;
 mod batch;
 mod body;
+mod bounded_list;
+mod byte_size;
 mod cluster;
 mod configuration;
 mod cors;
 mod dead_letters;
 mod decode;
+mod delivery_settings;
 mod dht;
 mod fetch;
 mod filter;
@@ -54,6 +57,7 @@ mod publish;
 mod query;
 mod sessions;
 mod socket;
+mod start_position;
 mod status;
 mod store;
 mod stream;
@@ -217,7 +221,10 @@ pub(crate) fn router(face: Face, origins: AllowedOrigins) -> Router {
         .route("/publish/batch", post(batch::publish_batch))
         .route("/subscribe", post(subscribe::subscribe))
         .route("/subscriptions", get(subscriptions::list))
-        .route("/subscriptions/{id}", get(subscriptions::one).delete(subscriptions::delete))
+        .route(
+            "/subscriptions/{id}",
+            get(subscriptions::one).patch(subscriptions::update).delete(subscriptions::delete),
+        )
         .route("/subscriptions/{id}/messages", get(subscriptions::pull).head(no_head))
         .route("/subscriptions/{id}/stream", get(stream::stream))
         .route("/subscriptions/{id}/ws", get(socket::socket))

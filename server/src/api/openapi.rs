@@ -38,6 +38,7 @@ const PROBLEM: &str = "ProblemDocument";
         subscribe::subscribe,
         subscriptions::list,
         subscriptions::one,
+        subscriptions::update,
         subscriptions::delete,
         subscriptions::pull,
         stream::stream,

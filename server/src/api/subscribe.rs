@@ -1,38 +1,26 @@
 //! POST /subscribe: a durable subscription, whose beginning is fixed before the answer.
 
-use std::ops::RangeInclusive;
-use std::time::Duration;
-
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::cluster::subscription::{
-    BACKOFF_STEPS_MAX, DeliveryAsked, SUBSCRIPTION_TOPICS_MAX, StartFrom,
-};
+use sprawl_core::cluster::subscription::{SUBSCRIPTION_TOPICS_MAX, StartFrom};
 use sprawl_core::cluster::topic::DEAD_LETTERS;
-use sprawl_core::ids::{Offset, SubscriptionId};
+use sprawl_core::ids::SubscriptionId;
 use sprawl_core::machine::{ControlRequest, ControlResponse};
 use utoipa::ToSchema;
 
+use super::bounded_list::BoundedList;
+use super::configuration::given;
+use super::delivery_settings::{Backoff, SubscriptionPatch, impossible};
 use super::filter::Filter;
 use super::query::NoQuery;
+use super::start_position::{self, StartText};
 use super::{ANSWER_WAIT_MAX, Face, body, forms, json, whole};
-use crate::duration::{self, Span};
+use crate::duration::Span;
 use crate::problem::{Kind, Problem, ProblemDocument};
-
-/// How long a delivered message may stay unacknowledged.
-const ACK_WAIT: RangeInclusive<Duration> =
-    Duration::from_millis(100)..=Duration::from_secs(24 * 3_600);
-/// How often a message is delivered at most.
-const MAX_DELIVER: RangeInclusive<u64> = 1..=10_000;
-/// The longest pause before a repeat.
-const BACKOFF: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(24 * 3_600);
-/// How long a subscription that nobody uses may live: longer than somebody may wait for a message.
-const EXPIRES: RangeInclusive<Duration> =
-    Duration::from_secs(60)..=Duration::from_secs(10 * 365 * 24 * 3_600);
 
 /// A subscription to make.
 #[derive(Deserialize, ToSchema)]
@@ -42,15 +30,15 @@ pub(super) struct Subscribe {
     /// named topics that do not exist are made; those that a pattern means are received when they
     /// come.
     #[schema(value_type = Vec<forms::Pattern>, inline, min_items = 1, max_items = 1000)]
-    topics: Vec<String>,
+    topics: BoundedList<String, SUBSCRIPTION_TOPICS_MAX>,
     /// Names the subscription; the same id again is the same one. The node makes one if none.
     #[serde(default)]
     #[schema(value_type = Option<forms::Name>, inline)]
     id: Option<String>,
-    /// `latest` (by default), `earliest`, an offset, or a time as RFC 3339.
+    /// `latest` (by default), `earliest`, an offset up to the end, or a past time as RFC 3339.
     #[serde(default)]
     #[schema(value_type = forms::Beginning, inline, required = false)]
-    from: Option<Value>,
+    from: Option<StartText>,
     /// How long a delivered message may stay unacknowledged before it comes again; 30s by default.
     #[serde(default)]
     #[schema(value_type = Option<forms::Span>, inline)]
@@ -63,14 +51,14 @@ pub(super) struct Subscribe {
     /// default.
     #[serde(default)]
     #[schema(value_type = Option<Vec<forms::Span>>, inline)]
-    backoff: Option<Vec<Span>>,
+    backoff: Option<Backoff>,
     /// Which messages it receives; all by default.
     #[serde(default)]
     filter: Option<Filter>,
-    /// For how long nobody may use it before it is removed; 7d by default.
-    #[serde(default)]
+    /// For how long nobody may use it before it is removed; 7d by default, `null` is never.
+    #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<forms::Span>, inline)]
-    expires: Option<Span>,
+    expires: Option<Option<Span>>,
 }
 
 /// The subscription exists.
@@ -91,7 +79,8 @@ pub(super) struct Subscribed {
     post, path = "/subscribe", tag = "subscriptions", request_body = Subscribe,
     responses(
         (status = 200, description = "It exists, and its beginning is fixed", body = Subscribed),
-        (status = 409, description = "It exists with other topics", body = ProblemDocument),
+        (status = 409, description = "It differs from the existing one, or a limit is reached",
+            body = ProblemDocument),
         (status = "4XX", description = "Nothing was made", body = ProblemDocument),
         (status = 503, description = "Nothing was made; try again", body = ProblemDocument),
         (status = 504, description = "Not known; subscribe again under the same id",
@@ -110,19 +99,20 @@ pub(super) async fn subscribe(
         .unwrap_or_else(|| face.0.mint.id())
         .parse()
         .map_err(|error| impossible("id", &error))?;
-    let topics = topics(&face, &asked.topics)?;
-    let from = asked.from.as_ref().map_or(Ok(StartFrom::Latest), start)?;
-    let delivery = DeliveryAsked {
-        ack_wait: span("ack_wait", asked.ack_wait, &ACK_WAIT)?,
-        max_deliver: asked.max_deliver.map(max_deliver).transpose()?,
-        backoff: asked.backoff.map(backoff).transpose()?,
-        filter: asked
-            .filter
-            .map(Filter::checked)
-            .transpose()
-            .map_err(|why| impossible("filter", &why))?,
-        expires: span("expires", asked.expires, &EXPIRES)?,
+    let topics = topics(&face, &asked.topics.0)?;
+    let from = asked.from.map_or(Ok(StartFrom::Latest), StartText::parse)?;
+    // Here `null` is the same as omitting a field, except for `expires`.
+    let settings = SubscriptionPatch {
+        ack_wait: asked.ack_wait.map(Some),
+        max_deliver: asked.max_deliver.map(Some),
+        backoff: asked.backoff.map(Some),
+        filter: asked.filter.map(Some),
+        expires: asked.expires,
     };
+    let delivery = settings.checked()?;
+    if !face.0.node.view().subscriptions.contains_key(&id) {
+        start_position::check(&face, from, &topics).await?;
+    }
     let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
     let answered = tokio::time::timeout(ANSWER_WAIT_MAX, face.0.node.control(request)).await;
     match answered.unwrap_or(ControlResponse::Unknown) {
@@ -139,40 +129,23 @@ pub(super) async fn subscribe(
             panic!("a subscription was answered in another kind")
         }
         ControlResponse::Refused(refused) => Err(refused.into()),
-        ControlResponse::Unknown => Err(Problem::outcome_unknown()),
+        ControlResponse::Unknown => Err(not_started(&face.0.node.view(), &id)),
     }
 }
 
-fn impossible(field: &str, why: &dyn std::fmt::Display) -> Problem {
-    Problem::new(Kind::Impossible, format!("{field}: {why}"))
-}
-
-fn span(
-    field: &str,
-    given: Option<Span>,
-    range: &RangeInclusive<Duration>,
-) -> Result<Option<Duration>, Problem> {
-    match given {
-        Some(Span(span)) if !range.contains(&span) => {
-            let (least, most) = (range.start().as_secs_f64(), range.end().as_secs_f64());
-            Err(impossible(field, &format!("it is from {least} s to {most} s")))
-        }
-        given => Ok(given.map(|span| span.0)),
-    }
-}
-
-fn max_deliver(number: u64) -> Result<u32, Problem> {
-    let fits = u32::try_from(number).ok().filter(|_| MAX_DELIVER.contains(&number));
-    let (least, most) = (MAX_DELIVER.start(), MAX_DELIVER.end());
-    fits.ok_or_else(|| impossible("max_deliver", &format!("it is from {least} to {most}")))
-}
-
-fn backoff(pauses: Vec<Span>) -> Result<Vec<Duration>, Problem> {
-    if pauses.len() > BACKOFF_STEPS_MAX {
-        return Err(impossible("backoff", &format!("more than {BACKOFF_STEPS_MAX} pauses")));
-    }
-    let pauses = pauses.into_iter().map(|pause| span("backoff", Some(pause), &BACKOFF));
-    pauses.filter_map(Result::transpose).collect()
+/// The error for a timeout. It names the partition if one without a leader is the cause.
+fn not_started(view: &View, id: &SubscriptionId) -> Problem {
+    let mut partitions =
+        view.subscriptions.get(id).into_iter().flat_map(|one| view.partitions_of(one));
+    let Some(down) = partitions.find(|partition| view.is_leaderless(partition)) else {
+        return Problem::outcome_unknown();
+    };
+    let detail = format!(
+        "subscription '{id}' exists and can be pulled from, but its start in partition {} of topic \
+         '{}' is not fixed until that partition has a leader; subscribe again under the same id",
+        down.number, down.topic
+    );
+    Problem::new(Kind::OutcomeUnknown, detail)
 }
 
 fn topics(face: &Face, names: &[String]) -> Result<Vec<TopicPattern>, Problem> {
@@ -196,25 +169,4 @@ fn topics(face: &Face, names: &[String]) -> Result<Vec<TopicPattern>, Problem> {
         Ok(pattern)
     };
     names.iter().map(pattern).collect()
-}
-
-fn start(from: &Value) -> Result<StartFrom, Problem> {
-    let text = match from {
-        Value::Null => return Ok(StartFrom::Latest),
-        Value::String(text) => text.clone(),
-        Value::Number(number) => number.to_string(),
-        Value::Bool(_) | Value::Array(_) | Value::Object(_) => String::new(),
-    };
-    match text.as_str() {
-        "latest" => return Ok(StartFrom::Latest),
-        "earliest" => return Ok(StartFrom::Earliest),
-        _ => {}
-    }
-    if let Ok(offset) = text.parse::<u64>() {
-        let offset = Offset::try_from(offset).map_err(|error| impossible("from", &error))?;
-        return Ok(StartFrom::Offset(offset));
-    }
-    duration::moment(&text).map(StartFrom::Time).map_err(|_| {
-        impossible("from", &"it is \"latest\", \"earliest\", an offset, or a time as RFC 3339")
-    })
 }

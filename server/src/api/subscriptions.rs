@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
@@ -13,10 +13,11 @@ use sprawl_core::ids::{PartitionId, SubscriptionId};
 use sprawl_core::machine::{Backlog, ControlRequest, Refused, Request};
 use utoipa::ToSchema;
 
+use super::delivery_settings::SubscriptionPatch;
 use super::filter::Filter;
 use super::query::{Named, NoQuery, Query};
 use super::topics::Held;
-use super::{Face, answer, fetch, forms, json};
+use super::{Face, answer, body, fetch, forms, json};
 use crate::duration;
 use crate::message::Message;
 use crate::problem::{Problem, ProblemDocument};
@@ -39,8 +40,9 @@ pub(super) struct Subscription {
     /// Which messages it receives; all where there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     filter: Option<Filter>,
-    /// For how many seconds nobody may use it before it is removed.
-    expires: f64,
+    /// For how many seconds nobody may use it before it is removed; `null` is never.
+    #[schema(required = true)]
+    expires: Option<f64>,
     /// The topics that there are of what it names.
     matched: Vec<String>,
     /// How many messages it has yet to acknowledge, those among them that its filter does not want
@@ -55,7 +57,9 @@ impl Subscription {
         let delivery = &subscription.delivery;
         let backlog = |partition: &Partition| {
             let leader = held.get(&partition.id).filter(|figures| figures.serving)?;
-            leader.backlogs.iter().find(|one| one.subscription == subscription.id)
+            // They are sorted by id.
+            let at = leader.backlogs.binary_search_by(|one| one.subscription.cmp(&subscription.id));
+            leader.backlogs.get(at.ok()?)
         };
         let sum = |part: fn(&Backlog) -> u64| {
             view.partitions_of(subscription).map(|one| backlog(one).map(part)).sum()
@@ -73,7 +77,7 @@ impl Subscription {
             max_deliver: delivery.max_deliver,
             backoff: delivery.backoff.iter().map(Duration::as_secs_f64).collect(),
             filter: Filter::of(&delivery.filter),
-            expires: delivery.expires.as_secs_f64(),
+            expires: delivery.lifetime().map(|lifetime| lifetime.as_secs_f64()),
             matched: subscription.matched.iter().map(ToString::to_string).collect(),
             pending: sum(|one| one.pending),
             in_flight: sum(|one| one.in_flight),
@@ -125,12 +129,46 @@ pub(super) async fn one(
     id: Named,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let id: SubscriptionId = id.parse()?;
+    describe(&face, id.parse()?).await
+}
+
+async fn describe(face: &Face, id: SubscriptionId) -> Result<Response, Problem> {
     let view = face.0.node.view();
     let subscription = view.subscriptions.get(&id).ok_or(Refused::NoSubscription(id))?;
     let partitions = view.partitions_of(subscription).map(|partition| partition.id);
     let held = face.figures(partitions.collect()).await?;
     Ok(json(StatusCode::OK, &Subscription::of(&view, &held, subscription)))
+}
+
+/// Changes the delivery settings of a subscription, which keeps its position.
+#[utoipa::path(
+    patch, path = "/subscriptions/{id}", tag = "subscriptions",
+    params(("id" = inline(forms::Name), Path, description = "The subscription")),
+    request_body = SubscriptionPatch,
+    responses(
+        (status = 200, description = "The changed subscription", body = Subscription),
+        (status = 404, description = "There is none of this id", body = ProblemDocument),
+        (status = 409, description = "It was re-created meanwhile, or a node is not upgraded yet",
+            body = ProblemDocument),
+        (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
+        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+    )
+)]
+pub(super) async fn update(
+    State(face): State<Face>,
+    id: Named,
+    _: NoQuery,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let id: SubscriptionId = id.parse()?;
+    if !face.0.node.view().subscriptions.contains_key(&id) {
+        return Err(Refused::NoSubscription(id).into());
+    }
+    let held = face.read_body(request).await?;
+    let patch = body::parse::<SubscriptionPatch>(&held.bytes)?.checked()?;
+    face.change(ControlRequest::UpdateSubscription { id: id.clone(), patch }).await?;
+    describe(&face, id).await
 }
 
 /// Something is gone.

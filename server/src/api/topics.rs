@@ -188,7 +188,7 @@ fn summary(view: &View, held: &Held, topic: &topic::Topic) -> Summary {
     let mut nodes: Vec<DiskId> = parts.iter().flat_map(|part| &part.replicas).copied().collect();
     nodes.sort_unstable();
     nodes.dedup();
-    let subscriber_count = subscribers(view, &topic.name).len();
+    let subscriber_count = view.subscribers.get(&topic.name).map_or(0, |ids| ids.len());
     Summary {
         name: topic.name.to_string(),
         message_count: messages(&parts, held),

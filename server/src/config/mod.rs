@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::replica::PAYLOAD_BYTES_MAX;
+use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::metadata::{CAPACITY_MAX, CAPACITY_NORMAL};
 use sprawl_core::ids::NAME_BYTES_MAX;
 use sprawl_core::node::SHARDS_MAX;
@@ -21,6 +22,7 @@ use crate::{size, text};
 
 mod addresses;
 mod archive;
+mod creation;
 mod environment;
 mod file;
 mod flags;
@@ -88,6 +90,8 @@ pub struct Config {
     pub copy_rate: Option<NonZeroU64>,
     /// Bytes of a request's body.
     pub body_max_bytes: usize,
+    /// The limits on creating topics and subscriptions.
+    pub creation: CreationPolicy,
     /// How many shards the node has.
     pub shards: u16,
     /// What is logged, as a filter of tracing.
@@ -331,6 +335,7 @@ impl Given {
                 .take(Key::CopyRate, rate)?
                 .unwrap_or(ShardOptions::default().older_rate),
             body_max_bytes: body_max_bytes.map_or(10 << 20, |bytes| bytes as usize),
+            creation: self.creation()?,
             shards: self.take(Key::Shards, shards)?.unwrap_or_else(shards_default),
             log_level: self.take(Key::LogLevel, filter)?.unwrap_or_else(|| "info".to_owned()),
             log_format: self.take(Key::LogFormat, log_format)?.unwrap_or(LogFormat::Text),

@@ -30,6 +30,7 @@ mod recover;
 mod restart;
 mod s3;
 mod s3_environment;
+mod settings;
 mod shutdown;
 mod slow_network;
 mod sprawlctl;

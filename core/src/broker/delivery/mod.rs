@@ -115,6 +115,13 @@ impl Deliveries {
         self.touched.insert(id.clone());
     }
 
+    /// Uses new delivery settings from now on. Running leases and pauses keep their deadlines.
+    pub(crate) fn update(&mut self, subscription: &Arc<Subscription>) {
+        if let Some(subscriber) = self.subscribers.get_mut(&subscription.id) {
+            subscriber.update(subscription);
+        }
+    }
+
     /// A subscription is gone.
     pub(crate) fn forget(&mut self, id: &SubscriptionId) {
         if let Some(subscriber) = self.subscribers.remove(id) {

@@ -122,6 +122,12 @@ impl Subscriber {
         &self.subscription
     }
 
+    pub(crate) fn update(&mut self, subscription: &Arc<Subscription>) {
+        if self.subscription.created == subscription.created {
+            self.subscription = subscription.clone();
+        }
+    }
+
     pub(crate) fn ack_wait(&self) -> Duration {
         self.subscription.delivery.ack_wait
     }

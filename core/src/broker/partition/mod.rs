@@ -143,6 +143,11 @@ impl Partition {
         self.write_notes(vec![Note::CursorFixed { subscription, created, at }], desk);
     }
 
+    /// Applies changed delivery settings to a subscription that is served here.
+    pub(crate) fn update_subscription(&mut self, subscription: &Arc<Subscription>) {
+        self.deliveries.update(subscription);
+    }
+
     /// A subscription is gone.
     pub(crate) fn drop_cursor(&mut self, id: &SubscriptionId, desk: &mut Desk<'_>) {
         self.deliveries.forget(id);

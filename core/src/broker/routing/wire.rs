@@ -502,6 +502,10 @@ impl No {
             // Shards do not refuse for these reasons: they are the control plane's.
             Refused::NotReady
             | Refused::SubscriptionDiffers(..)
+            | Refused::AutoCreateDisabled(_)
+            | Refused::TooManyTopics(_)
+            | Refused::TooManySubscriptions(_)
+            | Refused::MinInSyncAboveReplication { .. }
             | Refused::PartitionsFixed(..)
             | Refused::TopicExists(_)
             | Refused::Changed(_)

@@ -3,6 +3,7 @@
 
 mod beats;
 mod beginnings;
+mod creation;
 mod enrolment;
 mod farewell;
 mod replicas;
@@ -27,6 +28,7 @@ use self::farewell::Farewell;
 use self::replicas::Replicas;
 use self::wishes::{Changing, Early, Subscribing, create, refuse};
 use super::controller::{Controller, is_registered};
+use super::creation::CreationPolicy;
 use super::message::ControlMessage;
 use super::metadata::{Change, Registration, View};
 use super::time::{ClusterClock, VoterClocks};
@@ -76,6 +78,7 @@ pub struct Control {
     /// When a voter last said that it decides for the cluster.
     led_at: Option<Time>,
     space: DiskSpace,
+    policy: CreationPolicy,
     failed: bool,
     /// Requests that wait for this run to be registered, in the order in which they came.
     early: VecDeque<Early>,
@@ -124,6 +127,7 @@ impl Control {
             correct_at: Time(0),
             led_at: None,
             space: DiskSpace::Free,
+            policy: CreationPolicy::default(),
             failed: false,
             early: VecDeque::new(),
             creating: BTreeMap::new(),

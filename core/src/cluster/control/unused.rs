@@ -20,8 +20,7 @@ const LIFETIME_PARTS: u32 = 8;
 impl Control {
     /// Looks for unused subscriptions a few times within the shortest lifetime of any.
     pub(super) fn plan_sweep(&mut self) {
-        let lifetimes = self.view.subscriptions.values().map(|held| held.delivery.expires);
-        let Some(shortest) = lifetimes.min() else {
+        let Some(shortest) = self.view.shortest_lifetime() else {
             self.sweep_at = None;
             return;
         };
@@ -51,12 +50,18 @@ impl Control {
         let acts = self.controller.acts(&self.view, now);
         self.removes_since = acts.then(|| self.removes_since.unwrap_or(at));
         let grace = if self.view.nodes.len() > 1 { 2 } else { 0 };
+        let view = self.view.clone();
+        // Uses that the metadata have recorded need no further attention.
+        self.used.retain(|id, at| view.subscriptions.get(id).is_some_and(|held| *at > held.used));
+        let used_here = self.used.keys().filter_map(|id| view.subscriptions.get(id));
+        let idle = view.expired_by(at).filter(|held| !self.used.contains_key(&held.id));
         let (mut used, mut unused) = (Vec::new(), Vec::new());
-        for (id, subscription) in &self.view.clone().subscriptions {
-            let lifetime = subscription.delivery.expires.as_millis() as u64;
-            let known = self.used.get(id).copied().unwrap_or_default().max(subscription.used);
-            let part = part(subscription.delivery.expires);
-            if known.0 + lifetime + grace * part < at.0 {
+        for subscription in used_here.chain(idle) {
+            let Some(lifetime) = subscription.delivery.lifetime() else { continue };
+            let id = &subscription.id;
+            let known = self.used.get(id).copied().unwrap_or(subscription.used);
+            let part = part(lifetime);
+            if known.0 + lifetime.as_millis() as u64 + grace * part < at.0 {
                 if self.removes_since.is_some_and(|since| since.0 + 2 * part <= at.0) {
                     unused.push((id.clone(), known));
                 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Control;
-use crate::cluster::metadata::{Asker, Change, RestoredTopic};
+use crate::cluster::metadata::{Asker, Change, Partition, RestoredTopic};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom, Subscription};
 use crate::cluster::topic::{ConfigPatch, Range, TopicConfig};
@@ -46,6 +46,9 @@ impl Subscribing {
     fn differs(&self, found: &Subscription) -> Option<&'static str> {
         if found.topics != self.topics {
             Some("topics")
+        } else if self.asked.filter.is_none() && !found.delivery.filter.is_open() {
+            // Other settings that a request omits stay as they are; a filter would drop messages.
+            Some("delivery settings: it has a filter, and this request has none")
         } else if self.asked.over(&found.delivery) != found.delivery {
             Some("delivery settings")
         } else {
@@ -121,21 +124,24 @@ impl Control {
                 }
             }
             ControlRequest::ConfigureTopic { name, patch, reset } => {
-                match self.partitions_refused(&name, &patch) {
-                    None => {
-                        let change = Change::ConfigureTopic { name, patch, reset };
-                        self.change(id, change, since, effects)
-                    }
-                    refused @ Some(_) => refused,
-                }
+                let refused = self.config_refused(&name, &patch, reset);
+                refused.or_else(|| self.check_topics([name.clone()]).err()).or_else(|| {
+                    self.change(id, Change::ConfigureTopic { name, patch, reset }, since, effects)
+                })
             }
-            ControlRequest::RestoreTopic(topic) => match self.not_restored(&topic) {
-                None => {
+            ControlRequest::RestoreTopic(topic) => {
+                let refused = self.not_restored(&topic);
+                refused.or_else(|| self.check_restore(&topic).err()).or_else(|| {
                     let change = Change::RestoreTopic { topic, at: self.clock.at(now) };
                     self.change(id, change, since, effects)
+                })
+            }
+            ControlRequest::UpdateSubscription { id: subscription, patch } => {
+                match self.view.update_of(&subscription, patch, self.clock.at(now)) {
+                    Some(change) => self.change(id, change, since, effects),
+                    None => Some(Refused::NoSubscription(subscription)),
                 }
-                refused @ Some(_) => refused,
-            },
+            }
             ControlRequest::Regain { topic, partitions } => {
                 self.change(id, Change::Regain { topic, partitions }, since, effects)
             }
@@ -174,7 +180,16 @@ impl Control {
         }
     }
 
-    fn partitions_refused(&self, name: &TopicName, patch: &ConfigPatch) -> Option<Refused> {
+    fn config_refused(
+        &self,
+        name: &TopicName,
+        patch: &ConfigPatch,
+        reset: bool,
+    ) -> Option<Refused> {
+        if let Some((min_in_sync, replication)) = self.view.min_in_sync_conflict(name, patch, reset)
+        {
+            return Some(Refused::MinInSyncAboveReplication { min_in_sync, replication });
+        }
         let held = self.view.topics.get(name)?.config.partitions;
         let fixed = patch.partitions.is_some_and(|wanted| wanted != held);
         fixed.then(|| Refused::PartitionsFixed(name.clone(), held))
@@ -241,7 +256,11 @@ impl Control {
             if let Some(what) = wanted.differs(known) {
                 return Some(Refused::SubscriptionDiffers(wanted.subscription, what));
             }
+            self.note_use(wanted.subscription.clone(), now);
         } else {
+            if let Err(refused) = self.check_subscribe(&wanted) {
+                return Some(refused);
+            }
             if self.space == DiskSpace::Full {
                 return Some(Refused::DiskFull);
             }
@@ -260,15 +279,20 @@ impl Control {
         None
     }
 
-    /// Answers whose subscription has a cursor in each of its partitions.
+    /// Answers the clients whose subscription has a fixed start in each of its partitions (S1).
     pub(super) fn answer_subscribed(&mut self, effects: &mut Vec<ControlEffect>) {
         let (view, fixed) = (&self.view, &self.fixed);
         let whole = |waiting: &Subscribing| {
             let Some(found) = view.subscriptions.get(&waiting.subscription) else {
                 return false;
             };
+            let is_fixed = |partition: &Partition| {
+                fixed.has(found, partition.id)
+                    || !view.is_up(partition.leader) && starts_the_same_later(found, partition)
+            };
             waiting.differs(found).is_some()
-                || view.partitions_of(found).all(|partition| fixed.has(found, partition.id))
+                || view.has_started(found)
+                || view.partitions_of(found).all(|partition| is_fixed(partition))
         };
         let ready: Vec<_> = self.subscribing.extract_if(.., |_, waiting| whole(waiting)).collect();
         for (id, waiting) in ready {
@@ -276,6 +300,10 @@ impl Control {
             // Two clients may have raced for the id and wanted something else: one of them lost.
             let found = self.view.subscriptions.get(&waiting.subscription);
             let differs = found.and_then(|found| waiting.differs(found));
+            if differs.is_none() && self.space == DiskSpace::Free {
+                let started = found.and_then(|found| self.view.record_start(found));
+                effects.extend(started.map(ControlEffect::Propose));
+            }
             let Subscribing { subscription, topics, .. } = waiting;
             let refused = differs.map(|what| Refused::SubscriptionDiffers(subscription, what));
             let response =
@@ -307,10 +335,17 @@ impl Control {
         {
             return ControlResponse::Refused(Refused::Changed(topic.to_string()));
         }
-        if let Change::ConfigureTopic { name, patch, .. } = change
-            && let Some(refused) = self.partitions_refused(name, patch)
+        if let Change::ConfigureTopic { name, patch, reset } = change
+            && let Some(refused) = self.config_refused(name, patch, *reset)
         {
             return ControlResponse::Refused(refused);
+        }
+        if let Change::UpdateSubscription { id, created, .. } = change {
+            return match self.view.subscriptions.get(id) {
+                Some(held) if held.created == *created => ControlResponse::Done,
+                Some(_) => ControlResponse::Refused(Refused::Changed(id.to_string())),
+                None => ControlResponse::Refused(Refused::NoSubscription(id.clone())),
+            };
         }
         if let Change::RestoreTopic { topic, .. } = change
             && topic.origins.iter().any(Option::is_some)
@@ -333,18 +368,8 @@ impl Control {
 
     pub(super) fn reported(&mut self, report: Report, now: Now, effects: &mut Vec<ControlEffect>) {
         match report {
-            Report::TopicWanted(name) => {
-                let known =
-                    self.view.topics.contains_key(&name) || self.creating.contains_key(&name);
-                // What is too much now is not made: its messages are refused when they have waited.
-                if known || self.creating.len() >= CREATIONS_MAX {
-                    return;
-                }
-                self.creating.insert(name.clone(), self.now + super::CREATE_AGAIN);
-                if self.registered() {
-                    effects.push(create(name));
-                }
-            }
+            Report::TopicWanted(name) => self.on_topic_wanted(name, effects),
+            Report::InternalTopicWanted(name) => self.create_default_topic(name, effects),
             Report::CursorFixed { subscription, created, partition } => {
                 self.fixed.note(&subscription, created, partition);
                 self.tell_curious(&subscription, effects);
@@ -370,6 +395,12 @@ impl Control {
             ignored: self.ignored,
         }
     }
+}
+
+/// Whether a subscription's start in a partition does not depend on when its leader fixes it. Only
+/// "latest" does, and only in a partition that is older than the subscription.
+fn starts_the_same_later(subscription: &Subscription, partition: &Partition) -> bool {
+    subscription.from != StartFrom::Latest || partition.created >= subscription.created
 }
 
 pub(super) fn refuse(id: RequestId, refused: Refused, effects: &mut Vec<ControlEffect>) {

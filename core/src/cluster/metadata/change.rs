@@ -8,13 +8,13 @@ use super::partitions::Standing;
 use super::settings::{self, SettingUpdate, SettingValue};
 use crate::cluster::origin::{Origin, StoreMark};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{Delivery, StartFrom};
+use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom};
 use crate::cluster::topic::{ConfigPatch, TopicConfig};
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SettingName,
     SubscriptionId, TopicName,
 };
-use crate::level::{BASE_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::machine::WallTime;
 
 /// Who waits for a change: a request to one run of a node.
@@ -327,6 +327,18 @@ pub enum Change {
         /// The topic's settings.
         settings: Vec<(SettingName, SettingValue)>,
     },
+    /// Changes the delivery settings of a subscription, which counts as a use of it. Does nothing
+    /// if the subscription was deleted or re-created meanwhile.
+    UpdateSubscription {
+        /// The subscription's id.
+        id: SubscriptionId,
+        /// The change that created it.
+        created: ChangeIndex,
+        /// The settings to change.
+        patch: DeliveryAsked,
+        /// Cluster time of the request.
+        at: WallTime,
+    },
 }
 
 impl Versioned for Change {
@@ -360,6 +372,7 @@ impl Versioned for Change {
             Self::CreateTopicWithSettings { settings, .. } => {
                 settings::level_of([].iter(), settings.iter().map(|(_, value)| value))
             }
+            Self::UpdateSubscription { .. } => SETTINGS_LEVEL,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{NODES_MAX, RETIRED_MAX, View};
+use super::{ExpiryIndex, NODES_MAX, RETIRED_MAX, View};
 use crate::ids::{DiskId, PartitionId, SubscriptionId, TopicName};
 
 impl View {
@@ -62,7 +62,9 @@ impl View {
     fn check_subscriptions(&self) -> Result<(), String> {
         let mut subscribers: OrdMap<&TopicName, Vec<&SubscriptionId>> = OrdMap::new();
         let (mut plain, mut patterned) = (OrdSet::new(), OrdSet::new());
+        let mut expiry = ExpiryIndex::default();
         for (id, subscription) in &self.subscriptions {
+            expiry.insert(subscription);
             for topic in &subscription.matched {
                 subscribers.entry(topic).or_default().push(id);
             }
@@ -77,7 +79,7 @@ impl View {
             && subscribers.iter().zip(&self.subscribers).all(|((topic, ids), (held, stored))| {
                 *topic == held && ids.iter().copied().eq(stored.iter())
             });
-        if same && plain == self.plain && patterned == self.patterned {
+        if same && plain == self.plain && patterned == self.patterned && expiry == self.expiry {
             Ok(())
         } else {
             Err("(7) who subscribes to what is not what the subscriptions say".to_owned())

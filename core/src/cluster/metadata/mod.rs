@@ -5,6 +5,7 @@
 
 mod change;
 mod check;
+mod expiry;
 mod fingerprint;
 mod legacy_digest;
 mod nodes;
@@ -36,6 +37,7 @@ pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, Retired, Unfit};
 
 pub use partitions::{Member, Partition, REPLICAS_MAX, REPLICATION_LEVEL, Standing};
 
+use self::expiry::ExpiryIndex;
 use super::subscription::Subscription;
 use super::topic::Topic;
 use crate::cluster::origin::StoreMark;
@@ -50,8 +52,9 @@ use crate::level::Versioned as _;
 /// retired; (3) its topic has it under its number; (4) no identity is both a node and retired, no
 /// two nodes have one name, and every identity has a Raft id of its own; (5) no more nodes and
 /// retired identities than there is room for; (6) no node understands less than the feature level;
-/// (7) what is derived (`by_id`, `held`, `subscribers`, `plain`, `patterned`) is what the rest
-/// leads to; (8) only a member that is marked as lost is no node any more; (9) an in-sync set has
+/// (7) what is derived (`by_id`, `held`, `subscribers`, `plain`, `patterned`, `expiry`) is what
+/// the rest leads to;
+/// (8) only a member that is marked as lost is no node any more; (9) an in-sync set has
 /// as many members as it keeps at least, and that is no more than it is to keep; (10) a set is
 /// frozen only for a member that does not answer; (11) the owner of every setting exists.
 #[derive(Clone, Default)]
@@ -84,6 +87,8 @@ pub struct View {
     plain: OrdSet<(TopicName, SubscriptionId)>,
     /// Who has a pattern.
     patterned: OrdSet<SubscriptionId>,
+    /// The subscriptions that can expire.
+    expiry: ExpiryIndex,
     /// The identity behind each Raft id, retired ones included.
     by_id: OrdMap<NodeId, DiskId>,
     /// The partitions of which each node is to hold a copy.
@@ -149,6 +154,9 @@ impl View {
             Change::Set { updates } => self.set(updates),
             Change::CreateTopicWithSettings { name, config, settings } => {
                 self.create_topic_with_settings(name, config, settings);
+            }
+            Change::UpdateSubscription { id, created, patch, at } => {
+                self.update_subscription(id, *created, patch, *at);
             }
         }
     }

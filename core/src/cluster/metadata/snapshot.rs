@@ -17,7 +17,7 @@ use crate::cluster::origin::{Origin, StoreMark};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::cluster::topic::Topic;
-use crate::ids::{ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, SubscriptionId, TopicName};
+use crate::ids::{ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, SubscriptionId};
 use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::machine::WallTime;
 use crate::wire::{self, BadFrame};
@@ -359,20 +359,9 @@ impl Restoring {
 
     fn subscribe(&mut self, held: Held) {
         let Held { id, created, topics, from, delivery, used } = held;
-        let view = &mut self.view;
-        for name in topics.iter().filter_map(TopicPattern::plain) {
-            view.plain.insert((name, id.clone()));
-        }
-        if topics.iter().any(|pattern| pattern.plain().is_none()) {
-            view.patterned.insert(id.clone());
-        }
-        let matched: OrdSet<TopicName> = view.topics_meant(&id, &topics);
-        for name in &matched {
-            view.add_subscriber(name, &id);
-        }
-        let subscription =
-            Subscription { id: id.clone(), created, topics, matched, from, delivery, used };
-        view.subscriptions.insert(id, Arc::new(subscription));
+        let matched = OrdSet::new();
+        let subscription = Subscription { id, created, topics, matched, from, delivery, used };
+        self.view.insert_subscription(subscription);
     }
 }
 
@@ -382,7 +371,7 @@ mod tests {
     use crate::cluster::metadata::{CAPACITY_NORMAL, FEATURE_LEVEL, Leaving, Registration};
     use crate::cluster::metadata::{Change, SettingScope};
     use crate::cluster::topic::TopicConfig;
-    use crate::ids::Boot;
+    use crate::ids::{Boot, TopicName};
 
     fn registered(disk: u128, name: &str) -> Change {
         let address = core::net::SocketAddr::from(([127, 0, 0, 1], 7946));

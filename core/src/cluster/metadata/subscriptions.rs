@@ -1,14 +1,16 @@
 //! Durable subscriptions, and which topics each of them means.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdSet;
 
-use super::{Asker, Change, SettingScope, View};
+use super::{Asker, Change, SettingKey, SettingScope, SettingValue, View};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
+use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom, Subscription};
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
+use crate::level::Versioned as _;
 use crate::machine::WallTime;
 
 impl View {
@@ -41,42 +43,53 @@ impl View {
         let mut topics = topics.to_vec();
         topics.sort();
         topics.dedup();
-        for name in topics.iter().filter_map(TopicPattern::plain) {
-            self.plain.insert((name, id.clone()));
-        }
-        if topics.iter().any(|pattern| pattern.plain().is_none()) {
-            self.patterned.insert(id.clone());
-        }
-        let matched = self.topics_meant(id, &topics);
-        for name in &matched {
-            self.add_subscriber(name, id);
-        }
         let (id, created, delivery) = (id.clone(), self.version, delivery.clone());
-        let subscription =
-            Subscription { id: id.clone(), created, topics, matched, from, delivery, used };
+        let matched = OrdSet::new();
+        self.insert_subscription(Subscription {
+            id,
+            created,
+            topics,
+            matched,
+            from,
+            delivery,
+            used,
+        });
+    }
+
+    /// Adds a subscription to the view and its indexes, and fills in the topics that it matches.
+    pub(super) fn insert_subscription(&mut self, mut subscription: Subscription) {
+        let id = subscription.id.clone();
+        for pattern in &subscription.topics {
+            match pattern.plain() {
+                Some(name) => drop(self.plain.insert((name, id.clone()))),
+                None => drop(self.patterned.insert(id.clone())),
+            }
+        }
+        let matching = subscription.topics.iter().flat_map(|pattern| self.topics_matching(pattern));
+        subscription.matched = matching.collect();
+        for name in &subscription.matched {
+            // In place unless an older view shares the list: a restore copies nothing.
+            let ids = Arc::make_mut(self.subscribers.entry(name.clone()).or_default());
+            if let Err(at) = ids.binary_search(&id) {
+                ids.insert(at, id.clone());
+            }
+        }
+        self.expiry.insert(&subscription);
         self.subscriptions.insert(id, Arc::new(subscription));
     }
 
-    /// The topics that there are of those that a subscription names.
-    pub(super) fn topics_meant(
-        &self,
-        id: &SubscriptionId,
-        topics: &[TopicPattern],
-    ) -> OrdSet<TopicName> {
-        let means = |name: &&TopicName| topics.iter().any(|pattern| pattern.matches(name));
-        if self.patterned.contains(id) {
-            return self.topics.keys().filter(means).cloned().collect();
+    /// The existing topics that a pattern matches. Visits only those with its literal prefix.
+    #[must_use]
+    pub fn topics_matching(&self, pattern: &TopicPattern) -> Vec<TopicName> {
+        if let Some(name) = pattern.plain() {
+            return Vec::from_iter(self.topics.contains_key(&name).then_some(name));
         }
-        let plain = topics.iter().filter_map(TopicPattern::plain);
-        plain.filter(|name| self.topics.contains_key(name)).collect()
-    }
-
-    pub(super) fn add_subscriber(&mut self, name: &TopicName, id: &SubscriptionId) {
-        let mut ids = self.subscribers.get(name).map_or_else(Vec::new, |ids| ids.to_vec());
-        if let Err(at) = ids.binary_search(id) {
-            ids.insert(at, id.clone());
-        }
-        self.subscribers.insert(name.clone(), Arc::new(ids));
+        let prefix = pattern.as_str().split(['*', '>']).next().unwrap_or_default();
+        let prefix = prefix.trim_end_matches('.');
+        let first = prefix.parse::<TopicName>().map_or(Bound::Unbounded, Bound::Included);
+        let names = self.topics.range((first, Bound::Unbounded)).map(|(name, _)| name);
+        let candidates = names.take_while(|name| name.as_str().starts_with(prefix));
+        candidates.filter(|name| pattern.matches(name)).cloned().collect()
     }
 
     /// What removes a subscription as it is now, and none that is made under its id later; with a
@@ -107,25 +120,75 @@ impl View {
         };
         self.subscriptions.remove(id);
         self.patterned.remove(id);
+        self.expiry.remove(&subscription);
         self.remove_settings(&SettingScope::Subscription(id.clone()));
         for name in subscription.topics.iter().filter_map(TopicPattern::plain) {
             self.plain.remove(&(name, id.clone()));
         }
         for name in &subscription.matched {
-            let ids = self.subscribers.get(name).map_or_else(Vec::new, |ids| ids.to_vec());
-            let left: Vec<_> = ids.into_iter().filter(|other| other != id).collect();
-            if left.is_empty() {
+            let Some(ids) = self.subscribers.get_mut(name).map(Arc::make_mut) else { continue };
+            if let Ok(at) = ids.binary_search(id) {
+                ids.remove(at);
+            }
+            if ids.is_empty() {
                 self.subscribers.remove(name);
-            } else {
-                self.subscribers.insert(name.clone(), Arc::new(left));
             }
         }
     }
 
     pub(super) fn used(&mut self, subscriptions: &[SubscriptionId], at: WallTime) {
         for id in subscriptions {
-            self.amend(id, |subscription| subscription.used = subscription.used.max(at));
+            self.amend_expiry(id, |subscription| subscription.used = subscription.used.max(at));
         }
+    }
+
+    /// The change that updates a subscription, and none that is created under its id later.
+    pub(crate) fn update_of(
+        &self,
+        id: &SubscriptionId,
+        patch: DeliveryAsked,
+        at: WallTime,
+    ) -> Option<Change> {
+        let created = self.subscriptions.get(id)?.created;
+        Some(Change::UpdateSubscription { id: id.clone(), created, patch, at })
+    }
+
+    pub(super) fn update_subscription(
+        &mut self,
+        id: &SubscriptionId,
+        created: ChangeIndex,
+        patch: &DeliveryAsked,
+        at: WallTime,
+    ) {
+        if self.subscriptions.get(id).is_some_and(|held| held.created == created) {
+            self.amend_expiry(id, |subscription| {
+                subscription.delivery = patch.over(&subscription.delivery);
+                subscription.used = subscription.used.max(at);
+            });
+        }
+    }
+
+    /// Changes a subscription's lifetime or last use, and keeps the expiry index in step.
+    fn amend_expiry(&mut self, id: &SubscriptionId, how: impl FnOnce(&mut Subscription)) {
+        if let Some(subscription) = self.subscriptions.get_mut(id) {
+            self.expiry.remove(subscription);
+            how(Arc::make_mut(subscription));
+            self.expiry.insert(subscription);
+        }
+    }
+
+    /// Whether some client was already told that this subscription has started (rule S1).
+    pub(crate) fn has_started(&self, subscription: &Subscription) -> bool {
+        let recorded = self.settings.get(&started_key(&subscription.id));
+        recorded.is_some_and(|value| **value == SettingValue::Number(subscription.created.0))
+    }
+
+    /// The change that records the start; `None` if it is recorded, or the level is too low.
+    pub(crate) fn record_start(&self, subscription: &Subscription) -> Option<Change> {
+        // The value keeps a late change from applying to a re-created subscription.
+        let value = SettingValue::Number(subscription.created.0);
+        let change = Change::Set { updates: vec![(started_key(&subscription.id), Some(value))] };
+        (change.level() <= self.level && !self.has_started(subscription)).then_some(change)
     }
 
     pub(super) fn amend(&mut self, id: &SubscriptionId, how: impl FnOnce(&mut Subscription)) {
@@ -133,4 +196,9 @@ impl View {
             how(Arc::make_mut(subscription));
         }
     }
+}
+
+fn started_key(id: &SubscriptionId) -> SettingKey {
+    let name = "started".parse().expect("a valid name");
+    SettingKey { scope: SettingScope::Subscription(id.clone()), name }
 }

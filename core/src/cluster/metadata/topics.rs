@@ -8,6 +8,7 @@ use crate::cluster::origin::Origin;
 use crate::cluster::placement::Candidates;
 use crate::cluster::topic::{ConfigPatch, Durability, PARTITIONS_MAX, Range, Topic, TopicConfig};
 use crate::ids::{Epoch, PartitionId, SubscriptionId, TopicName};
+use crate::level::SETTINGS_LEVEL;
 use crate::machine::WallTime;
 
 impl View {
@@ -146,7 +147,28 @@ impl View {
         }
     }
 
+    /// The `min_in_sync` and `replication` that a patch would lead to, if the first exceeds the
+    /// second. A patch that names neither passes: older versions stored such configurations.
+    pub(crate) fn min_in_sync_conflict(
+        &self,
+        name: &TopicName,
+        patch: &ConfigPatch,
+        reset: bool,
+    ) -> Option<(u32, u32)> {
+        if patch.min_in_sync.is_none() && patch.replication.is_none() {
+            return None;
+        }
+        let (current, default) = (self.topics.get(name).filter(|_| !reset), TopicConfig::default());
+        let config = patch.apply(current.map_or(&default, |topic| &topic.config));
+        let min_in_sync = config.min_in_sync.filter(|count| *count > config.replication)?;
+        Some((min_in_sync, config.replication))
+    }
+
     pub(super) fn configure_topic(&mut self, name: &TopicName, patch: &ConfigPatch, reset: bool) {
+        if self.level >= SETTINGS_LEVEL && self.min_in_sync_conflict(name, patch, reset).is_some() {
+            // Two patches raced, and each was valid alone.
+            return;
+        }
         let Some(topic) = self.topics.get(name) else {
             return self.create_topic(name, &patch.apply(&TopicConfig::default()));
         };

@@ -20,6 +20,10 @@ const STATES: [MemberState; 4] =
 impl Writer<'_, '_> {
     pub(super) fn between_nodes(&mut self, node: &NodeHandle, group: &RaftStatus) -> fmt::Result {
         self.group(&node.view(), group)?;
+        let policy = node.creation_policy();
+        self.gauge("sprawl_topics_limit", "The value of --max-topics", policy.topics_max as u64)?;
+        let help = "The value of --max-subscriptions";
+        self.gauge("sprawl_subscriptions_limit", help, policy.subscriptions_max as u64)?;
         self.membership(&node.membership())?;
         self.traffic(node)
     }

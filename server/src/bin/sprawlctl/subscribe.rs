@@ -61,7 +61,14 @@ async fn follow(node: &Patient, arguments: &Arguments, format: Format) -> anyhow
         Some(id) => id.clone(),
         None => random::id()?,
     };
-    let wanted = json!({ "topics": arguments.topics, "id": id, "from": arguments.from });
+    let mut wanted = json!({ "topics": arguments.topics, "id": id, "from": arguments.from });
+    // An existing subscription keeps its filter only if the request repeats it.
+    if arguments.id.is_some()
+        && let path = format!("/subscriptions/{id}")
+        && let Ok(existing) = node.ask(Method::GET, &path, None, Duration::ZERO).await
+    {
+        wanted["filter"] = existing["filter"].clone();
+    }
     node.ask(Method::POST, "/subscribe", Some(&wanted), Duration::ZERO).await?;
     if arguments.id.is_none() {
         eprintln!("sprawlctl: subscription {id}; --id {id} goes on with it later");

@@ -1,0 +1,114 @@
+//! Checks requests against the node's [`CreationPolicy`] before their changes are proposed.
+//!
+//! The counts include this node's undecided proposals, so that a burst cannot exceed a limit.
+
+use std::collections::BTreeSet;
+
+use super::wishes::{CREATIONS_MAX, Subscribing, create};
+use super::{CREATE_AGAIN, Control};
+use crate::cluster::creation::CreationPolicy;
+use crate::cluster::metadata::{Change, RestoredTopic};
+use crate::cluster::pattern::TopicPattern;
+use crate::ids::{SubscriptionId, TopicName};
+use crate::machine::{ControlEffect, Refused};
+
+impl Control {
+    /// Replaces the default limits on creating topics and subscriptions.
+    #[must_use]
+    pub fn with_policy(self, policy: CreationPolicy) -> Self {
+        Self { policy, ..self }
+    }
+
+    /// Creates the topic of a client's publish if the policy allows it. Otherwise the shard refuses
+    /// the publish.
+    pub(super) fn on_topic_wanted(&mut self, name: TopicName, effects: &mut Vec<ControlEffect>) {
+        if self.policy.check_auto_create(&name).is_ok() && self.check_topics([name.clone()]).is_ok()
+        {
+            self.create_default_topic(name, effects);
+        }
+    }
+
+    /// Proposes a topic with the default configuration, and retries until it exists.
+    pub(super) fn create_default_topic(
+        &mut self,
+        name: TopicName,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        let known = self.view.topics.contains_key(&name) || self.creating.contains_key(&name);
+        // What is too much now is not made: its messages are refused when they have waited.
+        if known || self.creating.len() >= CREATIONS_MAX {
+            return;
+        }
+        self.creating.insert(name.clone(), self.now + CREATE_AGAIN);
+        if self.registered() {
+            effects.push(create(name));
+        }
+    }
+
+    /// Checks a new subscription, and the topics that it would create.
+    pub(super) fn check_subscribe(&self, wanted: &Subscribing) -> Result<(), Refused> {
+        let named = wanted.topics.iter().filter_map(TopicPattern::plain);
+        let missing: Vec<_> = named.filter(|name| !self.view.topics.contains_key(name)).collect();
+        missing.iter().try_for_each(|name| self.policy.check_auto_create(name))?;
+        self.check_subscriptions([&wanted.subscription])?;
+        self.check_topics(missing)
+    }
+
+    /// Checks a restored topic, and the subscriptions that come back with it.
+    pub(super) fn check_restore(&self, topic: &RestoredTopic) -> Result<(), Refused> {
+        if self.view.topics.contains_key(&topic.name) {
+            return Ok(());
+        }
+        self.check_topics([topic.name.clone()])?;
+        self.check_subscriptions(topic.subscribers.iter().map(|one| &one.id))
+    }
+
+    /// Checks that those of `names` that do not exist fit within the topic limit.
+    pub(super) fn check_topics(
+        &self,
+        names: impl IntoIterator<Item = TopicName>,
+    ) -> Result<(), Refused> {
+        let is_new = |name: &TopicName| {
+            !self.view.topics.contains_key(name) && !self.creating.contains_key(name)
+        };
+        let mut new: BTreeSet<TopicName> = names.into_iter().filter(is_new).collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        for waiting in self.changing.values() {
+            if let Change::ConfigureTopic { name, .. }
+            | Change::RestoreTopic { topic: RestoredTopic { name, .. }, .. } = &waiting.change
+                && is_new(name)
+            {
+                new.insert(name.clone());
+            }
+        }
+        let patterns = self.undecided_subscribes().flat_map(|waiting| &waiting.topics);
+        new.extend(patterns.filter_map(TopicPattern::plain).filter(is_new));
+        self.policy.check_topics(self.view.topics.len() + self.creating.len() + new.len())
+    }
+
+    /// Checks that those of `ids` that do not exist fit within the subscription limit.
+    fn check_subscriptions<'a>(
+        &'a self,
+        ids: impl IntoIterator<Item = &'a SubscriptionId>,
+    ) -> Result<(), Refused> {
+        let is_new = |id: &&SubscriptionId| !self.view.subscriptions.contains_key(*id);
+        let mut new: BTreeSet<&SubscriptionId> = ids.into_iter().filter(is_new).collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        for waiting in self.changing.values() {
+            if let Change::RestoreTopic { topic, .. } = &waiting.change {
+                new.extend(topic.subscribers.iter().map(|one| &one.id).filter(is_new));
+            }
+        }
+        new.extend(self.undecided_subscribes().map(|waiting| &waiting.subscription));
+        self.policy.check_subscriptions(self.view.subscriptions.len() + new.len())
+    }
+
+    fn undecided_subscribes(&self) -> impl Iterator<Item = &Subscribing> {
+        let waiting = self.subscribing.values();
+        waiting.filter(|one| !self.view.subscriptions.contains_key(&one.subscription))
+    }
+}

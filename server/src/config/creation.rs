@@ -1,0 +1,25 @@
+//! The options that limit the creation of topics and subscriptions.
+
+use sprawl_core::cluster::creation::CreationPolicy;
+
+use super::options::Key;
+use super::{ConfigError, Given, truth};
+
+impl Given {
+    pub(super) fn creation(&self) -> Result<CreationPolicy, ConfigError> {
+        let default = CreationPolicy::default();
+        let topics = self.take(Key::MaxTopics, count)?;
+        let subscriptions = self.take(Key::MaxSubscriptions, count)?;
+        let auto_create = self.take(Key::AutoCreateTopics, truth)?;
+        Ok(CreationPolicy {
+            topics_max: topics.unwrap_or(default.topics_max),
+            subscriptions_max: subscriptions.unwrap_or(default.subscriptions_max),
+            auto_create_topics: auto_create.unwrap_or(default.auto_create_topics),
+        })
+    }
+}
+
+/// Zero is refused, because other options read it as "no limit".
+fn count(text: &str) -> Result<usize, &'static str> {
+    text.trim().parse().ok().filter(|count| *count > 0).ok_or("it is a whole number, 1 or more")
+}

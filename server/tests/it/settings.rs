@@ -1,0 +1,127 @@
+//! Topic and subscription settings over HTTP: each takes effect, or is refused with its reason.
+
+use serde_json::{Value, json};
+
+use crate::bad_input::{GROWTH_BYTES_MAX, is_problem, resident};
+use crate::http::{Connection, get, request};
+use crate::process::{Node, run};
+use crate::sprawlctl::ctl;
+
+fn start(flags: &[&str]) -> (Node, tempfile::TempDir) {
+    let folder = tempfile::tempdir().expect("a folder");
+    (Node::start_with(&folder.path().join("data"), flags), folder)
+}
+
+#[track_caller]
+fn ok(node: &Node, method: &str, path: &str, body: Value) -> Value {
+    let reply = request(&node.address, method, path, &body.to_string());
+    assert_eq!(reply.status, 200, "{method} {path} {body}: {}", reply.json());
+    reply.json()
+}
+
+#[track_caller]
+fn refused(node: &Node, method: &str, path: &str, body: Value, (status, detail): (u16, &str)) {
+    let body = body.to_string();
+    is_problem(&request(&node.address, method, path, &body), status, detail, &body);
+}
+
+#[test]
+fn patch_removes_a_filter_and_an_expiry() {
+    let (node, _folder) = start(&[]);
+    let filter = json!({"headers": {"Region": "eu"}});
+    ok(&node, "POST", "/subscribe", json!({"id": "s", "topics": ["t"], "filter": filter}));
+    let plain = json!({"id": "s", "topics": ["t"]});
+    refused(&node, "POST", "/subscribe", plain.clone(), (409, "it has a filter"));
+
+    let raw = "POST /topics/t/messages HTTP/1.1\r\nhost: node\r\nSprawl-Header-Region: eu\r\n\
+               content-length: 3\r\n\r\nraw";
+    let mut connection = Connection::open(&node.address).expect("it listens");
+    assert_eq!(connection.send_raw(raw.as_bytes()).expect("an answer").status, 200);
+    let printed = run(ctl(&node.address).args(["subscribe", "-t", "t", "--id", "s", "--max", "1"]));
+    assert_eq!(String::from_utf8_lossy(&printed.stdout).trim(), "raw", "{printed:?}");
+
+    let path = "/subscriptions/s";
+    refused(&node, "PATCH", path, json!({"max_deliver": 0}), (422, "max_deliver: "));
+    refused(&node, "PATCH", path, json!({"topics": ["u"]}), (400, "field 'topics'"));
+    refused(&node, "PATCH", path, json!({"filter": {"key": []}}), (422, "matches no message"));
+    let shown = ok(&node, "PATCH", path, json!({"ack_wait": "5s"}));
+    assert_eq!((&shown["ack_wait"], &shown["filter"]), (&json!(5.0), &filter));
+    let shown = ok(&node, "PATCH", path, json!({"filter": null, "expires": null}));
+    assert_eq!((shown.get("filter"), shown.get("expires")), (None, Some(&Value::Null)));
+    ok(&node, "POST", "/subscribe", plain);
+    ok(&node, "POST", "/publish", json!({"topic": "t", "payload": "unfiltered"}));
+    let pulled = get(&node.address, "/subscriptions/s/messages?wait=30s").json();
+    assert_eq!(pulled["messages"][0]["payload"], "unfiltered");
+
+    ok(&node, "POST", "/subscribe", json!({"id": "ever", "topics": ["t"], "expires": null}));
+    assert_eq!(get(&node.address, "/subscriptions/ever").json().get("expires"), Some(&Value::Null));
+}
+
+#[test]
+fn a_start_in_the_future_is_refused() {
+    let (node, _folder) = start(&[]);
+    ok(&node, "POST", "/publish", json!({"topic": "t", "payload": "x"}));
+    let from = |topic: &str, from: Value| json!({"topics": [topic], "from": from});
+    for (body, detail) in [
+        (from("t", json!(2)), "beyond the end of partition 0 of topic 't', which ends at 1"),
+        (from("t", json!(1_767_225_600)), "RFC 3339"),
+        (from("missing", json!(1)), "beyond the end"),
+        (from("t", json!("2999-01-01T00:00:00Z")), "is in the future"),
+    ] {
+        refused(&node, "POST", "/subscribe", body, (422, detail));
+    }
+    assert_eq!(get(&node.address, "/subscriptions").json()["count"], 0);
+    let waiting = get(&node.address, "/topics/t/messages?at=2999-01-01T00:00:00Z&wait=1s");
+    is_problem(&waiting, 422, "is in the future", "a read that waits");
+    ok(&node, "POST", "/subscribe", from("t", json!(1)));
+    let id = ok(&node, "POST", "/subscribe", from("t", json!("2020-01-01")))["id"].clone();
+    let path = format!("/subscriptions/{}", id.as_str().expect("an id"));
+    assert_eq!(get(&node.address, &path).json()["from"], "2020-01-01T00:00:00.000Z");
+}
+
+#[test]
+fn topic_settings_that_cannot_take_effect_are_reported() {
+    let (node, _folder) = start(&[]);
+    let above = (422, "min_in_sync: 3 is above replication");
+    refused(&node, "PUT", "/topics/t", json!({"replication": 1, "min_in_sync": 3}), above);
+    let shown = ok(&node, "PUT", "/topics/t", json!({"min_in_sync": 3}));
+    assert!(shown["warnings"][0].to_string().contains("only 1 is in effect"), "{shown}");
+    refused(&node, "PATCH", "/topics/t", json!({"replication": 2}), above);
+    let shown = ok(&node, "PUT", "/topics/t", json!({"max_message_bytes": "32MiB"}));
+    assert!(shown["warnings"][0].to_string().contains("--body-max-size"), "{shown}");
+    let again = json!({"dead_letter_topic": "other"});
+    refused(&node, "PUT", "/topics/_dead.t", again, (422, "holds dead letters"));
+}
+
+#[test]
+fn creation_options_reach_every_endpoint() {
+    let flags = ["--max-topics", "1", "--max-subscriptions", "1", "--auto-create-topics", "false"];
+    let (node, _folder) = start(&flags);
+    let missing = (404, "--auto-create-topics is off");
+    refused(&node, "POST", "/publish", json!({"topic": "t", "payload": "x"}), missing);
+    refused(&node, "POST", "/subscribe", json!({"topics": ["t"]}), missing);
+    ok(&node, "PUT", "/topics/t", json!({}));
+    refused(&node, "PUT", "/topics/u", json!({}), (409, "--max-topics"));
+    ok(&node, "POST", "/subscribe", json!({"topics": ["t"]}));
+    refused(&node, "POST", "/subscribe", json!({"topics": ["t"]}), (409, "--max-subscriptions"));
+}
+
+#[test]
+fn a_refused_subscription_takes_about_the_memory_of_its_body() {
+    let (node, _folder) = start(&[]);
+    let before = resident(&node);
+    let objects = format!("[{}1]", r#"{"a":1},"#.repeat(200_000));
+    let texts = format!(r#"[{}"1"]"#, r#""1","#.repeat(800_000));
+    for fields in [
+        format!(r#""topics":["t"],"from":{objects}"#),
+        format!(r#""topics":["t"],"ack_wait":{objects}"#),
+        format!(r#""topics":["t"],"filter":{{"key":{objects}}}"#),
+        format!(r#""topics":["t"],"filter":{{"key":{texts}}}"#),
+        format!(r#""topics":{texts}"#),
+    ] {
+        let reply = request(&node.address, "POST", "/subscribe", &format!("{{{fields}}}"));
+        assert!(matches!(reply.status, 400 | 422), "{}", reply.json());
+        let growth = resident(&node).saturating_sub(before);
+        assert!(growth < GROWTH_BYTES_MAX, "{growth} bytes after {}", &fields[..30]);
+    }
+}
