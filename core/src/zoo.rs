@@ -28,6 +28,8 @@ pub enum Bug {
     RetentionByTheWallClock,
     /// A delayed message may be removed as soon as it is due.
     RemovedWhenDue,
+    /// Retention by size trims past a delayed message without carrying it.
+    DelayedNotCarried,
     /// A subscription's window has no bound in bytes.
     WindowWithoutBound,
     /// What waits for its turn to be stored has no bound in bytes.

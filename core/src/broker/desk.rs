@@ -120,6 +120,8 @@ pub(crate) enum Reading {
     Begin(SubscriptionId, ChangeIndex, Offset, WallTime),
     /// A message that becomes a dead letter.
     Bury(Burial),
+    /// Delayed messages from this offset on, which a trim carries along.
+    Carry(Offset),
     /// Entries for a follower.
     Entries {
         /// Which one.

@@ -444,7 +444,8 @@ impl Shard {
                 desk.refuse(fetch.reply, Refused::NotReady);
             }
             Reading::Pull(pulling) => desk.answer(pulling.reply, Response::Pulled(Vec::new())),
-            Reading::Begin(..) | Reading::Bury(_) | Reading::Entries { .. } => {}
+            Reading::Begin(..) | Reading::Bury(_) | Reading::Carry(_) | Reading::Entries { .. } => {
+            }
         }
     }
 

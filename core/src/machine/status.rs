@@ -252,6 +252,8 @@ pub struct Counters {
     pub dead_letter_failures: u64,
     /// Messages that retention removed, or a client.
     pub trimmed: u64,
+    /// Retention passes that stopped at a delayed message which could not be carried.
+    pub retention_blocked: u64,
     /// Reads that met an entry which is damaged.
     pub unreadable: u64,
     /// Publishes that had to wait for their turn.

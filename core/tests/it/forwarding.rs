@@ -1,5 +1,6 @@
 //! Requests that come to a node that does not lead their partitions.
 
+mod fencing;
 mod nodes;
 mod ordering;
 

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::broker::replica::message::{Image, Matched, Place, ReplicaMessage};
 use sprawl_core::broker::replica::{
-    Attempt, BadEntry, Body, Draft, Envelope, Header, Note, Record, Segment, Timing,
+    Attempt, BadEntry, Body, CarriedMessage, Draft, Envelope, Header, Note, Record, Segment, Timing,
 };
 use sprawl_core::cluster::metadata::{
     Addition, Adjustment, Change, Leaving, Registration, RestoredTopic, Ruling, SettingKey,
@@ -293,6 +293,12 @@ fn each_entry_has_its_bytes() {
     for (name, note) in notes {
         forms.entry(name, Body::Note(note));
     }
+    let (epoch, index, offset, time) = (Epoch(1), EntryIndex(2), Offset(3), WallTime(4));
+    let timing = Timing { due: WallTime(5), expires: Some(WallTime(6)), priority: Priority::MAX };
+    let header = Header { epoch, index, offset, time, is_message: true, timing };
+    let carried = vec![CarriedMessage::new(&header, draft(b"payload"))];
+    let note = Note::TrimCarrying { below: Offset(7), carried, dropped: vec![Offset(1)] };
+    forms.entry("trim-carrying", Body::Note(note));
     insta::assert_snapshot!(forms.0);
 }
 

@@ -15,6 +15,7 @@ mod partitions;
 mod placement;
 mod raft_model;
 mod replication;
+mod retention;
 mod subscriptions;
 mod tidy;
 mod tiering;

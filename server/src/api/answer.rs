@@ -3,7 +3,7 @@
 
 use sprawl_core::broker::delivery::{AckToken, Delivered};
 use sprawl_core::broker::replica::Record;
-use sprawl_core::ids::Offset;
+use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::machine::Response;
 
 use crate::problem::Problem;
@@ -25,6 +25,7 @@ pub(super) fn published(response: Response) -> Result<Place, Problem> {
 
 /// Messages that were read, and where to go on.
 pub(super) struct Page {
+    pub(super) partition_id: PartitionId,
     pub(super) partition: u32,
     pub(super) records: Vec<Record>,
     pub(super) next: Offset,
@@ -33,8 +34,8 @@ pub(super) struct Page {
 }
 
 pub(super) fn fetched(response: Response) -> Result<Page, Problem> {
-    if let Response::Fetched { partition, records, next, start, end, .. } = response {
-        Ok(Page { partition, records, next, start, end })
+    if let Response::Fetched { of, partition, records, next, start, end } = response {
+        Ok(Page { partition_id: of, partition, records, next, start, end })
     } else {
         Err(otherwise(response))
     }

@@ -23,6 +23,8 @@ pub(super) struct Messages {
     messages: Vec<Message>,
     /// The number of the partition within the topic.
     partition: u32,
+    /// The identity of the partition. It changes when the topic is deleted and created again.
+    partition_id: u64,
     /// The offset to go on with.
     next_offset: u64,
     /// The first offset that the partition retains.
@@ -39,6 +41,8 @@ pub(super) struct Messages {
         ("partition" = Option<u32>, Query, description = "Its number; 0 by default"),
         ("offset" = inline(Option<forms::Position>), Query,
             description = "The first offset wanted; 0 by default"),
+        ("partition_id" = inline(Option<forms::Position>), Query,
+            description = "From the previous response; 409 if the topic was created again since"),
         ("at" = Option<String>, Query, format = DateTime,
             description = "Instead of an offset: from the first message of this time or later"),
         ("id" = inline(Option<forms::Id>), Query,
@@ -50,6 +54,8 @@ pub(super) struct Messages {
     ),
     responses(
         (status = 200, description = "What there is", body = Messages),
+        (status = 409, description = "The offset is beyond the end, or the topic was created again",
+            body = ProblemDocument),
         (status = "4XX", description = "Malformed, or no such topic", body = ProblemDocument),
         (status = 500, description = "Stored data is damaged", body = ProblemDocument),
         (status = 503, description = "Try again", body = ProblemDocument),
@@ -80,8 +86,12 @@ pub(super) async fn fetch(
             return Err(Problem::new(Kind::Impossible, detail));
         }
     };
+    let partition_id: Option<u64> = query.optional("partition_id")?;
     let (count_max, wait) = (query.max()?, query.wait()?);
-    query.end("partition, offset, at, id, max, wait")?;
+    query.end("partition, offset, at, id, max, wait, partition_id")?;
+    let known = face.0.node.view().partition_number(&topic, partition).map(|known| known.id.0);
+    // The leader's response decides, but a reader that is probably refused does not wait for it.
+    let wait = if partition_id.is_some() && partition_id != known { Duration::ZERO } else { wait };
     let request = |wait| {
         let (topic, from) = (topic.clone(), from.clone());
         Request::Fetch { topic, partition, from, count_max, wait }
@@ -93,7 +103,37 @@ pub(super) async fn fetch(
         // A node that stops does not wait for what may not come: it says what there is.
         () = stopping.given() => face.ask(request(Duration::ZERO), Duration::ZERO).await,
     };
-    page(&topic, response)
+    let found = answer::fetched(response)?;
+    check_position(&topic, &from, partition_id, &found)?;
+    page(&topic, &found)
+}
+
+/// Refuses a position that belongs to another log, such as that of a deleted topic.
+fn check_position(
+    topic: &TopicName,
+    from: &FetchFrom,
+    partition_id: Option<u64>,
+    page: &answer::Page,
+) -> Result<(), Problem> {
+    let answer::Page { partition, start, end, .. } = page;
+    let current = page.partition_id.0;
+    if let Some(given) = partition_id.filter(|given| *given != current) {
+        let detail = format!(
+            "partition {partition} of topic '{topic}' has partition_id {current}, not {given}: the \
+             topic was created again; read from offset {start} with the new partition_id"
+        );
+        return Err(Problem::new(Kind::Conflict, detail));
+    }
+    if let FetchFrom::Offset(offset) = from
+        && page.next < *offset
+    {
+        let detail = format!(
+            "offset {offset} is beyond the end of partition {partition} of topic '{topic}', whose \
+             start_offset is {start} and end_offset is {end}; the topic may have been created again"
+        );
+        return Err(Problem::new(Kind::Conflict, detail));
+    }
+    Ok(())
 }
 
 /// Looks a message up by its id, in one partition or in all of them.
@@ -117,16 +157,16 @@ async fn find(
             break;
         }
     }
-    page(&topic, response)
+    page(&topic, &answer::fetched(response)?)
 }
 
-fn page(topic: &TopicName, response: machine::Response) -> Result<Response, Problem> {
-    let page = answer::fetched(response)?;
+fn page(topic: &TopicName, page: &answer::Page) -> Result<Response, Problem> {
     let messages = page.records.iter().map(|record| Message::of(topic, page.partition, record));
     let messages = messages.collect::<Result<_, _>>().map_err(damaged)?;
     let (next_offset, end_offset, start_offset) = (page.next.0, page.end.0, page.start.0);
-    let partition = page.partition;
-    let shown = Messages { messages, partition, next_offset, start_offset, end_offset };
+    let (partition, partition_id) = (page.partition, page.partition_id.0);
+    let shown =
+        Messages { messages, partition, partition_id, next_offset, start_offset, end_offset };
     Ok(json(StatusCode::OK, &shown))
 }
 

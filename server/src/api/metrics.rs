@@ -96,6 +96,8 @@ struct Router {
     dead_letter_failures: u64,
     /// Messages that retention removed, or a client.
     trimmed: u64,
+    /// Retention passes that stopped at a delayed message which could not be carried.
+    retention_blocked: u64,
     /// Reads that met an entry which is damaged.
     unreadable: u64,
     /// Publishes that waited for their turn.
@@ -283,6 +285,7 @@ impl Router {
         self.dead_lettered += counters.dead_lettered;
         self.dead_letter_failures += counters.dead_letter_failures;
         self.trimmed += counters.trimmed;
+        self.retention_blocked += counters.retention_blocked;
         self.unreadable += counters.unreadable;
         self.queued += counters.queued;
         self.shed += counters.shed;
@@ -430,6 +433,8 @@ impl Writer<'_, '_> {
         let help = "Failed attempts to store a dead letter";
         self.counter("sprawl_dead_letter_failures", help, router.dead_letter_failures)?;
         self.counter("sprawl_trimmed", "Messages removed", router.trimmed)?;
+        let help = "Retention passes that a delayed message stopped";
+        self.counter("sprawl_retention_blocked", help, router.retention_blocked)?;
         let help = "Reads that met an entry which is damaged";
         self.counter("sprawl_unreadable", help, router.unreadable)?;
         self.counter("sprawl_queued", "Publishes that waited for their turn", router.queued)?;

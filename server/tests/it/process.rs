@@ -65,10 +65,20 @@ pub(crate) fn run(command: &mut Command) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program starts");
+    let stdout = drain(child.stdout.take().expect("it is piped"));
+    let stderr = drain(child.stderr.take().expect("it is piped"));
     let status = end_of(&mut child);
-    let mut output = child.wait_with_output().expect("it has ended");
-    output.status = status;
-    output
+    let [stdout, stderr] = [stdout, stderr].map(|reader| reader.join().expect("the pipe is read"));
+    Output { status, stdout, stderr }
+}
+
+/// Reads a pipe in the background, so that a long output does not block its writer.
+fn drain(mut pipe: impl std::io::Read + Send + 'static) -> std::thread::JoinHandle<Vec<u8>> {
+    std::thread::spawn(move || {
+        let mut bytes = Vec::new();
+        pipe.read_to_end(&mut bytes).expect("the pipe is readable");
+        bytes
+    })
 }
 
 #[track_caller]

@@ -228,8 +228,9 @@ fn shells_understand_its_completions() {
         let script = lines(&output);
         assert!(script.iter().any(|line| line.contains("diagnose")), "{shell}");
         if shell == "bash" {
-            let mut parser = Command::new("bash");
-            let parsed = run(parser.args(["-n", "-c", &script.join("\n")]));
+            let file = tempfile::NamedTempFile::new().expect("a file");
+            std::fs::write(&file, &output.stdout).expect("written");
+            let parsed = run(Command::new("bash").arg("-n").arg(file.path()));
             assert!(parsed.status.success(), "{}", said(&parsed));
         }
     }

@@ -18,7 +18,9 @@ pub(super) fn may_be_gone(history: &History, message: &Published, offset: u64, a
     let due = Some(message.terms.delay_ms).filter(|delay| *delay > 0);
     let had =
         due.is_none_or(|delay| message.sent_ms + delay + stays <= at_ms + history.tolerance_ms);
-    purged || (had && (old || keeping.retention_bytes.is_some()))
+    // Retention by size moves the start past a delayed message and carries it in the state, where
+    // only subscriptions reach it. The replica's own check verifies that (rule T5).
+    purged || (had && old) || keeping.retention_bytes.is_some()
 }
 
 /// Checks all removals that readers have noticed against the messages whose places are known.

@@ -29,6 +29,12 @@ pub(crate) const ZOO: &[Planted] = &[
         &["retention", "clock-jump", "no-damage"],
     ),
     node(RemovedWhenDue, "T3", "NothingUnexpiredDeleted", &["retention", "delays", "no-damage"]),
+    node(
+        DelayedNotCarried,
+        "T5",
+        "BoundsHold",
+        &["retention", "delays", "long-messages", "no-damage"],
+    ),
     node(WindowWithoutBound, "S6", "BoundsHold", &["long-messages", "no-damage"]),
     node(LobbyWithoutBound, "L2", "BoundsHold", &["greedy-client"]),
     node(LobbyWithoutShares, "L2", "LightLoadIsServed", &["greedy-client"]),

@@ -437,9 +437,19 @@ impl Deliveries {
         }
     }
 
-    /// The first message that is not due yet.
-    pub(crate) fn first_delayed(&self) -> Option<Offset> {
-        self.delays.offsets().first().copied()
+    /// Messages between carried ones are gone.
+    pub(crate) fn discard(&mut self, removed: &Runs) {
+        for (id, subscriber) in &mut self.subscribers {
+            for (deadline, offset) in subscriber.discard(removed) {
+                self.deadlines.remove(&(deadline, id.clone(), offset));
+            }
+            self.touched.insert(id.clone());
+        }
+    }
+
+    /// The messages from `from` on that are not due yet, ascending.
+    pub(crate) fn delayed_from(&self, from: Offset) -> impl Iterator<Item = Offset> {
+        self.delays.offsets().range(from..).copied()
     }
 
     /// How far each subscription has come.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ready::Ready;
-use crate::broker::replica::{Attempt, CURSOR_RUNS_MAX, Cursor, Record};
+use crate::broker::replica::{Attempt, CURSOR_RUNS_MAX, Cursor, Record, Runs};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{Offset, Priority};
 use crate::machine::{Time, WallTime};
@@ -393,6 +393,15 @@ impl Subscriber {
         let gone: Vec<Offset> = self.leases.range(..below).map(|(&offset, _)| offset).collect();
         let end = |offset| self.end_lease(offset).map(|lease| (lease.deadline, offset));
         gone.into_iter().filter_map(end).collect()
+    }
+
+    /// Treats removed messages as acknowledged; returns the deadlines of the leases that this ends.
+    pub(crate) fn discard(&mut self, removed: &Runs) -> Vec<(Time, Offset)> {
+        removed.iter().for_each(|(first, end)| self.cursor.cover(first, end));
+        let held = self.leases.keys().chain(self.parked.keys()).chain(self.burying.keys());
+        let held = held.copied().chain(self.ready.offsets());
+        let gone: Vec<Offset> = held.filter(|offset| removed.at(*offset).is_some()).collect();
+        gone.into_iter().filter_map(|offset| Some((self.acknowledge(offset)?, offset))).collect()
     }
 
     fn end_lease(&mut self, offset: Offset) -> Option<Lease> {

@@ -2,6 +2,8 @@
 
 mod archiving;
 mod burying;
+mod carrying;
+mod fencing;
 mod publishing;
 mod reading;
 mod replicating;
@@ -44,6 +46,8 @@ pub(crate) struct Partition {
     uncommitted: VecDeque<(EntryIndex, usize)>,
     uncommitted_bytes: usize,
     retention: retention::Retention,
+    carrying: carrying::Carrying,
+    fenced: fencing::Fenced,
     archiving: archiving::Archiving,
     /// When to look again for where subscriptions begin: a search has failed.
     seeks_again: Option<Time>,
@@ -68,6 +72,8 @@ impl Partition {
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
             retention: retention::Retention::default(),
+            carrying: carrying::Carrying::default(),
+            fenced: fencing::Fenced::default(),
             archiving: archiving::Archiving::default(),
             seeks_again: None,
             timer: None,
@@ -112,7 +118,10 @@ impl Partition {
             StartFrom::Earliest => Offset(0),
             StartFrom::Offset(offset) => offset,
             // All that is retained is of this time or later: nothing is to be read for it.
-            StartFrom::Time(at) if self.replica.begins_at_or_after(at) => Offset(0),
+            StartFrom::Time(at) if self.replica.begins_at_or_after(at) => {
+                let state = &self.replica.state;
+                state.carried.first_since(at).unwrap_or(state.start)
+            }
             StartFrom::Time(at) => {
                 let (id, end) = (subscription.id.clone(), self.replica.state.end);
                 let what = Reading::Begin(id.clone(), subscription.created, end, at);
@@ -138,7 +147,7 @@ impl Partition {
     }
 
     fn begin_at(&mut self, subscription: &Subscription, at: Offset, desk: &mut Desk<'_>) {
-        let at = at.clamp(self.replica.state.start, self.replica.log_end());
+        let at = at.clamp(self.replica.state.first_deliverable(), self.replica.log_end());
         let (subscription, created) = (subscription.id.clone(), subscription.created);
         self.write_notes(vec![Note::CursorFixed { subscription, created, at }], desk);
     }
@@ -169,7 +178,8 @@ impl Partition {
                 let now = desk.cluster_time;
                 self.deliveries.attempts_committed(subscription, attempts, now);
             }
-            What::Note(Note::Trim { .. }) => self.trimmed(desk),
+            What::Note(Note::Trim { .. }) => self.trimmed(&[], desk),
+            What::Note(Note::TrimCarrying { dropped, .. }) => self.trimmed(dropped, desk),
             What::Note(Note::Archived { .. }) => self.count_unarchived(),
             What::Note(Note::Compacted { .. }) => self.drop_superseded(desk),
             What::Note(
@@ -295,6 +305,7 @@ impl Partition {
             self.start_burials(desk);
         }
         self.retain(desk);
+        self.wake_fenced(desk);
         self.archive(desk);
         self.replication_woke(desk);
     }
@@ -312,7 +323,8 @@ impl Partition {
         let replication = self.replication.wakeup(now, &self.replica);
         let archiving = self.archiving.wakeup();
         let others = [self.publishes.wakeup(), self.retention.wakeup(), archiving, replication];
-        [fetch, delivery, due, self.seeks_again].into_iter().chain(others).flatten().min()
+        let fenced = self.fenced.wakeup(self.replica.last());
+        [fetch, fenced, delivery, due, self.seeks_again].into_iter().chain(others).flatten().min()
     }
 
     /// Whose messages have come or gone since the last look.
@@ -323,6 +335,7 @@ impl Partition {
     /// The topic is gone: whoever waits is answered, and the budgets get back what it held.
     pub(crate) fn dissolve(mut self, desk: &mut Desk<'_>) {
         self.publishes.abandon(desk);
+        self.fenced.abandon(desk);
         self.give_up_trims(Time(u64::MAX), desk);
         for fetch in std::mem::take(&mut self.fetches).into_values() {
             let is_elsewhere = desk.bench.view.partitions.contains_key(&self.view.id);

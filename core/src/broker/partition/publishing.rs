@@ -63,6 +63,9 @@ impl Partition {
             to_come -= bytes;
             match self.accept(reply, submission, &mut room, desk) {
                 Ok(record) => records.extend(record),
+                Err(refused @ Refused::OffsetMoved { expected, end }) if expected > end => {
+                    self.answer_fenced(reply, Response::Refused(refused), desk);
+                }
                 Err(refused) => desk.refuse(reply, refused),
             }
         }
@@ -174,8 +177,13 @@ impl Partition {
         if self.is_held_up(desk) {
             return Err(Refused::Overloaded("too much waits for the partition's other replicas"));
         }
+        if self.replica.is_state_full() {
+            let why = "the partition's delivery state exceeds 256 MiB; acknowledge or purge \
+                       messages, or delete subscriptions";
+            return Err(Refused::Overloaded(why));
+        }
         if !terms.delay.is_zero() && self.replica.state.delayed.len() >= DELAYED_MAX {
-            return Err(Refused::Overloaded("too many messages of the partition are delayed"));
+            return Err(Refused::Overloaded("the partition has a million delayed messages"));
         }
         Ok(())
     }

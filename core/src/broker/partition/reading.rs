@@ -19,7 +19,7 @@ const SUPERSEDED_MAX: u64 = 10_000;
 /// The pause before it is looked for again where a subscription begins.
 const SEEK_PAUSE: Duration = Duration::from_secs(1);
 /// How many readers without subscription wait for a partition's next message at most.
-pub(in crate::broker) const FETCHES_MAX: usize = 1_024;
+pub(in crate::broker) const FETCHES_MAX: usize = 16_384;
 
 /// A reader that wants messages at or above its offset.
 #[derive(Clone, Debug)]
@@ -148,6 +148,12 @@ impl Partition {
         if !self.replica.serving() {
             return desk.refuse(fetch.reply, self.not_serving());
         }
+        if fetch.from > self.replica.log_end() {
+            // Waiting would skip the messages up to an offset that this partition never gave out.
+            // The reader notices that the next offset lies below its own.
+            let response = self.page(&fetch, Vec::new());
+            return self.answer_fenced(fetch.reply, response, desk);
+        }
         if fetch.until <= desk.now.since_start {
             return self.answer_fetch(&fetch, Vec::new(), desk);
         }
@@ -188,12 +194,17 @@ impl Partition {
         if let Some(id) = fetch.only.as_ref().filter(|_| records.is_empty()) {
             return desk.refuse(fetch.reply, Refused::NoMessage(id.clone()));
         }
+        desk.answer(fetch.reply, self.page(fetch, records));
+    }
+
+    fn page(&self, fetch: &Fetch, records: Vec<Record>) -> Response {
         let (start, readable) = (self.replica.state.start, self.replica.state.end);
         // A damaged log goes on behind what can be read: its reader is to come back and be told.
         let end = if self.replica.damaged.is_some() { readable.next() } else { readable };
-        let (partition, next) = (self.view.number, fetch.from.min(readable));
-        let of = self.view.id;
-        desk.answer(fetch.reply, Response::Fetched { of, partition, records, next, start, end });
+        // A publish may be acknowledged before it is committed, so its offset is valid already.
+        let next = if fetch.from <= self.replica.log_end() { fetch.from } else { readable };
+        let (of, partition) = (self.view.id, self.view.number);
+        Response::Fetched { of, partition, records, next, start, end }
     }
 
     /// Readers for whom there is something now.
@@ -221,6 +232,7 @@ impl Partition {
             | Reading::FetchFrom(..)
             | Reading::Begin(..)
             | Reading::Bury(_)
+            | Reading::Carry(_)
             | Reading::Entries { .. } => DELIVERY_BYTES_MAX,
         };
         let read = match desk.read(id, what) {
@@ -296,6 +308,7 @@ impl Partition {
             Reading::Bury(burial) => {
                 self.deliveries.buried(&burial, false, desk.now.since_start);
             }
+            Reading::Carry(from) => self.on_carry_read(from, &[], desk),
             Reading::Begin(..) => self.seeks_again = Some(desk.now.since_start + SEEK_PAUSE),
             Reading::Entries { .. } => panic!("what is read for followers is not refused"),
         }
@@ -351,12 +364,14 @@ impl Partition {
             Reading::Bury(burial) => {
                 let record = records.into_iter().next();
                 let is_there = |one: &Record| one.header().offset == burial.offset;
-                if is_sparse && !record.as_ref().is_some_and(is_there) {
+                let is_carried = self.replica.state.carried.contains(burial.offset);
+                if is_sparse && !is_carried && !record.as_ref().is_some_and(is_there) {
                     // It gave way to a newer one, and nothing is left to bury.
                     return self.deliveries.buried(&burial, true, desk.now.since_start);
                 }
                 self.bury(burial, record, desk);
             }
+            Reading::Carry(from) => self.on_carry_read(from, &records, desk),
             Reading::FetchFrom(..) | Reading::Begin(..) | Reading::Entries { .. } => {
                 panic!("neither a search nor a follower's read gives messages")
             }
@@ -373,6 +388,8 @@ impl Partition {
                 }
             }
             Reading::Bury(burial) => self.read(burial.offset, 1, Reading::Bury(burial), desk),
+            Reading::Carry(from) if self.awaits_carry_read(from) => self.continue_carrying(desk),
+            Reading::Carry(_) => {}
             Reading::FetchFrom(..) | Reading::Begin(..) | Reading::Entries { .. } => {
                 panic!("neither a search nor a follower's read is for a message")
             }
@@ -385,6 +402,7 @@ impl Partition {
             Reading::Fetch(fetch) => Some(fetch.from),
             Reading::Pull(pulling) => pulling.runs.get(pulling.runs_read).map(|run| run.from),
             Reading::Bury(burial) => Some(burial.offset),
+            Reading::Carry(from) => Some(*from),
             Reading::FetchFrom(..) | Reading::Begin(..) | Reading::Entries { .. } => None,
         };
         // What lay before may have been removed meanwhile.
@@ -517,7 +535,9 @@ impl Partition {
 
     /// Answers with what was read and is wanted; false when nothing is.
     fn pulled(&mut self, pulling: Pulling, desk: &mut Desk<'_>) -> bool {
-        let Pulling { reply, subscription, runs, records, superseded, .. } = pulling;
+        let Pulling { reply, subscription, runs, records, mut superseded, .. } = pulling;
+        // A message that left the log during the read is missing there, but not superseded.
+        superseded.retain(|offset| !self.replica.state.carried.contains(*offset));
         let (now, ttl_time) = (desk.moment(), desk.ttl_time());
         let read = (records, superseded);
         let given = self.deliveries.deliver(&subscription, &runs, read, now, ttl_time);

@@ -241,6 +241,7 @@ impl Partition {
             self.answer_repeats(desk);
             self.answer_fetches(desk);
             self.answer_trims(desk);
+            self.release_fenced(desk);
         }
         self.start_burials(desk);
     }
@@ -255,6 +256,8 @@ impl Partition {
         }
         self.deliveries.stop();
         self.retention = super::retention::Retention::default();
+        self.carrying = super::carrying::Carrying::default();
+        self.fenced.abandon(desk);
         self.stop_archiving();
     }
 }

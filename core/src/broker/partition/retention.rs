@@ -2,21 +2,28 @@
 //! says so. The removal is an entry of the log, so that every replica removes the same.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
+use super::carrying::TRIM_MESSAGES_MAX;
 use super::{PUBLISH_WAIT, Partition};
 use crate::broker::desk::{Desk, ReplyTo};
-use crate::broker::replica::{Note, WINDOW_MILLIS_MAX};
+use crate::broker::replica::{CarriedMessage, Note, State, WINDOW_MILLIS_MAX};
 use crate::ids::{EntryIndex, Offset};
+use crate::level::SETTINGS_LEVEL;
 use crate::machine::{Refused, Response, Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// How many clients wait for a removal in a partition at most.
-const TRIMS_MAX: usize = 64;
+const TRIMS_MAX: usize = 1_024;
 /// The shortest pause between two looks for what is too old or too much.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 /// The pause until what was removed is looked at again, when its room is not given back yet.
 const CUT_PAUSE: Duration = Duration::from_secs(10);
+/// The excess over `retention_bytes` that is tolerated before delayed messages are carried.
+const CARRY_SLACK_BYTES: u64 = 1 << 20;
+/// The bytes of state for which the pause between two trims grows by [`LOOK_PAUSE`].
+const STATE_BYTES_PER_PAUSE: usize = 4 << 20;
 
 /// What a partition removes, and when.
 #[derive(Debug, Default)]
@@ -27,6 +34,9 @@ pub(super) struct Retention {
     not_before: Time,
     /// Up to where a removal is in the log, committed or not.
     trimming: Offset,
+    /// The last trim that carries messages. The next one waits for its commit, because it must know
+    /// which messages are carried.
+    carried_at: EntryIndex,
     /// Up to where removed messages were counted.
     counted: Offset,
     /// Clients that wait for a removal, with its entry, and until when.
@@ -56,8 +66,23 @@ impl Partition {
         let heavy = holds && config.retention_bytes.is_some_and(|max| state.blocks.bytes() > max);
         let by_size = heavy.then_some(self.retention.not_before);
         let owed = self.replica.owes_cut().then_some(self.retention.not_before + CUT_PAUSE);
-        let look_at = [by_age, by_size, owed].into_iter().flatten().min();
+        let kept = |due: WallTime| WallTime(due.0.saturating_add(self.due_kept_millis(desk)));
+        let expiries = [state.carried.next_due().map(kept), self.window_expiry()];
+        let expiry = expiries.into_iter().flatten().min().map(|at| desk.bench.clock.when(at));
+        let look_at = [by_age, by_size, owed, expiry].into_iter().flatten().min();
         self.retention.look_at = look_at.map(|at| at.max(self.retention.not_before));
+    }
+
+    /// The time from which the dedup window of an idle partition holds only expired ids.
+    fn window_expiry(&self) -> Option<WallTime> {
+        let holds_ids = self.replica.state.window.first().is_some() && !self.view.frozen;
+        holds_ids.then(|| WallTime(self.replica.time().0.saturating_add(WINDOW_MILLIS_MAX + 1)))
+    }
+
+    /// The time for which a delayed message stays after it is due, in milliseconds.
+    fn due_kept_millis(&self, desk: &Desk<'_>) -> u64 {
+        let retention = self.view.config.retention.unwrap_or(Duration::MAX);
+        desk.bench.options.due_kept.min(retention).as_millis() as u64
     }
 
     /// Removes what is too old or too much.
@@ -66,7 +91,26 @@ impl Partition {
         if self.retention.look_at.is_none_or(|at| at > now) || !self.replica.serving() {
             return;
         }
-        self.retention.not_before = now + LOOK_PAUSE;
+        // Each trim stores the state, so a partition with a large state is trimmed less often.
+        let pauses = 1 + self.replica.state_bytes() / STATE_BYTES_PER_PAUSE;
+        self.retention.not_before = now + CUT_PAUSE.min(LOOK_PAUSE * pauses as u32);
+        let last = self.replica.last();
+        if !self.carrying.is_reading() && self.retention.carried_at <= self.replica.commit() {
+            self.start_trim(desk);
+        }
+        if self.replica.last() == last {
+            if self.window_expiry().is_some_and(|at| at <= desk.cluster_time) {
+                // Only entries age the window (rule D3).
+                self.write_notes(vec![Note::NO_OP], desk);
+            } else if self.replica.owes_cut() {
+                self.give_room_back(desk);
+            }
+        }
+        self.plan_retention(desk);
+    }
+
+    /// Trims the log as far as the topic's limits and its delayed messages allow.
+    fn start_trim(&mut self, desk: &mut Desk<'_>) {
         let (state, config) = (&self.replica.state, &self.view.config);
         let time = match planted(Bug::RetentionByTheWallClock) {
             true => desk.now.wall,
@@ -79,36 +123,70 @@ impl Partition {
         // What is compacted away is no burden any more.
         let bytes_max =
             config.retention_bytes.map(|max| max.saturating_add(state.superseded_bytes()));
-        let keep = state.blocks.keep_from(oldest, bytes_max, state.end);
-        // What is not due yet has not been anybody's, and what has just come due not everybody's.
-        let due_kept = desk.bench.options.due_kept.min(config.retention.unwrap_or(Duration::MAX));
-        let since = WallTime(time.0.saturating_sub(due_kept.as_millis() as u64));
-        let due = state.first_due(since, time).filter(|_| !planted(Bug::RemovedWhenDue));
-        let first = [self.deliveries.first_delayed(), due].into_iter().flatten().min();
-        let keep = keep.map(|keep| first.map_or(keep, |first| keep.min(first)));
-        if let Some(below) = keep.filter(|keep| *keep > self.retention.trimming) {
+        let start = state.start.max(self.retention.trimming);
+        let keep = state.blocks.keep_from(oldest, bytes_max, state.end).unwrap_or(start);
+        let carry_above = bytes_max.map(|max| max.saturating_add(CARRY_SLACK_BYTES));
+        let by_size = state.blocks.keep_from(None, carry_above, state.end).unwrap_or(start);
+        let mut delayed = self.protected(start..keep, time, desk);
+        // Age alone does not justify a copy: such a message is protected for minutes at most.
+        let may_carry = desk.bench.view.level >= SETTINGS_LEVEL && desk.may_write();
+        let carries = delayed.partition_point(|offset| may_carry && *offset < by_size);
+        let carries = carries.min(TRIM_MESSAGES_MAX);
+        let below = delayed.get(carries).copied().unwrap_or(keep);
+        desk.counters().retention_blocked += u64::from(!may_carry && below < by_size);
+        delayed.truncate(carries);
+        if !delayed.is_empty() {
+            self.start_carrying(below, delayed, desk);
+        } else if !state.carried.is_empty() {
+            self.append_carrying_trim(below, Vec::new(), Vec::new(), desk);
+        } else if below > start {
             self.append_trim(below, desk);
-        } else if self.replica.owes_cut() {
-            self.give_room_back(desk);
         }
-        self.plan_retention(desk);
+    }
+
+    /// The first messages in a range that retention must not remove, ascending. A message that is
+    /// not due has reached no subscription, and one that has just come due has not reached all.
+    fn protected(&self, range: Range<Offset>, time: WallTime, desk: &Desk<'_>) -> VecDeque<Offset> {
+        if range.is_empty() {
+            return VecDeque::new();
+        }
+        let since = WallTime(time.0.saturating_sub(self.due_kept_millis(desk)));
+        let due = self.replica.state.due_between(since, time);
+        let due = due.filter(|_| !planted(Bug::RemovedWhenDue));
+        let waiting = self.deliveries.delayed_from(range.start).take(TRIM_MESSAGES_MAX + 1);
+        let mut offsets: Vec<Offset> = waiting.chain(due).filter(|at| range.contains(at)).collect();
+        offsets.sort_unstable();
+        offsets.dedup();
+        offsets.into()
     }
 
     fn append_trim(&mut self, below: Offset, desk: &mut Desk<'_>) {
-        self.retention.trimming = below;
+        self.retention.trimming = self.retention.trimming.max(below);
         self.write_notes(vec![Note::Trim { below }], desk);
     }
 
-    /// The disk still holds what was removed: because the window is read back from it, or because
-    /// no state was stored since.
+    /// Appends a trim that carries these messages and drops the carried ones whose time is over,
+    /// unless it would change nothing.
+    pub(super) fn append_carrying_trim(
+        &mut self,
+        below: Offset,
+        carried: Vec<CarriedMessage>,
+        mut dropped: Vec<Offset>,
+        desk: &mut Desk<'_>,
+    ) {
+        let since = WallTime(desk.cluster_time.0.saturating_sub(self.due_kept_millis(desk)));
+        dropped.extend(self.replica.state.carried.due_by(since));
+        if below > self.retention.trimming || !dropped.is_empty() {
+            self.retention.trimming = self.retention.trimming.max(below);
+            self.retention.carried_at = self.replica.last().next();
+            self.write_notes(vec![Note::TrimCarrying { below, carried, dropped }], desk);
+        }
+    }
+
+    /// The disk still holds what was removed, because no state was stored since. Entries that the
+    /// dedup window is read back from stay until it has expired.
     fn give_room_back(&mut self, desk: &mut Desk<'_>) {
-        let state = &self.replica.state;
-        let (below, idle) = (state.start, desk.cluster_time.0.saturating_sub(state.time.0));
-        let held = self.replica.is_held();
-        if held && idle > WINDOW_MILLIS_MAX {
-            // An entry whose time lets the window forget.
-            self.append_trim(below, desk);
-        } else if !held && !self.replica.store_soon() {
+        if !self.replica.is_held() && !self.replica.store_soon() {
             self.store_state(desk);
         }
     }
@@ -119,10 +197,14 @@ impl Partition {
         (self.retention.trimming, self.retention.counted) = (start, start);
     }
 
-    /// A removal is committed.
-    pub(super) fn trimmed(&mut self, desk: &mut Desk<'_>) {
-        let start = self.replica.state.start;
-        self.deliveries.trim(start);
+    /// A removal is committed, which also removed the `dropped` carried messages.
+    pub(super) fn trimmed(&mut self, dropped: &[Offset], desk: &mut Desk<'_>) {
+        let state = &self.replica.state;
+        let start = state.start;
+        self.deliveries.trim(state.first_deliverable());
+        if !state.carried.is_empty() {
+            self.deliveries.discard(&state.removed_since(self.retention.counted, dropped));
+        }
         let gone = start.0.saturating_sub(self.retention.counted.0);
         desk.counters().trimmed += gone;
         self.retention.counted = start;
@@ -140,12 +222,15 @@ impl Partition {
             return desk.refuse(reply, Refused::Overloaded("too many removals wait"));
         }
         let rest = if planted(Bug::PurgedByBlocks) { below.0 % 8 } else { 0 };
-        let below = Offset(below.0 - rest).min(self.replica.state.end);
-        if below <= self.replica.state.start {
-            let start = self.replica.state.start;
-            return desk.answer(reply, Response::Trimmed { start });
+        let State { start, end, .. } = self.replica.state;
+        let (is_beyond_end, below) = (below > end, Offset(below.0 - rest).min(end));
+        if below <= self.replica.state.first_deliverable() {
+            return match is_beyond_end {
+                true => self.answer_fenced(reply, Response::Trimmed { start }, desk),
+                false => desk.answer(reply, Response::Trimmed { start }),
+            };
         }
-        self.append_trim(below.max(self.retention.trimming), desk);
+        self.append_trim(below, desk);
         let deadline = desk.now.since_start + PUBLISH_WAIT;
         self.retention.waiting.push_back((self.replica.last(), reply, deadline));
     }

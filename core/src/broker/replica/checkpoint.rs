@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::archive::Archive;
 use super::blocks::Blocks;
+use super::carried::{Carried, CarriedMessage};
 use super::cursor::Cursor;
 use super::epochs::Epochs;
 use super::producers::{Newest, PRODUCERS_MAX, Producers};
@@ -24,6 +25,9 @@ use crate::zoo::{Bug, planted};
 
 /// The frame format of a checkpoint that has parts.
 const FORMAT_WITH_PARTS: u8 = 2;
+
+/// The tag of the part that holds the carried messages.
+const CARRIED_PART: u32 = 15;
 
 /// Additional state, by tag. The feature that owns a tag encodes its part; a tag is never reused.
 pub(crate) type Parts = BTreeMap<u32, Bytes>;
@@ -149,7 +153,12 @@ impl State {
             archive: self.archive.clone(),
         };
         let from = stored.from();
-        let mut bytes = encode(&stored, &self.parts);
+        let mut parts = self.parts.clone();
+        if !self.carried.is_empty() {
+            let messages: Vec<&CarriedMessage> = self.carried.messages().collect();
+            parts.insert(CARRIED_PART, wire::encode_state(&messages).into());
+        }
+        let mut bytes = encode(&stored, &parts);
         bytes.extend_from_slice(if is_hollow { &MARK_HOLLOW } else { &MARK_WHOLE });
         let checksum = checksum(partition, &bytes);
         bytes.extend_from_slice(&checksum.to_le_bytes());
@@ -171,8 +180,16 @@ impl State {
             MARK_WHOLE => false,
             mark => return Err(BadCheckpoint::Contradiction(format!("the mark {mark:?}"))),
         };
-        let (stored, parts) = decode(&sealed[..sealed.len() - mark.len()])?;
+        let (stored, mut parts) = decode(&sealed[..sealed.len() - mark.len()])?;
         stored.check().map_err(BadCheckpoint::Contradiction)?;
+        let mut carried = Carried::default();
+        if let Some(part) = parts.remove(&CARRIED_PART) {
+            let messages: Vec<CarriedMessage> = wire::decode_state(&part)?;
+            if messages.iter().any(|message| message.offset() >= stored.start) {
+                return Err(BadCheckpoint::Contradiction("a carried message is in the log".into()));
+            }
+            messages.into_iter().for_each(|message| carried.insert(message));
+        }
         let retained = stored.first_kept().filter(|_| is_hollow);
         let from = retained.map_or(stored.from(), |retained| retained.min(stored.from()));
         let state = Self {
@@ -188,6 +205,7 @@ impl State {
             producers: Producers::from_stored(stored.producers),
             delayed: stored.delayed,
             lately: stored.lately,
+            carried,
             ranked: stored.ranked,
             blocks: stored.blocks,
             archive: if planted(Bug::ManifestNotRebuilt) {

@@ -15,12 +15,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::Segment;
+use super::{CarriedMessage, Segment};
 use crate::ids::{
     BadNumber, Boot, ChangeIndex, DiskId, EntryIndex, Epoch, MessageId, Offset, PartitionId,
 };
 use crate::ids::{NUMBER_MAX, Priority, Sequence, Source, SubscriptionId, TopicName};
-use crate::level::{BASE_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::machine::WallTime;
 use crate::wire::{self, BadFrame};
 
@@ -170,6 +170,20 @@ pub enum Note {
         /// Since when it was not, at the latest.
         until: WallTime,
     },
+    /// Removes the oldest messages like `Trim`, but keeps carried delayed messages.
+    TrimCarrying {
+        /// The first offset that stays in the log.
+        below: Offset,
+        /// Delayed messages below that offset, which move into the state.
+        carried: Vec<CarriedMessage>,
+        /// Delayed messages that are removed: carried ones whose time is over, and superseded ones.
+        dropped: Vec<Offset>,
+    },
+}
+
+impl Note {
+    /// A note that only advances the log and its time.
+    pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
 }
 
 impl Versioned for Note {
@@ -185,6 +199,7 @@ impl Versioned for Note {
             | Self::Released { .. }
             | Self::Compacted { .. }
             | Self::Forgotten { .. } => BASE_LEVEL,
+            Self::TrimCarrying { .. } => SETTINGS_LEVEL,
         }
     }
 }

@@ -13,8 +13,11 @@ use super::message::Image;
 use crate::ids::EntryIndex;
 use crate::machine::Time;
 
-/// How many bytes an image has at most. A replica that would need a larger one stays apart.
-pub const IMAGE_BYTES_MAX: usize = 64 << 20;
+/// The largest image: any checkpoint that can be stored, with its mark and checksum.
+pub const IMAGE_BYTES_MAX: usize = crate::wire::STATE_BYTES_MAX + 12;
+/// The largest image that release 0.1.0 accepts. A replica that would need a larger one stays apart
+/// until every node is upgraded.
+pub(super) const BASE_IMAGE_BYTES_MAX: usize = 64 << 20;
 /// How many images a shard sends at a time.
 const SENT_MAX: usize = 1;
 /// How many pieces of what is older than the states it was given a shard asks for at a time.

@@ -8,6 +8,7 @@
 
 mod archive;
 mod blocks;
+mod carried;
 mod checkpoint;
 mod compaction;
 mod cursor;
@@ -40,6 +41,7 @@ use std::time::Duration;
 
 pub use archive::{SEGMENTS_MAX, Seam};
 pub use blocks::BLOCKS_MAX;
+pub use carried::{CARRIED_BYTES_MAX, CarriedMessage};
 pub use checkpoint::Checkpoint;
 pub use compaction::{Compaction, CompactionTerms};
 pub use cursor::CURSOR_RUNS_MAX;
@@ -134,6 +136,8 @@ pub struct Replica {
 struct Checkpointed {
     at: EntryIndex,
     bytes_since: usize,
+    /// The size of the last checkpoint that this process wrote.
+    state_bytes: usize,
     /// The state is wanted on the disk with whatever is written next.
     due: bool,
 }
@@ -142,6 +146,11 @@ struct Checkpointed {
 const OVERLAY_ROOM_KEPT: usize = 2_048;
 /// After how many bytes of entries a state is stored again, at the latest.
 const CHECKPOINT_BYTES: usize = 16 << 20;
+/// A state above this size is stored only after about as many bytes of entries as it has itself.
+const SMALL_STATE_BYTES: usize = 64 << 10;
+/// The size of a state from which its partition refuses publishes. It leaves room for the
+/// acknowledgements of the existing backlog below the limit for storing and sending a state.
+const STATE_BYTES_FULL: usize = crate::wire::STATE_BYTES_MAX / 4;
 
 impl Replica {
     /// A partition without history.
@@ -389,8 +398,11 @@ impl Replica {
                     self.note_ways();
                 }
             }
+            What::Note(note) if *note == Note::NO_OP => {}
             // What was removed gives its room back soon.
-            What::Note(Note::Trim { .. } | Note::Released { .. }) => self.checkpointed.due = true,
+            What::Note(Note::Trim { .. } | Note::TrimCarrying { .. } | Note::Released { .. }) => {
+                self.checkpointed.due = true;
+            }
             What::Note(_) => {}
         }
         self.outlive();
@@ -403,14 +415,27 @@ impl Replica {
 
     /// The state to store with the next entries, when enough has happened since the last time.
     fn checkpoint(&mut self, entries_max: u64) -> Option<Checkpoint> {
-        let Checkpointed { at, bytes_since, due } = self.checkpointed;
+        let Checkpointed { at, bytes_since, state_bytes, due } = self.checkpointed;
         let entries = self.commit().0 - at.0;
         let enough = entries >= entries_max || bytes_since >= CHECKPOINT_BYTES;
+        let enough = enough && bytes_since + SMALL_STATE_BYTES >= state_bytes;
         if self.is_partial() || !due && (entries == 0 || !enough) {
             return None;
         }
-        self.checkpointed = Checkpointed { at: self.commit(), ..Checkpointed::default() };
-        Some(self.state.checkpoint(self.id))
+        let checkpoint = self.state.checkpoint(self.id);
+        let (at, state_bytes) = (self.commit(), checkpoint.bytes.len());
+        self.checkpointed = Checkpointed { at, state_bytes, ..Checkpointed::default() };
+        Some(checkpoint)
+    }
+
+    /// The size of the state when it was last stored.
+    pub(crate) fn state_bytes(&self) -> usize {
+        self.checkpointed.state_bytes
+    }
+
+    /// Whether the state is too large to accept more messages.
+    pub(crate) fn is_state_full(&self) -> bool {
+        self.state_bytes() > STATE_BYTES_FULL && self.state.bytes_estimate() > STATE_BYTES_FULL
     }
 
     /// Wraps entries, and the state when it is due, for the disk.
@@ -497,6 +522,9 @@ impl Replica {
         if from >= self.state.end {
             return Found::Here(Vec::new());
         }
+        if self.state.carried.contains(from) {
+            return Found::Here(self.state.carried.read(self.id, from, count_max, bytes_max));
+        }
         self.memory.read(from, self.commit(), count_max, bytes_max)
     }
 
@@ -534,6 +562,7 @@ impl Replica {
         self.state.window.check()?;
         self.state.producers.check()?;
         self.state.blocks.check()?;
+        self.state.check_carried()?;
         self.state.cursors.values().try_for_each(Cursor::check)
     }
 }

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use super::archive::{Archive, Seam};
 use super::blocks::Blocks;
+use super::carried::{Carried, CarriedMessage};
 use super::checkpoint::Parts;
 use super::cursor::Cursor;
 use super::entry::{BadEntry, Body, Note, Record, Timing};
 use super::epochs::Epochs;
 use super::producers::Producers;
+use super::runs::Runs;
 use super::window::Window;
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Priority, Sequence, SubscriptionId};
 use crate::machine::{Digest, WallTime};
@@ -22,9 +24,11 @@ pub const DELAYED_MAX: usize = 1_000_000;
 /// also reaches who was busy at that moment.
 pub const DUE_KEPT: Duration = Duration::from_secs(600);
 /// Of how many messages that have come due a partition knows when that was: of the newest.
-const LATELY_MAX: usize = 10_000;
+const LATELY_MAX: usize = DELAYED_MAX;
 /// How many messages a partition knows the priority of; beyond, the oldest are as any other.
 pub const RANKED_MAX: usize = 100_000;
+/// The most bytes that a range of offsets, an attempt or a delay takes in a checkpoint.
+const ITEM_BYTES_MAX: usize = 24;
 
 /// What an entry does to the state when it is committed; made without the payload, so that the
 /// entries that wait for their commit cost little.
@@ -103,6 +107,8 @@ pub(crate) struct State {
     pub(crate) delayed: BTreeSet<(WallTime, Offset)>,
     /// Messages that have come due by `time` and not long before, in the order in which they did.
     pub(crate) lately: VecDeque<(WallTime, Offset)>,
+    /// Delayed messages below `start` that subscriptions still receive.
+    pub(crate) carried: Carried,
     /// Messages that are not of normal priority, and that some cursor has yet to pass.
     pub(crate) ranked: BTreeMap<Offset, Priority>,
     pub(crate) blocks: Blocks,
@@ -164,11 +170,28 @@ impl State {
         }
     }
 
-    /// The first of the messages that have come due since `since`, and by `now`.
-    pub(crate) fn first_due(&self, since: WallTime, now: WallTime) -> Option<Offset> {
+    /// The messages that came due after `since` and by `now`, in no particular order.
+    pub(crate) fn due_between(
+        &self,
+        since: WallTime,
+        now: WallTime,
+    ) -> impl Iterator<Item = Offset> {
         let not_noted = self.delayed.range(..=(now, Offset(u64::MAX)));
         let all = self.lately.iter().chain(not_noted);
-        all.filter(|(due, _)| *due > since).map(|&(_, offset)| offset).min()
+        all.filter(move |(due, _)| *due > since).map(|&(_, offset)| offset)
+    }
+
+    /// The first offset that a subscription can receive: a carried message, or the log's start.
+    pub(crate) fn first_deliverable(&self) -> Offset {
+        self.carried.first().unwrap_or(self.start)
+    }
+
+    /// The offsets that a trim removed, given the log's start before it and the carried messages
+    /// that it dropped.
+    pub(crate) fn removed_since(&self, start: Offset, dropped: &[Offset]) -> Runs {
+        let mut removed = self.carried.gaps(start, self.start);
+        dropped.iter().for_each(|offset| removed.cover(*offset, offset.next()));
+        removed
     }
 
     fn schedule(&mut self, offset: Offset, timing: &Timing) {
@@ -190,7 +213,12 @@ impl State {
                 // What it was to begin with may have been removed before this was committed.
                 // Whoever leads knows which subscription there is: after a cluster has gone on
                 // without a majority that may be an older one.
-                let fixed = || Cursor::at(*created, (*at).max(self.start));
+                let fixed = || {
+                    let mut cursor = Cursor::at(*created, *at);
+                    let removed = self.carried.gaps(*at, self.start);
+                    removed.iter().for_each(|(first, end)| cursor.cover(first, end));
+                    cursor
+                };
                 let cursor = self.cursors.entry(subscription.clone()).or_insert_with(fixed);
                 if cursor.created() != *created {
                     *cursor = fixed();
@@ -214,6 +242,9 @@ impl State {
                 self.applied = EntryIndex(0);
             }
             Note::Trim { below } => self.trim(*below),
+            Note::TrimCarrying { below, carried, dropped } => {
+                self.trim_carrying(*below, carried, dropped);
+            }
             // What a new segment holds may have been removed while it was put there.
             Note::Archived { segment } => {
                 let retained = self.blocks.first().unwrap_or(EntryIndex(1));
@@ -235,22 +266,68 @@ impl State {
 
     pub(super) fn trim(&mut self, below: Offset) {
         let below = below.min(self.end);
-        if below <= self.start {
+        if below <= self.first_deliverable() {
             return;
         }
-        self.start = below;
-        self.blocks.trim(below);
-        self.archive.trim(below, self.time, self.blocks.bytes());
+        self.advance_start(below);
+        self.carried.remove_below(below);
         self.delayed.retain(|&(_, offset)| offset >= below);
         self.lately.retain(|&(_, offset)| offset >= below);
         self.cursors.values_mut().for_each(|cursor| cursor.cover(Offset(0), below));
         self.ranked = self.ranked.split_off(&below);
     }
 
+    fn trim_carrying(&mut self, below: Offset, carried: &[CarriedMessage], dropped: &[Offset]) {
+        let (start, below) = (self.start, below.min(self.end));
+        // A purge that was appended after the leader read a message has removed it for good.
+        let carried = carried.iter().filter(|message| (start..below).contains(&message.offset()));
+        carried.for_each(|message| self.carried.insert(message.clone()));
+        dropped.iter().for_each(|offset| self.carried.remove(*offset));
+        self.advance_start(below);
+        let removed = self.removed_since(start, dropped);
+        for cursor in self.cursors.values_mut() {
+            removed.iter().for_each(|(first, end)| cursor.cover(first, end));
+        }
+        // Only named messages leave `delayed`, so `check_carried` notices one that was left behind.
+        if !dropped.is_empty() {
+            let dropped: BTreeSet<&Offset> = dropped.iter().collect();
+            self.delayed.retain(|(_, offset)| !dropped.contains(offset));
+        }
+        self.lately.retain(|(_, offset)| removed.at(*offset).is_none());
+        self.ranked.retain(|offset, _| removed.at(*offset).is_none());
+    }
+
+    fn advance_start(&mut self, below: Offset) {
+        if below > self.start {
+            self.start = below;
+            self.blocks.trim(below);
+            self.archive.trim(below, self.time, self.blocks.bytes());
+        }
+    }
+
+    /// Checks rule T5: a message that is not due yet is in the log or is carried.
+    pub(super) fn check_carried(&self) -> Result<(), String> {
+        let is_lost = |offset: &Offset| *offset < self.start && !self.carried.contains(*offset);
+        match self.delayed.iter().map(|&(_, offset)| offset).find(is_lost) {
+            Some(offset) => Err(format!("delayed message {offset} was trimmed and not carried")),
+            None => Ok(()),
+        }
+    }
+
+    /// An upper estimate of the checkpoint's size, counting the parts that can grow large.
+    pub(super) fn bytes_estimate(&self) -> usize {
+        let items = |cursor: &Cursor| 16 + cursor.runs_len() + cursor.tried().size_hint().0;
+        let cursors: usize = self.cursors.values().map(items).sum();
+        let items = cursors + self.delayed.len() + self.lately.len() + self.ranked.len();
+        items * ITEM_BYTES_MAX + self.carried.bytes()
+    }
+
     /// Forgets the priority of what every cursor has passed.
     fn unrank(&mut self) {
-        if let Some(floor) = self.cursors.values().map(Cursor::floor).min()
-            && self.ranked.first_key_value().is_some_and(|(&offset, _)| offset < floor)
+        let Some(&first) = self.ranked.keys().next() else { return };
+        // Progress is written in the order of the ids, so the last cursor is the last to move.
+        if self.cursors.values().rev().all(|cursor| cursor.floor() > first)
+            && let Some(floor) = self.cursors.values().map(Cursor::floor).min()
         {
             self.ranked = self.ranked.split_off(&floor);
         }
@@ -288,6 +365,7 @@ impl State {
         self.blocks.bytes().hash(hash);
         (self.window.len(), self.producers.len()).hash(hash);
         self.archive.hash(hash);
+        self.carried.messages().for_each(|message| message.offset().hash(hash));
     }
 }
 

@@ -122,7 +122,7 @@ pub(crate) async fn restore(
     } else if format == Format::Text && failures.is_empty() {
         output::line(if lost { "nothing is lost" } else { "there is nothing to restore" })?;
     }
-    failures.iter().for_each(|failure| eprintln!("sprawlctl: {failure}"));
+    failures.iter().for_each(|failure| output::warn(&failure.to_string()));
     Ok(failures.is_empty())
 }
 
@@ -217,6 +217,6 @@ async fn verify(
     if format == Format::Text {
         output::table(&rows)?;
     }
-    problems.iter().for_each(|problem| eprintln!("sprawlctl: {problem}"));
+    problems.iter().for_each(|problem| output::warn(&problem.to_string()));
     Ok(problems.is_empty())
 }

@@ -1,6 +1,6 @@
 //! Requests to nodes, tried again while that can help.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -8,6 +8,8 @@ use anyhow::Context as _;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::Instant;
+
+use crate::output;
 
 /// How long a connection may take.
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
@@ -29,7 +31,11 @@ const CLEANING: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     http: reqwest::Client,
+    /// The URLs of the nodes without credentials. Only these may be printed.
     nodes: Arc<[String]>,
+    urls: Arc<[String]>,
+    /// Whether a node has accepted a connection, or the user asked to wait for one.
+    expects_node: Arc<AtomicBool>,
     /// The node that answered last.
     turn: Arc<AtomicUsize>,
 }
@@ -93,22 +99,49 @@ impl Answer {
 
 impl Client {
     /// A client of these nodes.
-    pub(crate) fn new(nodes: Vec<String>) -> anyhow::Result<Self> {
+    pub(crate) fn new(nodes: &[String], waits_for_node: bool) -> anyhow::Result<Self> {
         let http = reqwest::Client::builder()
             .connect_timeout(CONNECT_WAIT)
             .no_proxy()
             .build()
             .context("cannot make an HTTP client")?;
-        let mut urls = Vec::new();
-        for node in nodes {
-            let url = if node.contains("://") { node } else { format!("http://{node}") };
-            let parsed = reqwest::Url::parse(&url);
-            let good = parsed.is_ok_and(|url| url.scheme() == "http" && url.has_host());
-            anyhow::ensure!(good, "'{url}' is no URL of a node; write http://HOST:PORT");
-            urls.push(url.trim_end_matches('/').to_owned());
+        // A comma in a password splits a URL, so one part may give away another's secret.
+        let may_hold_secret = nodes.iter().any(|node| node.contains(['@', '?', '#']));
+        let (mut names, mut urls) = (Vec::new(), Vec::new());
+        for (number, node) in (1..).zip(nodes) {
+            let url = if node.contains("://") { node.clone() } else { format!("http://{node}") };
+            let url = url.trim_end_matches('/').to_owned();
+            names.push(match public_name(&url) {
+                Some(name) => name,
+                None if may_hold_secret => anyhow::bail!(
+                    "the URL of node {number} is not valid; write http://HOST:PORT, and \
+                     percent-encode special characters in a password"
+                ),
+                None => anyhow::bail!("'{url}' is no URL of a node; write http://HOST:PORT"),
+            });
+            urls.push(url);
         }
         anyhow::ensure!(!urls.is_empty(), "no node is named; write -n http://HOST:PORT");
-        Ok(Self { http, nodes: urls.into(), turn: Arc::default() })
+        let expects_node = Arc::new(AtomicBool::new(waits_for_node));
+        Ok(Self {
+            http,
+            nodes: names.into(),
+            urls: urls.into(),
+            turn: Arc::default(),
+            expects_node,
+        })
+    }
+
+    /// Whether no node has accepted a connection, and none is being waited for. A retry is then
+    /// pointless, and no request has had an effect.
+    pub(crate) fn found_no_node(&self) -> bool {
+        !self.expects_node.load(Ordering::Relaxed)
+    }
+
+    /// The URL of a path at a node, with the node's credentials.
+    fn url(&self, node: &str, path: &str) -> String {
+        let known = self.nodes.iter().zip(self.urls.iter()).find(|(name, _)| *name == node);
+        format!("{}{path}", known.map_or(node, |(_, url)| url))
     }
 
     /// The same, for what a good node does within `patience`.
@@ -130,12 +163,12 @@ impl Client {
         body: Option<&Value>,
         wait: Duration,
     ) -> Result<Answer, Failure> {
-        let request = self.http.request(method, format!("{node}{path}"));
+        let request = self.http.request(method, self.url(node, path));
         let request = match body {
             Some(body) => request.json(body),
             None => request,
         };
-        exchange(node, request.timeout(wait + ANSWER_WAIT)).await
+        self.exchange(node, request.timeout(wait + ANSWER_WAIT)).await
     }
 
     /// Posts bytes to one node once.
@@ -146,9 +179,33 @@ impl Client {
         media_type: &str,
         body: Vec<u8>,
     ) -> Result<Answer, Failure> {
-        let request = self.http.post(format!("{node}{path}")).body(body);
+        let request = self.http.post(self.url(node, path)).body(body);
         let request = request.header(reqwest::header::CONTENT_TYPE, media_type);
-        exchange(node, request.timeout(ANSWER_WAIT)).await
+        self.exchange(node, request.timeout(ANSWER_WAIT)).await
+    }
+
+    /// Sends a request and reads the whole of its answer.
+    async fn exchange(
+        &self,
+        node: &str,
+        request: reqwest::RequestBuilder,
+    ) -> Result<Answer, Failure> {
+        let unreachable = |error: reqwest::Error| Failure::Unreachable {
+            node: node.to_owned(),
+            why: root_of(&error),
+        };
+        let response = request.send().await;
+        if !response.as_ref().is_err_and(reqwest::Error::is_connect) {
+            self.expects_node.store(true, Ordering::Relaxed);
+        }
+        let response = response.map_err(unreachable)?;
+        let status = response.status();
+        let retry_after = response.headers().get(reqwest::header::RETRY_AFTER);
+        let seconds = retry_after.and_then(|after| after.to_str().ok()?.parse().ok());
+        let retry_after = seconds.map(Duration::from_secs);
+        let bytes = response.bytes().await.map_err(unreachable)?;
+        let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
+        Ok(Answer { status, body, retry_after })
     }
 
     /// Asks a node, and again while its refusal may pass or it cannot be reached, for `patience`.
@@ -186,6 +243,12 @@ impl Client {
                     after.take_if(|_| is_last).map_or(pause, |after| after.max(pause))
                 }
             };
+            if self.found_no_node() {
+                if failed >= self.nodes.len() {
+                    return asked;
+                }
+                continue;
+            }
             if Instant::now() + rest > deadline {
                 return asked;
             }
@@ -196,7 +259,7 @@ impl Client {
 
     /// Deletes what a command has made. That something cannot be deleted is said, and no failure.
     pub(crate) async fn clean(&self, paths: impl Iterator<Item = String>) {
-        for path in paths {
+        for path in paths.filter(|_| !self.found_no_node()) {
             let asked = self.ask(Method::DELETE, &path, None, Duration::ZERO, CLEANING).await;
             let why = match asked {
                 Ok(answer) if answer.status.is_success() => continue,
@@ -206,7 +269,7 @@ impl Client {
                 Ok(answer) => answer.detail(),
                 Err(failure) => failure.to_string(),
             };
-            eprintln!("sprawlctl: {path} and what was made with it stay: {why}");
+            output::warn(&format!("{path} and what was made with it stay: {why}"));
             return;
         }
     }
@@ -252,36 +315,45 @@ impl Patient {
         body: Option<&Value>,
         wait: Duration,
     ) -> Result<Value, Failure> {
+        self.answer(method, path, body, wait).await?.good()
+    }
+
+    /// Gets a resource; `None` if it does not exist.
+    pub(crate) async fn find(&self, path: &str) -> Result<Option<Value>, Failure> {
+        let answer = self.answer(Method::GET, path, None, Duration::ZERO).await?;
+        if answer.status == StatusCode::NOT_FOUND { Ok(None) } else { answer.good().map(Some) }
+    }
+
+    async fn answer(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        wait: Duration,
+    ) -> Result<Answer, Failure> {
         let soon = self.patience.min(SOON);
         let asked = self.client.ask(method.clone(), path, body, wait, soon).await;
         let rest = self.patience - soon;
         let why = match asked {
-            Ok(answer) if rest.is_zero() || !answer.may_pass() => return answer.good(),
-            Err(failure) if rest.is_zero() => return Err(failure),
+            Ok(answer) if rest.is_zero() || !answer.may_pass() => return Ok(answer),
+            Err(failure) if rest.is_zero() || self.client.found_no_node() => return Err(failure),
             Ok(answer) => answer.detail(),
             Err(failure) => failure.to_string(),
         };
         self.told.call_once(|| {
-            eprintln!("sprawlctl: {why}; asking again for up to {} s", rest.as_secs());
+            output::warn(&format!("{why}; asking again for up to {} s", rest.as_secs()));
         });
-        self.client.ask(method, path, body, wait, rest).await?.good()
+        self.client.ask(method, path, body, wait, rest).await
     }
 }
 
-/// Sends a request and reads the whole of its answer.
-async fn exchange(node: &str, request: reqwest::RequestBuilder) -> Result<Answer, Failure> {
-    let unreachable = |error: reqwest::Error| Failure::Unreachable {
-        node: node.to_owned(),
-        why: root_of(&error),
-    };
-    let response = request.send().await.map_err(unreachable)?;
-    let status = response.status();
-    let retry_after = response.headers().get(reqwest::header::RETRY_AFTER);
-    let seconds = retry_after.and_then(|after| after.to_str().ok()?.parse().ok());
-    let retry_after = seconds.map(Duration::from_secs);
-    let bytes = response.bytes().await.map_err(unreachable)?;
-    let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-    Ok(Answer { status, body, retry_after })
+/// A node's URL without credentials, for messages; `None` if it is not the URL of a node.
+fn public_name(url: &str) -> Option<String> {
+    let parsed = reqwest::Url::parse(url).ok()?;
+    let is_plain = parsed.query().is_none() && parsed.fragment().is_none();
+    let is_valid = parsed.scheme() == "http" && parsed.has_host() && !parsed.path().contains('@');
+    let name = url.rsplit_once('@').map_or(url.to_owned(), |(_, host)| format!("http://{host}"));
+    (is_plain && is_valid).then_some(name)
 }
 
 /// The innermost reason of an error, which is the one that says something.

@@ -4,12 +4,14 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::error::ErrorKind;
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::client::Client;
 use crate::output::{self, Format};
-use crate::{administer, archive, bench, diagnose, fetch, publish, show, store, subscribe, test};
+use crate::{administer, archive, bench, dead_letters, diagnose, fetch, publish, show, store};
+use crate::{subscribe, subscriptions, tail, test, topics};
 
 /// Publishes to Sprawl, subscribes, and looks at its nodes.
 #[derive(Debug, Parser)]
@@ -23,6 +25,7 @@ struct Line {
         value_name = "URL",
         value_delimiter = ',',
         env = "SPRAWL_NODES",
+        hide_env_values = true,
         default_value = "http://127.0.0.1:9070"
     )]
     nodes: Vec<String>,
@@ -41,10 +44,21 @@ enum Command {
     Subscribe(subscribe::Arguments),
     /// Prints the messages of a partition from an offset on, without a subscription
     Fetch(fetch::Arguments),
-    /// Lists the topics
-    Topics,
-    /// Lists the durable subscriptions
-    Subscriptions,
+    /// Prints the new messages of all partitions of a topic, without a subscription
+    Tail(tail::Arguments),
+    /// Lists the topics, or administers one
+    Topics {
+        #[command(subcommand)]
+        command: Option<topics::Command>,
+    },
+    /// Lists the durable subscriptions, or administers one
+    Subscriptions {
+        #[command(subcommand)]
+        command: Option<subscriptions::Command>,
+    },
+    /// Lists, redrives or purges the messages of a topic that could not be delivered
+    #[command(subcommand)]
+    DeadLetters(dead_letters::Command),
     /// Shows a node and its cluster
     Status,
     /// Lists the nodes of the cluster, each with its state and its role
@@ -82,17 +96,36 @@ enum Command {
 
 /// Does what the command line says. The exit code is 0 when all of it was done.
 pub(crate) fn run() -> ExitCode {
-    let line = match Line::try_parse() {
-        Ok(line) => line,
+    let parse = |matches| Ok((Line::from_arg_matches(&matches)?, has_patience(&matches)));
+    let (line, waits_for_node) = match Line::command().try_get_matches().and_then(parse) {
+        Ok(parsed) => parsed,
         Err(error) => return refuse(&error),
     };
-    match carry_out(line) {
+    match carry_out(line, waits_for_node) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("sprawlctl: {error:#}");
+            output::warn(&format!("{error:#}"));
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Whether `--patience` was given, which asks to wait for a node that is not listening yet.
+fn has_patience(matches: &ArgMatches) -> bool {
+    matches.subcommand().is_some_and(|(_, matches)| {
+        matches.ids().any(|id| id == "patience")
+            && matches.value_source("patience") == Some(ValueSource::CommandLine)
+    })
+}
+
+/// Hides the credentials of a URL that stands where it does not belong.
+fn without_credentials(word: &str) -> String {
+    match word.rsplit_once('@') {
+        Some((before, host)) if before.contains(':') => {
+            format!("{}***@{host}", if word.starts_with('\'') { "'" } else { "" })
+        }
+        Some(_) | None => word.to_owned(),
     }
 }
 
@@ -114,15 +147,15 @@ fn refuse(error: &clap::Error) -> ExitCode {
             let is_said =
                 |line: &&str| !line.starts_with("Usage:") && !line.starts_with("For more");
             let lines = lines.take_while(is_said);
-            let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
-            eprintln!("sprawlctl: {}; try --help", lines.join(" "));
+            let words = lines.flat_map(str::split_whitespace).map(without_credentials);
+            output::warn(&format!("{}; try --help", words.collect::<Vec<_>>().join(" ")));
             ExitCode::from(2)
         }
     }
 }
 
 /// Gives whether everything succeeded.
-fn carry_out(line: Line) -> anyhow::Result<bool> {
+fn carry_out(line: Line, waits_for_node: bool) -> anyhow::Result<bool> {
     if let Command::Completions { shell } = line.command {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut Line::command(), "sprawlctl", &mut script);
@@ -133,15 +166,21 @@ fn carry_out(line: Line) -> anyhow::Result<bool> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    let client = Client::new(line.nodes)?;
+    let client = Client::new(&line.nodes, waits_for_node)?;
     let format = line.output;
     runtime.block_on(async {
         match line.command {
             Command::Publish(arguments) => publish::publish(client, arguments, format).await,
             Command::Subscribe(arguments) => subscribe::subscribe(client, arguments, format).await,
             Command::Fetch(arguments) => fetch::fetch(client, arguments, format).await,
-            Command::Topics => show::topics(&client, format).await,
-            Command::Subscriptions => show::subscriptions(&client, format).await,
+            Command::Tail(arguments) => tail::tail(client, arguments, format).await,
+            Command::Topics { command } => topics::topics(&client, command, format).await,
+            Command::Subscriptions { command } => {
+                subscriptions::subscriptions(&client, command, format).await
+            }
+            Command::DeadLetters(command) => {
+                dead_letters::dead_letters(&client, command, format).await
+            }
             Command::Status => show::status(&client, format).await,
             Command::Nodes => show::nodes(&client, format).await,
             Command::Dht => show::dht(&client, format).await,

@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::Args;
-use reqwest::Method;
 use sprawl_core::ids::TopicName;
 use sprawl_server::duration;
 
 use crate::client::Client;
 use crate::output::{self, Format};
+use crate::reader::Reader;
 
-/// How many messages one request takes.
-const TAKEN_MAX: u64 = 1_000;
 /// For how long a node that does not answer is asked again.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -45,35 +42,16 @@ pub(crate) async fn fetch(
     arguments: Arguments,
     output: Format,
 ) -> anyhow::Result<bool> {
-    let Arguments { topic, partition, .. } = &arguments;
     let format = arguments.format.unwrap_or(output);
     let node = client.patient(PATIENCE);
-    let mut wait = arguments.wait.unwrap_or_default();
-    let (mut next, mut left) = (arguments.offset, arguments.max.unwrap_or(u64::MAX));
-    let mut end = None;
-    while left > 0 && end.is_none_or(|end| next < end) {
-        let (max, millis) = (left.min(TAKEN_MAX), wait.as_millis());
-        let path = format!(
-            "/topics/{topic}/messages?partition={partition}&offset={next}&max={max}&wait={millis}ms"
-        );
-        let page = node.ask(Method::GET, &path, None, wait).await?;
-        let messages = page["messages"].as_array().context("an answer without messages")?;
-        for message in messages {
-            output::message(message, format)?;
+    let mut reader = Reader::new(&arguments.topic, arguments.partition, arguments.offset);
+    let (mut wait, mut left) = (arguments.wait, arguments.max.unwrap_or(u64::MAX));
+    // Messages published from now on are not waited for, or a busy topic would never end.
+    while left > 0 && !reader.is_done() {
+        for message in reader.read(&node, left, wait.take().unwrap_or_default()).await? {
+            output::message(&message, format)?;
+            left = left.saturating_sub(1);
         }
-        left = left.saturating_sub(messages.len() as u64);
-        let numbers = (page["next_offset"].as_u64(), page["end_offset"].as_u64());
-        let (Some(then), Some(last)) = numbers else {
-            anyhow::bail!("the node's answer does not say where to go on");
-        };
-        // What is published from now on is not waited for, or a busy topic would never end.
-        end.get_or_insert(last);
-        anyhow::ensure!(then > next || messages.is_empty(), "the node's answers do not go on");
-        if then <= next {
-            break;
-        }
-        next = then;
-        wait = Duration::ZERO;
     }
     Ok(true)
 }

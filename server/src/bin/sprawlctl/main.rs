@@ -11,9 +11,13 @@ mod client;
 #[cfg(not(madsim))]
 mod command;
 #[cfg(not(madsim))]
+mod dead_letters;
+#[cfg(not(madsim))]
 mod diagnose;
 #[cfg(not(madsim))]
 mod fetch;
+#[cfg(not(madsim))]
+mod lines;
 #[cfg(not(madsim))]
 mod output;
 #[cfg(not(madsim))]
@@ -23,6 +27,8 @@ mod publish;
 #[cfg(not(madsim))]
 mod random;
 #[cfg(not(madsim))]
+mod reader;
+#[cfg(not(madsim))]
 mod recover;
 #[cfg(not(madsim))]
 mod show;
@@ -31,7 +37,15 @@ mod store;
 #[cfg(not(madsim))]
 mod subscribe;
 #[cfg(not(madsim))]
+mod subscriptions;
+#[cfg(not(madsim))]
+mod tail;
+#[cfg(not(madsim))]
 mod test;
+#[cfg(not(madsim))]
+mod topics;
+#[cfg(not(madsim))]
+mod values;
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {

@@ -1,12 +1,16 @@
 //! Printing: lines for people, JSON for programs.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::LazyLock;
 
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
 use serde_json::Value;
+
+/// Whether standard output is a terminal, which would obey control characters in a message.
+static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
 
 /// In which form answers are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -22,18 +26,54 @@ pub(crate) fn line(text: &str) -> anyhow::Result<()> {
     bytes(text.as_bytes())
 }
 
-/// Prints bytes as one line, unaltered. Where nobody reads any more, the work goes on.
+/// Prints bytes as one line, unaltered except on a terminal. A closed pipe is no error.
 pub(crate) fn bytes(bytes: &[u8]) -> anyhow::Result<()> {
     write(bytes).map(|_| ())
 }
 
 /// Prints a line; gives whether somebody reads it.
 fn write(bytes: &[u8]) -> anyhow::Result<bool> {
+    let escaped = IS_TERMINAL.then(|| escape(bytes));
+    let bytes = escaped.as_ref().map_or(bytes, String::as_bytes);
     let mut out = io::stdout().lock();
     let written = out.write_all(bytes).and_then(|()| out.write_all(b"\n"));
     match written.and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
         written => written.map(|()| true).context("standard output"),
+    }
+}
+
+/// Prints an error or a notice on standard error.
+pub(crate) fn warn(text: &str) {
+    let text = if io::stderr().is_terminal() { escape(text.as_bytes()) } else { text.to_owned() };
+    eprintln!("sprawlctl: {text}");
+}
+
+/// Escapes invalid UTF-8, overrides of the text direction, and control characters other than line
+/// feed and tab. JSON stays valid: it has no raw characters below the space.
+fn escape(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                '\n' | '\t' => text.push(character),
+                '\0'..' ' => text += &format!("\\x{:02x}", u32::from(character)),
+                '\u{7f}'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                    text += &format!("\\u{:04x}", u32::from(character));
+                }
+                _ => text.push(character),
+            }
+        }
+        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+    }
+    text
+}
+
+/// Prints the outcome of a change: the response as JSON, or one line of text.
+pub(crate) fn result(response: &Value, text: &str, format: Format) -> anyhow::Result<()> {
+    match format {
+        Format::Json => line(&response.to_string()),
+        Format::Text => line(text),
     }
 }
 
@@ -56,13 +96,18 @@ pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
 
 /// Prints a table: every column as wide as its widest cell.
 pub(crate) fn table(rows: &[Vec<String>]) -> anyhow::Result<()> {
+    let cell = |cell: &String| match *IS_TERMINAL {
+        true => escape(cell.as_bytes()).replace('\n', "\\n").replace('\t', "\\t"),
+        false => cell.clone(),
+    };
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(cell).collect()).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
-    for row in rows {
+    for row in &rows {
         let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
         line(cells.collect::<Vec<_>>().join("  ").trim_end())?;
     }
@@ -76,5 +121,24 @@ pub(crate) fn plain(value: &Value) -> String {
         Value::String(text) => text.clone(),
         Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(","),
         Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_and_text_is_not() {
+        assert_eq!(escape(b"\x1b]0;title\x07\r\xff"), r"\x1b]0;title\x07\x0d\xff");
+        assert_eq!(escape("é\t→\n".as_bytes()), "é\t→\n");
+    }
+
+    #[test]
+    fn escaped_json_has_the_same_value() {
+        let value = Value::from("\u{1b}\u{7f}\u{9b}\u{202e}");
+        let escaped = escape(value.to_string().as_bytes());
+        assert!(escaped.bytes().all(|byte| byte.is_ascii_graphic()), "{escaped}");
+        assert_eq!(serde_json::from_str::<Value>(&escaped).expect("JSON"), value);
     }
 }

@@ -1,7 +1,8 @@
 //! `sprawlctl publish`: COUNT messages in all, each under an id of its own that every try keeps.
 
-use std::io::{self, IsTerminal as _, Read as _};
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, BufReader, IsTerminal as _, Read as _, Seek as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -9,14 +10,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 use sprawl_server::duration;
 use tokio::time::Instant;
 
 use crate::client::Client;
+use crate::lines::Lines;
 use crate::output::{self, Format};
-use crate::{progress, random};
+use crate::{progress, random, values};
 
 /// How many failures are told one by one.
 const FAILURES_TOLD_MAX: u64 = 10;
@@ -56,10 +59,31 @@ pub(crate) struct Arguments {
     /// Messages of one key stay in order
     #[arg(long)]
     key: Option<String>,
-    /// For how long to try again after a refusal that may pass, or when no answer tells
+    /// Publish each non-blank line of the input as a message of its own
+    #[arg(long, conflicts_with = "count")]
+    lines: bool,
+    /// The message id, for deduplication; with --lines or --count, ID-1, ID-2 and so on
+    #[arg(long)]
+    id: Option<String>,
+    /// Stop delivering the message after this long, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    ttl: Option<Value>,
+    /// Deliver the message to subscriptions only after this long
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    delay: Option<Value>,
+    /// The priority, from 0 to 9; higher is more urgent, and the default is 4
+    #[arg(long, value_parser = clap::value_parser!(u8).range(0..=9))]
+    priority: Option<u8>,
+    /// A header; repeat the flag for more
+    #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
+    headers: Vec<String>,
+    /// Retry for this long; if given, also wait this long for a node to start listening
     #[arg(long, default_value = "30s", value_parser = duration::parse)]
     patience: Duration,
 }
+
+/// A payload, with its line number or its position among `--count` messages.
+type Numbered = anyhow::Result<(u64, Vec<u8>)>;
 
 /// Publishes; gives whether every message was stored.
 pub(crate) async fn publish(
@@ -67,51 +91,134 @@ pub(crate) async fn publish(
     arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let mut message = json!({ "topic": arguments.topic });
-    match String::from_utf8(payload(&arguments)?) {
-        Ok(text) => message["payload"] = text.into(),
-        Err(error) => message["payload_base64"] = STANDARD.encode(error.as_bytes()).into(),
-    }
-    if let Some(key) = &arguments.key {
-        message["key"] = key.as_str().into();
-    }
+    let (client, arguments, template) = (&client, &arguments, &template(&arguments)?);
+    let payloads = payloads(arguments)?;
     let bar = progress::bar(arguments.count);
-    let began = Instant::now();
-    let message = &message;
-    let one = |number: u64| {
-        let (client, arguments) = (&client, &arguments);
+    let mut pace = arguments.interval.filter(|interval| !interval.is_zero()).map(|interval| {
+        let mut next = Instant::now();
+        move || {
+            let start = next.max(Instant::now());
+            next = start + interval;
+            start
+        }
+    });
+    let one = |payload: Numbered| {
+        let start = pace.as_mut().map(|pace| pace());
         async move {
-            if let Some(interval) = arguments.interval {
-                let number = u32::try_from(number).unwrap_or(u32::MAX);
-                tokio::time::sleep_until(began + interval.saturating_mul(number)).await;
+            let (number, payload) = payload?;
+            if let Some(start) = start {
+                tokio::time::sleep_until(start).await;
             }
-            send(client, message, arguments.patience).await
+            let message = message(template, arguments, number, payload)?;
+            let sent = send(client, &message, arguments.patience).await;
+            if arguments.lines { sent.with_context(|| format!("line {number}")) } else { sent }
         }
     };
-    let parallel = usize::try_from(arguments.parallel)?;
-    let mut sent =
-        futures_util::stream::iter((0..arguments.count).map(one)).buffer_unordered(parallel);
-    let mut failed = 0;
+    let mut sent = payloads.map(one).buffer_unordered(usize::try_from(arguments.parallel)?);
+    let (mut all, mut failed) = (0_u64, 0);
     while let Some(result) = sent.next().await {
         match result {
             Ok(answer) => bar.suspend(|| print(&answer, format))?,
+            Err(error) if client.found_no_node() => {
+                bar.finish_and_clear();
+                return Err(error);
+            }
             Err(error) => {
                 failed += 1;
                 if failed <= FAILURES_TOLD_MAX {
-                    bar.suspend(|| eprintln!("sprawlctl: {error:#}"));
+                    bar.suspend(|| output::warn(&format!("{error:#}")));
                 }
             }
         }
+        all += 1;
         bar.inc(1);
     }
     bar.finish_and_clear();
     if failed > 1 {
-        eprintln!(
-            "sprawlctl: {failed} of {} messages were not stored for certain",
-            arguments.count
-        );
+        output::warn(&format!("{failed} of {all} messages were not stored for certain"));
     }
     Ok(failed == 0)
+}
+
+/// The fields that all messages share.
+fn template(arguments: &Arguments) -> anyhow::Result<Value> {
+    let mut headers = Map::new();
+    for (number, header) in (1..).zip(&arguments.headers) {
+        // The error does not repeat the text, which may be a credential.
+        let pair = header.split_once(['=', ':']).filter(|(name, _)| !name.trim().is_empty());
+        let (name, value) = pair.with_context(|| format!("--header {number} is not NAME=VALUE"))?;
+        let value = if header[name.len()..].starts_with(':') { value.trim_start() } else { value };
+        let is_new = headers.insert(name.trim().to_owned(), value.into()).is_none();
+        anyhow::ensure!(is_new, "the header '{name}' is given twice");
+    }
+    Ok(Value::Object(values::object([
+        ("topic", Some(arguments.topic.as_str().into())),
+        ("key", arguments.key.as_deref().map(Value::from)),
+        ("ttl", arguments.ttl.clone()),
+        ("delay", arguments.delay.clone()),
+        ("priority", arguments.priority.map(Value::from)),
+        ("headers", (!headers.is_empty()).then_some(Value::Object(headers))),
+    ])))
+}
+
+fn message(
+    template: &Value,
+    arguments: &Arguments,
+    number: u64,
+    payload: Vec<u8>,
+) -> anyhow::Result<Value> {
+    let mut message = template.clone();
+    message["id"] = Value::String(match &arguments.id {
+        // Under one id, all messages but the first would be dropped as duplicates.
+        Some(id) if arguments.lines || arguments.count > 1 => format!("{id}-{number}"),
+        Some(id) => id.clone(),
+        None => random::id()?,
+    });
+    match String::from_utf8(payload) {
+        Ok(text) => message["payload"] = text.into(),
+        Err(error) => message["payload_base64"] = STANDARD.encode(error.as_bytes()).into(),
+    }
+    Ok(message)
+}
+
+fn payloads(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered>> {
+    if !arguments.lines {
+        let payload = payload(arguments)?;
+        let copies = (1..=arguments.count).map(move |number| Ok((number, payload.clone())));
+        return Ok(stream::iter(copies).boxed());
+    }
+    let input: Box<dyn io::Read + Send> = match (&arguments.payload, &arguments.file) {
+        (Some(text), _) => Box::new(io::Cursor::new(text.clone())),
+        (None, Some(file)) => Box::new(open_text(file).with_context(|| describe(file))?),
+        (None, None) => Box::new(io::stdin()),
+    };
+    // A thread of its own, because a read of standard input cannot be cancelled.
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+    std::thread::spawn(move || {
+        for line in Lines::new(BufReader::new(input)) {
+            let is_last = line.is_err();
+            let line = line.map(|(number, line)| (number, line.into_bytes()));
+            if sender.blocking_send(line).is_err() || is_last {
+                return;
+            }
+        }
+    });
+    Ok(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
+}
+
+/// Opens a file for `--lines`. A regular file is checked first, so that it is not half published.
+fn open_text(path: &Path) -> anyhow::Result<File> {
+    let mut file = File::open(path)?;
+    if !file.metadata()?.file_type().is_file() {
+        return Ok(file);
+    }
+    Lines::new(BufReader::new(&file)).try_for_each(|line| line.map(drop))?;
+    file.rewind()?;
+    Ok(file)
+}
+
+fn describe(file: &Path) -> String {
+    format!("the file {}", file.display())
 }
 
 fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
@@ -119,7 +226,7 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
         return Ok(text.clone().into_bytes());
     }
     if let Some(file) = &arguments.file {
-        return std::fs::read(file).with_context(|| format!("the file {}", file.display()));
+        return std::fs::read(file).with_context(|| describe(file));
     }
     let mut stdin = io::stdin().lock();
     if stdin.is_terminal() {
@@ -132,11 +239,12 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
 
 /// Sends one message until its fate is known, for as long as there is patience.
 async fn send(client: &Client, message: &Value, patience: Duration) -> anyhow::Result<Value> {
-    let id = random::id()?;
-    let mut message = message.clone();
-    message["id"] = id.as_str().into();
-    let asked = client.ask(Method::POST, "/publish", Some(&message), Duration::ZERO, patience);
-    let answer = asked.await.with_context(|| format!("message {id} may not be stored"))?;
+    let id = output::plain(&message["id"]);
+    let asked = client.ask(Method::POST, "/publish", Some(message), Duration::ZERO, patience);
+    let answer = match asked.await {
+        Err(failure) if client.found_no_node() => return Err(failure.into()),
+        asked => asked.with_context(|| format!("message {id} may not be stored"))?,
+    };
     if answer.status.is_success() {
         return Ok(answer.body);
     }
@@ -153,7 +261,8 @@ fn print(answer: &Value, format: Format) -> anyhow::Result<()> {
         Format::Text => {
             let field = |name: &str| output::plain(&answer[name]);
             let (partition, offset) = (field("partition"), field("offset"));
-            output::line(&format!("{} partition {partition} offset {offset}", field("id")))
+            let note = if answer["duplicate"] == true { " duplicate" } else { "" };
+            output::line(&format!("{} partition {partition} offset {offset}{note}", field("id")))
         }
     }
 }

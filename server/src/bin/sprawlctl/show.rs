@@ -85,6 +85,12 @@ pub(crate) fn items<const N: usize>(
     output::table(&rows)
 }
 
+/// Prints names and values in two columns.
+pub(crate) fn fields<'a>(fields: impl Iterator<Item = (&'a str, &'a Value)>) -> anyhow::Result<()> {
+    let rows = fields.map(|(name, value)| vec![name.to_owned(), plain(value)]);
+    output::table(&rows.collect::<Vec<_>>())
+}
+
 /// Shows a node and its cluster.
 pub(crate) async fn status(client: &Client, format: Format) -> anyhow::Result<bool> {
     let answer = client.get("/status").await?;

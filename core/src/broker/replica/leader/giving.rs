@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use super::super::install::{IMAGE_BYTES_MAX, Sending};
+use super::super::install::{BASE_IMAGE_BYTES_MAX, Sending};
 use super::super::message::ReplicaMessage;
 use super::super::progress::{Progress, Stage};
 use super::super::replication::{Duty, Scene};
 use super::Leader;
 use crate::ids::{Boot, DiskId};
+use crate::level::SETTINGS_LEVEL;
 
 /// After what time without a step forward a follower with a full disk is taken to be stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -74,7 +75,7 @@ impl Leader {
         let progress = self.followers.get_mut(&to).expect("it is due");
         let Some(place) = scene.images.to_send() else { return progress.waits(now) };
         let image = scene.replica.image();
-        if image.bytes.len() > IMAGE_BYTES_MAX {
+        if image.bytes.len() > BASE_IMAGE_BYTES_MAX && scene.view.level < SETTINGS_LEVEL {
             // It may have all of the log, if all of it is there.
             let stage = if progress.is_oldest_first { Stage::Apart } else { Stage::Matching };
             progress.is_oldest_first = true;

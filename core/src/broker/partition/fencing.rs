@@ -1,0 +1,88 @@
+//! Responses that only the current leader may give (rule R9).
+//!
+//! A leader that is cut off does not know that it was replaced, so its end offset may be old. A
+//! response that says "the log ends before your offset" therefore waits until an entry commits that
+//! was appended after the request arrived. A replaced leader cannot commit one.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::Partition;
+use crate::broker::desk::{Desk, ReplyTo};
+use crate::broker::replica::Note;
+use crate::ids::EntryIndex;
+use crate::machine::{Refused, Response, Time};
+
+/// The longest wait for the commit. After it, the request is refused as not ready.
+const FENCE_WAIT: Duration = Duration::from_secs(3);
+/// The most responses of one partition that wait.
+const FENCED_MAX: usize = 16_384;
+
+/// Responses that wait for a commit, in arrival order.
+#[derive(Debug, Default)]
+pub(super) struct Fenced(VecDeque<FencedResponse>);
+
+#[derive(Debug)]
+struct FencedResponse {
+    /// The entry whose commit confirms the leadership.
+    index: EntryIndex,
+    since: Time,
+    reply: ReplyTo,
+    response: Response,
+}
+
+impl Fenced {
+    /// The next wake-up time, given the last entry of the log.
+    pub(super) fn wakeup(&self, last: EntryIndex) -> Option<Time> {
+        let first = self.0.front()?;
+        Some(if first.index > last { first.since } else { first.since + FENCE_WAIT })
+    }
+
+    /// Refuses every waiting request: this node no longer leads the partition.
+    pub(super) fn abandon(&mut self, desk: &mut Desk<'_>) {
+        self.0.drain(..).for_each(|fenced| desk.refuse(fenced.reply, Refused::NotReady));
+    }
+}
+
+impl Partition {
+    /// Sends a response once this node is confirmed to be the leader.
+    pub(super) fn answer_fenced(
+        &mut self,
+        reply: ReplyTo,
+        response: Response,
+        desk: &mut Desk<'_>,
+    ) {
+        if self.view.replicas.len() <= 1 {
+            // No other node can have taken over.
+            desk.answer(reply, response);
+        } else if self.view.frozen {
+            desk.refuse(reply, Refused::Frozen);
+        } else if self.fenced.0.len() >= FENCED_MAX {
+            desk.refuse(reply, Refused::Overloaded("too many requests wait for the replicas"));
+        } else {
+            let (index, since) = (self.replica.last().next(), desk.now.since_start);
+            self.fenced.0.push_back(FencedResponse { index, since, reply, response });
+        }
+    }
+
+    /// Sends the responses whose entry is committed.
+    pub(super) fn release_fenced(&mut self, desk: &mut Desk<'_>) {
+        let commit = self.replica.commit();
+        while let Some(fenced) = self.fenced.0.pop_front_if(|fenced| fenced.index <= commit) {
+            desk.answer(fenced.reply, fenced.response);
+        }
+    }
+
+    /// Refuses requests that timed out, and appends an entry for the oldest one to wait for.
+    pub(super) fn wake_fenced(&mut self, desk: &mut Desk<'_>) {
+        let now = desk.now.since_start;
+        while let Some(fenced) = self.fenced.0.pop_front_if(|one| one.since + FENCE_WAIT <= now) {
+            desk.refuse(fenced.reply, Refused::NotReady);
+        }
+        if !self.replica.leading() {
+            self.fenced.abandon(desk);
+        } else if self.fenced.0.front().is_some_and(|first| first.index > self.replica.last()) {
+            self.write_notes(vec![Note::NO_OP], desk);
+        }
+    }
+}

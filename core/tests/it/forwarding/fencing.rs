@@ -1,0 +1,53 @@
+//! Only a leader that can still commit says that an offset lies beyond the end.
+
+use std::time::Duration;
+
+use sprawl_core::broker::replica::{Submission, Terms};
+use sprawl_core::cluster::metadata::{Change, REPLICATION_LEVEL};
+use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::ids::Offset;
+use sprawl_core::machine::{FetchFrom, Refused, Request, Response};
+
+use super::nodes::{Nodes, message, name};
+
+/// Three replicas of an empty topic, and their leader.
+fn replicated() -> (Nodes, u128) {
+    let mut nodes = Nodes::new(3);
+    nodes.agree(Change::Raise { level: REPLICATION_LEVEL });
+    nodes.agree(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+    let leader = nodes.partition("t").leader.0;
+    (nodes, leader)
+}
+
+/// A read, a conditional publish and a purge, all at offset 5.
+fn beyond_the_end() -> [Request; 3] {
+    let (offset, wait) = (Offset(5), Duration::from_secs(30));
+    let from = FetchFrom::Offset(offset);
+    let terms = Terms { expected: Some(offset), ..Terms::default() };
+    [
+        Request::Fetch { topic: name("t"), partition: 0, from, count_max: 1, wait },
+        Request::Publish(Submission { terms, ..message("t", "a") }),
+        Request::Trim { topic: name("t"), partition: 0, below: offset },
+    ]
+}
+
+#[test]
+fn a_connected_leader_reports_its_end_without_a_long_poll() {
+    let (mut nodes, leader) = replicated();
+    let [read, publish, purge] = beyond_the_end().map(|request| nodes.ask(leader, request));
+    nodes.pass(Duration::from_millis(10));
+    assert!(matches!(nodes.answers[&read], Response::Fetched { next: Offset(0), .. }));
+    assert!(matches!(nodes.answers[&publish], Response::Refused(Refused::OffsetMoved { .. })));
+    assert!(matches!(nodes.answers[&purge], Response::Trimmed { .. }));
+}
+
+#[test]
+fn a_leader_that_is_cut_off_does_not_report_its_end() {
+    let (mut nodes, leader) = replicated();
+    nodes.apart = true;
+    let ids = beyond_the_end().map(|request| nodes.ask(leader, request));
+    nodes.pass(Duration::from_secs(4));
+    for id in ids {
+        assert!(matches!(nodes.answers[&id], Response::Refused(Refused::NotReady)));
+    }
+}

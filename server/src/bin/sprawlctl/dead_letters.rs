@@ -1,0 +1,219 @@
+//! `sprawlctl dead-letters`: lists, redrives and purges the dead letters of a topic.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use reqwest::Method;
+use serde_json::{Value, json};
+use sprawl_core::cluster::topic::{self, DEAD_LETTERS};
+use sprawl_core::ids::TopicName;
+
+use crate::client::{Client, Patient};
+use crate::output::{self, Format, plain};
+use crate::reader::Reader;
+use crate::topics::TopicArgument;
+
+/// The time for which a failed request is retried.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The most messages that one redrive request takes.
+const REDRIVE_MAX: u64 = 1_000;
+/// The most characters of a payload in the table.
+const PREVIEW_CHARS: usize = 60;
+/// The header that names the topic a dead letter came from.
+const SOURCE_HEADER: &str = "Sprawl-Dead-Topic";
+
+/// The subcommands of `dead-letters`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Lists the dead letters of a topic, oldest first
+    List {
+        #[command(flatten)]
+        selection: Selection,
+        /// Stop after this many
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+        max: Option<u64>,
+    },
+    /// Publishes dead letters to their original topic again and removes them
+    Redrive {
+        #[command(flatten)]
+        selection: Selection,
+        /// Redrive only this many of the oldest
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+        max: Option<u64>,
+    },
+    /// Removes the dead letters of a topic
+    Purge(Selection),
+}
+
+/// The dead letters that a command works on.
+#[derive(Debug, Args)]
+pub(crate) struct Selection {
+    #[command(flatten)]
+    topic: TopicArgument,
+    /// Include the messages of other topics that share the dead-letter topic
+    #[arg(long)]
+    all: bool,
+}
+
+/// A dead-letter topic, and which of its messages are selected.
+struct Queue {
+    topic: TopicName,
+    /// Zero until the first dead letter creates the topic.
+    partitions: u32,
+    /// The original topic; `None` if the dead-letter topic itself was named.
+    source: Option<TopicName>,
+    all: bool,
+}
+
+/// Runs a subcommand of `dead-letters`.
+pub(crate) async fn dead_letters(
+    client: &Client,
+    command: Command,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let node = &client.patient(PATIENCE);
+    match command {
+        Command::List { selection, max } => {
+            Queue::find(node, selection).await?.list(node, max, format).await?;
+        }
+        Command::Redrive { selection, max } => {
+            Queue::find(node, selection).await?.redrive(node, max, format).await?;
+        }
+        Command::Purge(selection) => {
+            Queue::find(node, selection).await?.purge(node, format).await?
+        }
+    }
+    Ok(true)
+}
+
+impl Queue {
+    /// Finds the dead-letter topic, given its own name or that of the original topic.
+    async fn find(node: &Patient, Selection { topic, all }: Selection) -> anyhow::Result<Self> {
+        let named = topic.name()?;
+        let count = |shown: &Value| shown["partitions"].as_array().map_or(0, Vec::len) as u32;
+        let shown = node.find(&format!("/topics/{named}")).await?;
+        let configured = shown.as_ref().and_then(|one| one["config"]["dead_letter_topic"].as_str());
+        let target = configured.map(str::parse).transpose()?.or(topic::dead_letters(&named));
+        let is_system = named.as_str().split('.').next() == Some(DEAD_LETTERS);
+        let target = target.filter(|_| !is_system);
+        if let Some(target) = &target
+            && let Some(found) = node.find(&format!("/topics/{target}")).await?
+        {
+            let (topic, partitions) = (target.clone(), count(&found));
+            return Ok(Self { topic, partitions, source: Some(named), all });
+        }
+        let Some(shown) = shown else { anyhow::bail!("there is no topic '{named}'") };
+        let itself = Self { topic: named.clone(), partitions: count(&shown), source: None, all };
+        match target {
+            Some(topic) if !itself.starts_with_dead_letter(node).await? => {
+                Ok(Self { topic, partitions: 0, source: Some(named), all })
+            }
+            Some(_) | None => Ok(itself),
+        }
+    }
+
+    async fn starts_with_dead_letter(&self, node: &Patient) -> anyhow::Result<bool> {
+        for mut reader in self.readers() {
+            if let Some(first) = reader.read(node, 1, Duration::ZERO).await?.first() {
+                return Ok(first["headers"][SOURCE_HEADER].is_string());
+            }
+        }
+        Ok(false)
+    }
+
+    fn readers(&self) -> Vec<Reader> {
+        (0..self.partitions).map(|number| Reader::new(&self.topic, number, 0)).collect()
+    }
+
+    fn selects(&self, message: &Value) -> bool {
+        let from = message["headers"][SOURCE_HEADER].as_str();
+        let is_wanted = |from| self.source.as_ref().is_none_or(|source| source.as_str() == from);
+        self.all || from.is_some_and(is_wanted)
+    }
+
+    async fn list(&self, node: &Patient, max: Option<u64>, format: Format) -> anyhow::Result<()> {
+        let titles = ["TIME", "TOPIC", "ID", "SUBSCRIPTION", "REASON", "ATTEMPTS", "PAYLOAD"];
+        let mut rows = vec![titles.map(str::to_owned).to_vec()];
+        let mut left = max.unwrap_or(u64::MAX);
+        for mut reader in self.readers() {
+            while left > 0 && !reader.is_done() {
+                let messages = reader.read(node, left, Duration::ZERO).await?;
+                for message in messages.iter().filter(|message| self.selects(message)) {
+                    match format {
+                        Format::Json => output::message(message, format)?,
+                        Format::Text => rows.push(row(message)),
+                    }
+                    left = left.saturating_sub(1);
+                }
+            }
+        }
+        if format == Format::Text { output::table(&rows) } else { Ok(()) }
+    }
+
+    /// Reads the whole topic; returns the number of messages and a reader at each partition's end.
+    /// Fails on a message that is not selected, because a log is only removed from its start.
+    async fn scan(&self, node: &Patient) -> anyhow::Result<(u64, Vec<Reader>)> {
+        let (mut count, mut readers) = (0, self.readers());
+        for reader in &mut readers {
+            while !reader.is_done() {
+                let messages = reader.read(node, u64::MAX, Duration::ZERO).await?;
+                anyhow::ensure!(
+                    messages.iter().all(|message| self.selects(message)),
+                    "topic '{}' also holds other messages; nothing was changed; add --all to \
+                     include them",
+                    self.topic
+                );
+                count += messages.len() as u64;
+            }
+        }
+        Ok((count, readers))
+    }
+
+    async fn redrive(
+        &self,
+        node: &Patient,
+        max: Option<u64>,
+        format: Format,
+    ) -> anyhow::Result<()> {
+        // A message that fails again comes back, so the work is bounded by today's count.
+        let (count, _) = self.scan(node).await?;
+        let wanted = max.map_or(count, |max| max.min(count));
+        let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);
+        while redriven < wanted && left > 0 {
+            let body = json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
+            let response = node.ask(Method::POST, &path, Some(&body), Duration::ZERO).await;
+            let response = response.map_err(|why| anyhow::anyhow!("after {redriven}: {why}"))?;
+            let number = |field: &str| response[field].as_u64().unwrap_or_default();
+            (redriven, left) = (redriven + number("redriven"), number("left"));
+            if number("redriven") == 0 {
+                break;
+            }
+        }
+        let text = format!("redrove {redriven} from {}; {left} left", self.topic);
+        let topic = self.topic.as_str();
+        output::result(&json!({"topic": topic, "redriven": redriven, "left": left}), &text, format)
+    }
+
+    async fn purge(&self, node: &Patient, format: Format) -> anyhow::Result<()> {
+        let (count, readers) = self.scan(node).await?;
+        let topic = self.topic.as_str();
+        for Reader { partition, next, .. } in readers {
+            let path = format!("/topics/{topic}/messages?partition={partition}&before={next}");
+            node.ask(Method::DELETE, &path, None, Duration::ZERO).await?;
+        }
+        let text = format!("purged {count} from {topic}");
+        output::result(&json!({"topic": topic, "purged": count}), &text, format)
+    }
+}
+
+fn row(message: &Value) -> Vec<String> {
+    let origin = ["Topic", "Id", "Subscription", "Reason", "Attempts"];
+    let origin = origin.map(|name| plain(&message["headers"][format!("Sprawl-Dead-{name}")]));
+    let payload = message["payload"].as_str().unwrap_or("(binary)");
+    let mut preview: String =
+        payload.lines().next().unwrap_or_default().chars().take(PREVIEW_CHARS).collect();
+    if preview.len() < payload.len() {
+        preview.push('…');
+    }
+    [plain(&message["timestamp"])].into_iter().chain(origin).chain([preview]).collect()
+}

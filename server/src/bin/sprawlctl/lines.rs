@@ -1,0 +1,88 @@
+//! Splits a text file or stream into the payloads of `publish --lines`.
+
+use std::io::{BufRead, Read as _};
+
+use anyhow::{bail, ensure};
+use sprawl_core::broker::replica::PAYLOAD_BYTES_MAX;
+
+/// The non-blank lines of a UTF-8 text, each with its line number and without its line ending.
+pub(crate) struct Lines<R> {
+    input: R,
+    number: u64,
+}
+
+impl<R: BufRead> Lines<R> {
+    pub(crate) fn new(input: R) -> Self {
+        Self { input, number: 0 }
+    }
+
+    fn read(&mut self) -> anyhow::Result<Option<(u64, String)>> {
+        loop {
+            let mut bytes = Vec::new();
+            let limit = PAYLOAD_BYTES_MAX as u64 + 1;
+            if (&mut self.input).take(limit).read_until(b'\n', &mut bytes)? == 0 {
+                return Ok(None);
+            }
+            self.number += 1;
+            let number = self.number;
+            ensure!(bytes.len() <= PAYLOAD_BYTES_MAX, "line {number} is longer than 64 MiB");
+            if let Some(encoding) = wide_encoding(&bytes).filter(|_| number == 1) {
+                bail!("the input is {encoding}; save it as UTF-8");
+            }
+            let Ok(line) = std::str::from_utf8(&bytes) else {
+                bail!("line {number} is not UTF-8; save the input as UTF-8");
+            };
+            // Concatenated files have a byte order mark on later lines too.
+            let line = line.strip_prefix('\u{feff}').unwrap_or(line);
+            let line = line.trim_end_matches(['\r', '\n']);
+            if !line.trim().is_empty() {
+                return Ok(Some((number, line.to_owned())));
+            }
+        }
+    }
+}
+
+impl<R: BufRead> Iterator for Lines<R> {
+    type Item = anyhow::Result<(u64, String)>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.read().transpose()
+    }
+}
+
+/// Recognizes UTF-16 and UTF-32 by a byte order mark, or by the zero bytes of a first character.
+fn wide_encoding(bytes: &[u8]) -> Option<&'static str> {
+    match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] | [_, 0, 0, 0, ..] => Some("UTF-32"),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] => Some("UTF-16"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn split(bytes: &[u8]) -> Result<Vec<(u64, String)>, String> {
+        Lines::new(bytes).collect::<anyhow::Result<_>>().map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn byte_order_marks_line_endings_and_blank_lines_are_dropped() {
+        let expected = [(1, "one"), (4, " two "), (5, "three")].map(|(n, t)| (n, t.to_owned()));
+        assert_eq!(split(b"\xef\xbb\xbfone\r\n\r\n \t\n two \nthree"), Ok(expected.to_vec()));
+    }
+
+    #[test]
+    fn other_encodings_are_named() {
+        for (bytes, cause) in [
+            (&b"\xff\xfea\0\n\0"[..], "UTF-16"),
+            (b"\xfe\xff\0a\0\n", "UTF-16"),
+            (b"a\0b\0\n\0", "UTF-16"),
+            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+            (b"fine\ncaf\xe9\n", "line 2 is not UTF-8"),
+        ] {
+            assert!(split(bytes).is_err_and(|error| error.contains(cause)), "{bytes:?}");
+        }
+    }
+}

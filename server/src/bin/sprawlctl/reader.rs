@@ -1,0 +1,74 @@
+//! Reads one partition page by page, without a subscription.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use reqwest::Method;
+use serde_json::Value;
+use sprawl_core::ids::TopicName;
+
+use crate::client::Patient;
+
+/// The most messages in one page.
+const PAGE_MESSAGES_MAX: u64 = 1_000;
+
+/// A position in a partition.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    topic: TopicName,
+    pub(crate) partition: u32,
+    /// The next offset to read.
+    pub(crate) next: u64,
+    /// The end of the partition when the first page was read.
+    end: Option<u64>,
+    /// The partition's identity. The node refuses it once the topic has been created again.
+    partition_id: Option<u64>,
+}
+
+impl Reader {
+    pub(crate) fn new(topic: &TopicName, partition: u32, next: u64) -> Self {
+        Self { topic: topic.clone(), partition, next, end: None, partition_id: None }
+    }
+
+    /// Creates a reader behind the partition's last message.
+    pub(crate) async fn at_end(
+        node: &Patient,
+        topic: &TopicName,
+        partition: u32,
+    ) -> anyhow::Result<Self> {
+        let mut reader = Self::new(topic, partition, 0);
+        reader.read(node, 1, Duration::ZERO).await?;
+        reader.next = reader.end.unwrap_or_default();
+        Ok(reader)
+    }
+
+    /// Whether all messages are read that existed at the first read.
+    pub(crate) fn is_done(&self) -> bool {
+        self.end.is_some_and(|end| self.next >= end)
+    }
+
+    /// Reads up to `max` messages, and waits up to `wait` for the first.
+    pub(crate) async fn read(
+        &mut self,
+        node: &Patient,
+        max: u64,
+        wait: Duration,
+    ) -> anyhow::Result<Vec<Value>> {
+        let Self { topic, partition, next, .. } = &*self;
+        let (max, millis) = (max.min(PAGE_MESSAGES_MAX), wait.as_millis());
+        let id = self.partition_id.map(|id| format!("&partition_id={id}")).unwrap_or_default();
+        let query = format!("partition={partition}&offset={next}&max={max}&wait={millis}ms{id}");
+        let path = format!("/topics/{topic}/messages?{query}");
+        let mut page = node.ask(Method::GET, &path, None, wait).await?;
+        let offsets = page["next_offset"].as_u64().zip(page["end_offset"].as_u64());
+        let (next, end) = offsets.context("the node's response has no offsets")?;
+        let Value::Array(messages) = page["messages"].take() else {
+            anyhow::bail!("the node's response has no messages");
+        };
+        anyhow::ensure!(next > self.next || messages.is_empty(), "the node repeats messages");
+        // A page that does not advance ends a bounded read.
+        self.end = if next > self.next { self.end.or(Some(end)) } else { Some(end.min(next)) };
+        (self.next, self.partition_id) = (next, page["partition_id"].as_u64());
+        Ok(messages)
+    }
+}

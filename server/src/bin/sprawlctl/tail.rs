@@ -1,0 +1,99 @@
+//! `sprawlctl tail`: follows all partitions of a topic without creating anything.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::{Args, ValueEnum};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use reqwest::Method;
+use sprawl_core::ids::TopicName;
+
+use crate::client::{Client, Patient};
+use crate::output::{self, Format};
+use crate::reader::Reader;
+use crate::topics::TopicArgument;
+
+/// The most requests in flight. With more partitions than that, they take turns.
+const REQUESTS_MAX: usize = 64;
+/// The wait of one request.
+const WAIT: Duration = Duration::from_secs(20);
+/// The wait of one request when partitions take turns.
+const TURN_WAIT: Duration = Duration::from_millis(200);
+/// The time for which a failed request is retried.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The arguments of `tail`.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    topic: TopicArgument,
+    /// The position to start at
+    #[arg(long, value_enum, default_value_t = Start::Latest)]
+    from: Start,
+    /// Stop after this many messages
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    max: Option<u64>,
+    /// Print the payload alone, or the whole message as JSON
+    #[arg(short, long, value_enum)]
+    format: Option<Format>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Start {
+    Latest,
+    Earliest,
+}
+
+/// Prints messages until it is interrupted or has printed `--max` of them.
+pub(crate) async fn tail(
+    client: Client,
+    arguments: Arguments,
+    output: Format,
+) -> anyhow::Result<bool> {
+    let node = client.patient(PATIENCE);
+    tokio::select! {
+        biased;
+        interrupted = tokio::signal::ctrl_c() => interrupted.context("cannot listen for signals")?,
+        ended = follow(&node, arguments, output) => ended?,
+    }
+    Ok(true)
+}
+
+async fn follow(node: &Patient, arguments: Arguments, output: Format) -> anyhow::Result<()> {
+    let format = arguments.format.unwrap_or(output);
+    let mut idle = open(node, &arguments.topic.name()?, arguments.from).await?;
+    let wait = if idle.len() <= REQUESTS_MAX { WAIT } else { TURN_WAIT };
+    let mut left = arguments.max.unwrap_or(u64::MAX);
+    let mut requests = FuturesUnordered::new();
+    while left > 0 {
+        while requests.len() < REQUESTS_MAX
+            && let Some(mut reader) = idle.pop_front()
+        {
+            requests.push(async move { (reader.read(node, left, wait).await, reader) });
+        }
+        let (messages, reader) = requests.next().await.context("the topic has no partitions")?;
+        for message in messages?.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
+            output::message(message, format)?;
+            left -= 1;
+        }
+        idle.push_back(reader);
+    }
+    Ok(())
+}
+
+/// Creates a reader for each partition.
+async fn open(node: &Patient, topic: &TopicName, from: Start) -> anyhow::Result<VecDeque<Reader>> {
+    let shown = node.ask(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
+    let mut readers = VecDeque::new();
+    for (number, partition) in (0..).zip(shown["partitions"].as_array().into_iter().flatten()) {
+        let end = partition["end_offset"].as_u64().filter(|_| partition["serving"] == true);
+        readers.push_back(match (from, end) {
+            (Start::Earliest, _) => Reader::new(topic, number, 0),
+            (Start::Latest, Some(end)) => Reader::new(topic, number, end),
+            (Start::Latest, None) => Reader::at_end(node, topic, number).await?,
+        });
+    }
+    Ok(readers)
+}

@@ -1,0 +1,187 @@
+//! `sprawlctl topics`: lists, creates, describes, updates, purges and deletes topics.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::{Args, Subcommand};
+use reqwest::Method;
+use serde_json::{Map, Value};
+use sprawl_core::ids::TopicName;
+
+use crate::client::{Client, Patient};
+use crate::output::{self, Format};
+use crate::{show, values};
+
+/// The time for which a failed request is retried.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A topic, named by position or with `--topic` as for `publish`.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct TopicArgument {
+    /// The topic
+    #[arg(value_name = "TOPIC")]
+    name: Option<TopicName>,
+    /// The topic, as a flag
+    #[arg(short, long)]
+    topic: Option<TopicName>,
+}
+
+impl TopicArgument {
+    pub(crate) fn name(self) -> anyhow::Result<TopicName> {
+        self.name.or(self.topic).context("no topic is named")
+    }
+}
+
+/// The subcommands of `topics`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Lists the topics; the default
+    List,
+    /// Creates a topic; fails if it exists
+    Create {
+        #[command(flatten)]
+        topic: TopicArgument,
+        /// The number of partitions, which cannot be changed later
+        #[arg(long, value_name = "COUNT")]
+        partitions: Option<u32>,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Shows a topic's settings and partitions
+    Describe(TopicArgument),
+    /// Changes the given settings of a topic and keeps the others
+    Update {
+        #[command(flatten)]
+        topic: TopicArgument,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Removes a topic's messages and keeps the topic
+    Purge {
+        #[command(flatten)]
+        topic: TopicArgument,
+        /// Purge only this partition
+        #[arg(long)]
+        partition: Option<u32>,
+        /// Remove only the messages below this offset
+        #[arg(long, value_name = "OFFSET", requires = "partition")]
+        before: Option<u64>,
+    },
+    /// Deletes a topic and all of its messages
+    Delete(TopicArgument),
+}
+
+/// The settings of a topic that can be changed.
+#[derive(Debug, Args)]
+pub(crate) struct Settings {
+    /// The number of replicas of each partition
+    #[arg(long, value_name = "COUNT")]
+    replication: Option<u32>,
+    /// The in-sync replicas that a publish needs; none is half of them, rounded up
+    #[arg(long, value_name = "COUNT", value_parser = values::number_or_none)]
+    min_in_sync: Option<Value>,
+    /// The point at which a publish is acknowledged: fsync, replicated or leader
+    #[arg(long, value_name = "LEVEL")]
+    durability: Option<String>,
+    /// Remove messages after this long, such as 7d; or none
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds_or_none)]
+    retention: Option<Value>,
+    /// Keep about this much of each partition, such as 10GiB; or none
+    #[arg(long, value_name = "SIZE", value_parser = values::bytes_or_none)]
+    retention_bytes: Option<Value>,
+    /// The default time to live of a message; or none
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds_or_none)]
+    ttl: Option<Value>,
+    /// The largest payload; none is the node's own limit
+    #[arg(long, value_name = "SIZE", value_parser = values::bytes_or_none)]
+    max_message_bytes: Option<Value>,
+    /// The topic for undeliverable messages; none is _dead.TOPIC
+    #[arg(long, value_name = "TOPIC", value_parser = values::text_or_none)]
+    dead_letter_topic: Option<Value>,
+    /// Keep only the newest archived message of each key
+    #[arg(long, value_name = "BOOL")]
+    compaction: Option<bool>,
+    /// Pin the messages to memory, disk or cloud; none moves them by age
+    #[arg(long, value_parser = values::text_or_none)]
+    tier: Option<Value>,
+}
+
+impl Settings {
+    fn fields(self) -> Map<String, Value> {
+        values::object([
+            ("replication", self.replication.map(Value::from)),
+            ("min_in_sync", self.min_in_sync),
+            ("durability", self.durability.map(Value::from)),
+            ("retention", self.retention),
+            ("retention_bytes", self.retention_bytes),
+            ("ttl", self.ttl),
+            ("max_message_bytes", self.max_message_bytes),
+            ("dead_letter_topic", self.dead_letter_topic),
+            ("compaction", self.compaction.map(Value::from)),
+            ("tier", self.tier),
+        ])
+    }
+}
+
+/// Runs a subcommand of `topics`.
+pub(crate) async fn topics(
+    client: &Client,
+    command: Option<Command>,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let node = client.patient(PATIENCE);
+    let (method, topic, suffix, body, done) = match command.unwrap_or(Command::List) {
+        Command::List => return show::topics(client, format).await,
+        Command::Describe(topic) => return describe(&node, &topic.name()?, format).await,
+        Command::Create { topic, partitions, settings } => {
+            let topic = topic.name()?;
+            // PUT would reset the settings of an existing topic.
+            let exists = node.find(&format!("/topics/{topic}")).await?.is_some();
+            anyhow::ensure!(!exists, "topic '{topic}' exists; change it with `topics update`");
+            let mut fields = settings.fields();
+            fields.extend(values::object([("partitions", partitions.map(Value::from))]));
+            (Method::PUT, topic, String::new(), Some(Value::Object(fields)), "created")
+        }
+        Command::Update { topic, settings } => {
+            let fields = settings.fields();
+            anyhow::ensure!(!fields.is_empty(), "no setting is given; try --help");
+            (Method::PATCH, topic.name()?, String::new(), Some(Value::Object(fields)), "updated")
+        }
+        Command::Purge { topic, partition, before } => {
+            let partition = partition.map(|one| format!("?partition={one}")).unwrap_or_default();
+            let before = before.map(|offset| format!("&before={offset}")).unwrap_or_default();
+            (Method::DELETE, topic.name()?, format!("/messages{partition}{before}"), None, "purged")
+        }
+        Command::Delete(topic) => (Method::DELETE, topic.name()?, String::new(), None, "deleted"),
+    };
+    let path = format!("/topics/{topic}{suffix}");
+    let response = node.ask(method, &path, body.as_ref(), Duration::ZERO).await?;
+    output::result(&response, &format!("{done} topic {topic}"), format)?;
+    Ok(true)
+}
+
+async fn describe(node: &Patient, topic: &TopicName, format: Format) -> anyhow::Result<bool> {
+    let shown = node.ask(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
+    if format == Format::Json {
+        output::line(&shown.to_string())?;
+        return Ok(true);
+    }
+    let summary = ["name", "message_count", "subscribers"].map(|name| (name, &shown[name]));
+    let config = shown["config"].as_object().into_iter().flatten();
+    show::fields(summary.into_iter().chain(config.map(|(name, value)| (name.as_str(), value))))?;
+    output::line("")?;
+    let titles = ["PARTITION", "LEADER", "REPLICAS", "IN SYNC", "START", "END", "BYTES", "DELAYED"];
+    let fields = [
+        "partition",
+        "leader",
+        "replicas",
+        "in_sync",
+        "start_offset",
+        "end_offset",
+        "bytes",
+        "delayed",
+    ];
+    show::items(&shown["partitions"], titles, fields)?;
+    Ok(true)
+}

@@ -1,0 +1,145 @@
+//! `sprawlctl` administers topics, subscriptions and dead letters, and keeps secrets to itself.
+
+use serde_json::{Value, json};
+
+use crate::http::{get, read_all, request};
+use crate::process::{Node, SPRAWLCTL, command, eventually, free_port, run};
+use crate::sprawlctl::{ctl, lines, said};
+
+fn start() -> (tempfile::TempDir, Node) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::start(&folder.path().join("data"));
+    (folder, node)
+}
+
+/// Runs a command whose arguments have no spaces; returns its output lines.
+#[track_caller]
+fn succeeds(at: &str, arguments: &str) -> Vec<String> {
+    let output = run(ctl(at).args(arguments.split(' ')));
+    assert!(output.status.success(), "{arguments}: {}", said(&output));
+    lines(&output)
+}
+
+#[track_caller]
+fn fails(at: &str, arguments: &str, cause: &str) {
+    let output = run(ctl(at).args(arguments.split(' ')));
+    assert!(!output.status.success() && said(&output).contains(cause), "{arguments}: {output:?}");
+}
+
+#[track_caller]
+fn shown(at: &str, arguments: &str) -> Value {
+    serde_json::from_str(&succeeds(at, &format!("{arguments} --output json"))[0]).expect("JSON")
+}
+
+#[test]
+fn topics_are_created_changed_followed_purged_and_deleted() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    succeeds(at, "topics create t --partitions 3 --retention 2h --retention-bytes 4MiB");
+    fails(at, "topics create t", "exists");
+    fails(at, "topics update t", "no setting");
+    succeeds(at, "topics update -t t --retention none --ttl 1h");
+    let config = &shown(at, "topics describe t")["config"];
+    let settings = ["partitions", "retention", "retention_bytes", "ttl"].map(|name| &config[name]);
+    assert_eq!(json!(settings), json!([3, null, 4 << 20, 3_600.0]));
+    assert!(succeeds(at, "topics describe t").iter().any(|line| line.starts_with("PARTITION")));
+
+    succeeds(at, "publish -t t -p x -c 30 --id m");
+    assert_eq!(succeeds(at, "tail t --from earliest --max 30"), ["x"; 30]);
+    fails(at, "tail absent", "no topic");
+    assert_eq!(get(at, "/subscriptions").json()["count"], 0);
+
+    succeeds(at, "topics purge t");
+    assert_eq!(shown(at, "topics describe t")["message_count"], 0);
+    succeeds(at, "topics delete t");
+    assert_eq!(shown(at, "topics")["count"], 0);
+}
+
+#[test]
+fn subscriptions_are_described_changed_and_deleted() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    request(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"],"filter":{"key":"k"}}"#);
+    assert_eq!(shown(at, "subscriptions describe s")["filter"], json!({"key": "k"}));
+    succeeds(at, "subscriptions delete s");
+    fails(at, "subscriptions describe s", "no subscription");
+}
+
+#[test]
+fn dead_letters_of_a_shared_topic_are_not_removed_by_accident() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    for topic in ["a", "b"] {
+        succeeds(at, &format!("topics create {topic} --dead-letter-topic failed"));
+        assert_eq!(shown(at, &format!("dead-letters purge {topic}"))["topic"], "failed");
+    }
+    request(at, "POST", "/subscribe", r#"{"id":"s","topics":["a","b"]}"#);
+    for (count, topic) in [(1, "a"), (2, "b")] {
+        succeeds(at, &format!("publish -t {topic} -p of-{topic}"));
+        let pulled = get(at, "/subscriptions/s/messages?wait=30s").json();
+        let body = json!({"tokens": [pulled["messages"][0]["ack_token"]], "dead_letter": true});
+        assert_eq!(request(at, "POST", "/subscriptions/s/nack", &body.to_string()).status, 200);
+        let stored = || get(at, "/topics/failed").json()["message_count"] == count;
+        eventually("a dead letter", || stored().then_some(()));
+    }
+    let listed = succeeds(at, "dead-letters list b");
+    assert!(listed.len() == 2 && listed[1].ends_with("of-b"), "{listed:?}");
+    assert_eq!(succeeds(at, "dead-letters list failed").len(), 3);
+    fails(at, "dead-letters purge a", "--all");
+    fails(at, "dead-letters redrive a", "--all");
+    assert_eq!(shown(at, "dead-letters redrive a --all --max 1")["left"], 1);
+    assert_eq!(read_all(at, "a").len(), 2);
+    assert_eq!(shown(at, "dead-letters purge b")["purged"], 1);
+    assert_eq!(read_all(at, "failed").len(), 0);
+}
+
+#[test]
+fn publish_sends_attributes_and_the_lines_of_a_file() {
+    let (folder, node) = start();
+    let at = &node.address;
+    succeeds(at, "publish -t t -p \u{1b}[2J --id i --ttl 2h --delay 1h --priority 7 -H a=b:c");
+    let message = &read_all(at, "t")[0];
+    let fields = ["id", "priority", "headers"].map(|name| &message[name]);
+    assert_eq!(json!(fields), json!(["i", 7, {"a": "b:c"}]));
+    assert!(message["deliver_at"].is_string() && message["expires_at"].is_string());
+    assert_eq!(succeeds(at, "fetch -t t"), ["\u{1b}[2J"], "a pipe gets the bytes unaltered");
+
+    let file = folder.path().join("lines");
+    let publish = format!("publish -t l --lines --id f --file {}", file.display());
+    std::fs::write(&file, b"fine\ncaf\xe9\n").expect("written");
+    fails(at, &publish, "line 2 is not UTF-8");
+    std::fs::write(&file, b"\xef\xbb\xbfone\r\n\r\ntwo\r\n").expect("written");
+    succeeds(at, &publish);
+    assert!(succeeds(at, &publish).iter().all(|line| line.ends_with("duplicate")));
+    assert_eq!(succeeds(at, "fetch -t l"), ["one", "two"]);
+}
+
+#[test]
+fn without_a_node_commands_fail_with_one_line_and_no_secret() {
+    let port = free_port();
+    let url = format!("http://user:s3cret@127.0.0.1:{port}");
+    let commands =
+        ["publish -t t -p x -c 50", "subscribe -t t", "tail t", "topics delete t", "test"];
+    for arguments in commands {
+        let output = run(command(SPRAWLCTL).args(["-n", &url]).args(arguments.split(' ')));
+        let said = said(&output);
+        assert_eq!((output.status.code(), said.lines().count()), (Some(1), 1), "{said}");
+        assert!(said.contains(&format!("cannot reach http://127.0.0.1:{port}:")), "{said}");
+    }
+    let split = url.replace('@', ",x@");
+    let https = url.replace("http", "https");
+    let header = ["publish", "-t", "t", "-p", "x", "-H", "s3cret"];
+    let cases: [&[&str]; 6] = [
+        &["-n", &split, "topics"],
+        &["-n", &https, "topics"],
+        &[&url],
+        &header,
+        &["-h"],
+        &["diagnose"],
+    ];
+    for arguments in cases {
+        let output = run(command(SPRAWLCTL).env("SPRAWL_NODES", &url).args(arguments));
+        let all = lines(&output).concat() + &said(&output);
+        assert!(!all.is_empty() && !all.contains("s3cret"), "{all}");
+    }
+}
