@@ -16,6 +16,7 @@ mod partitions;
 mod placement;
 mod raft_model;
 mod replication;
+mod retention;
 mod settings_changes;
 mod subscriptions;
 mod tidy;
