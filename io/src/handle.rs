@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use sprawl_core::broker::delivery::PROGRESS_DELAY;
 use sprawl_core::broker::replica::Submission;
 use sprawl_core::broker::routing::Routed;
 use sprawl_core::cluster::consensus::RaftStatus;
@@ -280,8 +279,6 @@ impl NodeHandle {
     /// waits for the disk is synced and answered, the rest is left unknown. Returns when it has
     /// ended.
     pub async fn shutdown(&self) -> Ended {
-        // Acknowledgements that were answered are written a moment later.
-        tokio::time::sleep(PROGRESS_DELAY * 2).await;
         // Whatever comes of it, the node ends: what was not handed over is noticed by its silence.
         let farewell = self.control(ControlRequest::Farewell);
         let _ = tokio::time::timeout(FAREWELL_WAIT * 2, farewell).await;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sprawl_core::broker::delivery::Delivered;
+use sprawl_core::broker::delivery::{ClientToken, Delivered, TokenScope};
 use sprawl_core::broker::replica::{BadEntry, Body, Record};
 use sprawl_core::ids::{MessageId, Priority, TopicName};
 use utoipa::ToSchema;
@@ -111,9 +111,22 @@ impl Message {
     ///
     /// [`BadEntry`] when the entry is no message; it is then damaged.
     pub fn delivered(delivered: &Delivered) -> Result<Self, BadEntry> {
+        Self::delivered_in(delivered, None)
+    }
+
+    /// The message of a delivery, with a token that is valid only for the subscription of `scope`.
+    ///
+    /// # Errors
+    ///
+    /// [`BadEntry`] when the entry is no message; it is then damaged.
+    pub fn delivered_in(
+        delivered: &Delivered,
+        scope: Option<TokenScope>,
+    ) -> Result<Self, BadEntry> {
         let message = Self::of(&delivered.topic, delivered.partition, &delivered.record)?;
-        let token = &delivered.token;
-        Ok(Self { attempt: Some(token.attempt), ack_token: Some(token.to_string()), ..message })
+        let token = delivered.token;
+        let ack_token = Some(ClientToken { token, scope }.to_string());
+        Ok(Self { attempt: Some(token.attempt), ack_token, ..message })
     }
 }
 

@@ -265,6 +265,7 @@ impl Shard {
         let is_handed_on = trip.is_none_or(|trip| trip.is_peers);
         let mut siblings: BTreeMap<ShardId, Vec<AckToken>> = BTreeMap::new();
         let mut nodes: BTreeMap<DiskId, (Leader, Vec<AckToken>)> = BTreeMap::new();
+        let mut settled_in = std::collections::BTreeSet::new();
         for token in tokens {
             let seat = self.seat(token.partition, reply);
             match seat {
@@ -286,7 +287,10 @@ impl Shard {
                         held.settle(subscription, token, verdict, desk)
                     });
                     match taken {
-                        Some(Ok(true)) => count += 1,
+                        Some(Ok(true)) => {
+                            count += 1;
+                            settled_in.insert(token.partition);
+                        }
                         Some(Err(why)) => refused = Some(why),
                         // It leads it, and has not begun to.
                         None if seat.is_some() => refused = Some(Refused::NotReady),
@@ -295,6 +299,7 @@ impl Shard {
                 }
             }
         }
+        self.hold_settlement(id, settled_in, now, effects);
         if let Some(held) = self.routes.verdicts.get_mut(&id) {
             held.count += count;
             held.expired.extend(expired);

@@ -114,7 +114,7 @@ pub(crate) enum Reading {
     /// older.
     FetchFrom(Fetch, WallTime),
     /// A subscription's messages.
-    Pull(Pulling),
+    Pull(Box<Pulling>),
     /// The search for where a subscription of this birth begins, by time: here, if all messages are
     /// older.
     Begin(SubscriptionId, ChangeIndex, Offset, WallTime),
@@ -160,6 +160,8 @@ pub(crate) struct Bench {
     pub(crate) counters: Counters,
     pub(crate) reads: BTreeMap<ReadId, Asked>,
     pub(crate) answers: VecDeque<(ReplyTo, Response)>,
+    /// Settle requests that a handover has stopped holding, and whether each is confirmed.
+    pub(crate) settlements: VecDeque<(RequestId, bool)>,
     next_read: ReadId,
     /// How much was wanted of the object store.
     works: u64,

@@ -7,6 +7,8 @@ mod desk;
 mod door;
 mod evicting;
 mod filling;
+mod handover;
+mod keepalive;
 mod ordering;
 mod partition;
 mod pulls;

@@ -8,19 +8,19 @@ use imbl::ordmap::DiffItem;
 
 use super::admission::Admission;
 use super::desk::{Asked, Bench, Desk, Reading, ShardOptions};
+use super::keepalive::Keepalive;
 use super::partition::Partition;
 use super::pulls::Watchers;
 use super::replica::message::ReplicaMessage;
 use super::replica::{Replica, Replication};
 use super::routing::errands::Errands;
 use super::routing::{Place, Routes};
-use crate::cluster::message::{AskLogEnds, LogEnds};
 use crate::cluster::metadata::{self, View};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{Boot, DiskId, Epoch, Offset, PartitionId, ReadId, ShardId, SubscriptionId};
 use crate::machine::{
-    Broken, Digest, DiskSpace, Machine, Message, Now, Refused, Report, Response, ShardEffect,
-    ShardInput, ShardStatus, Time, Unreadable,
+    Broken, Digest, DiskSpace, Machine, Message, Now, Refused, Response, ShardEffect, ShardInput,
+    ShardStatus, Time, Unreadable,
 };
 use crate::node::shard_of;
 use crate::zoo::{Bug, planted};
@@ -69,6 +69,7 @@ pub struct Shard {
     pub(super) routes: Routes,
     pub(super) errands: Errands,
     pub(super) watchers: Watchers,
+    pub(super) keepalive: Keepalive,
     pub(super) bench: Bench,
     pub(super) admission: Admission,
     timers: Timers,
@@ -124,6 +125,7 @@ impl Shard {
             routes: Routes::default(),
             errands: Errands::new(seed),
             watchers: Watchers::default(),
+            keepalive: Keepalive::default(),
             bench: Bench::new(options, origin),
             timers: Timers::default(),
             touched: Vec::new(),
@@ -148,6 +150,9 @@ impl Shard {
         let (disk, clock) = (self.bench.disk, self.bench.clock);
         let wakeup = partition.wakeup(now.since_start, disk, &clock);
         self.timers.arm(id, &mut partition.timer, wakeup);
+        if partition.has_leases() {
+            self.keepalive.leasing.insert(id);
+        }
         for (subscription, has_some) in partition.refresh() {
             self.watchers.note(subscription, id, has_some);
         }
@@ -287,16 +292,6 @@ impl Shard {
                 // The leader has seen a newer view.
                 self.early.insert(partition, (from, message));
             }
-        }
-    }
-
-    /// Tells the controller what logs end with.
-    fn tell_log_ends(&self, asker: DiskId, ask: &AskLogEnds, effects: &mut Vec<ShardEffect>) {
-        let held = ask.partitions.iter().filter_map(|id| Some((*id, self.partitions.get(id)?)));
-        let ends: Vec<_> = held.map(|(id, held)| (id, held.log_end())).collect();
-        if !ends.is_empty() {
-            let ends = LogEnds { number: ask.number, ends };
-            effects.push(ShardEffect::Report(Report::LogEnds { asker, ends }));
         }
     }
 
@@ -520,7 +515,7 @@ impl Machine for Shard {
             ShardInput::Replicated { from, messages } => {
                 self.replicated(from, messages, now, effects);
             }
-            ShardInput::LogEndsAsked { by, ask } => self.tell_log_ends(by, &ask, effects),
+            ShardInput::LogEndsAsked { by, ask } => self.on_log_ends_asked(by, &ask, now, effects),
             ShardInput::Stored(parts) => {
                 for (partition, number) in parts {
                     self.on(partition, now, effects, |held, desk| held.stored(number, desk));
@@ -539,16 +534,18 @@ impl Machine for Shard {
         self.take_turns(now, effects);
         self.tell_load(now, effects);
         loop {
+            self.release_settlements(now, effects);
             self.give_answers(now, effects);
             // Planted: dead letters wait for more of them, and their originals are done.
             if !planted(Bug::BuriedAfterDone) || self.bench.outbox.len() >= 4 {
                 self.send_graves(now, effects);
             }
             let called = self.call_watchers(now, effects);
-            if !called && self.bench.answers.is_empty() {
+            if !called && self.bench.answers.is_empty() && self.bench.settlements.is_empty() {
                 break;
             }
         }
+        self.keep_alive(now, effects);
         self.evict(now);
     }
 
@@ -558,7 +555,7 @@ impl Machine for Shard {
         }
         let partition = self.timers.0.first().map(|&(at, _)| at);
         let waits = [self.routes.wakeup(), self.errands.wakeup(), self.admission.wakeup()];
-        waits.into_iter().chain([partition]).flatten().min()
+        waits.into_iter().chain([partition, self.keepalive.due]).flatten().min()
     }
 
     fn digest(&self, hash: &mut Digest) {

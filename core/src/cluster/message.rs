@@ -157,6 +157,12 @@ pub struct AskLogEnds {
     pub partitions: Vec<PartitionId>,
 }
 
+impl AskLogEnds {
+    /// The number with which a node that shuts down asks its own shards to commit their delivery
+    /// state. The controller numbers its questions from 1.
+    pub const DRAIN: u64 = 0;
+}
+
 /// What a node answers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogEnds {

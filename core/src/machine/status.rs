@@ -246,6 +246,8 @@ pub struct Counters {
     pub expired: u64,
     /// Messages not delivered because a filter did not want them.
     pub filtered: u64,
+    /// Pulls after which a limit on unacknowledged messages held further ones back.
+    pub pulls_throttled: u64,
     /// Messages that became dead letters.
     pub dead_lettered: u64,
     /// Attempts to store a dead letter that failed and will be repeated.

@@ -1,5 +1,6 @@
 //! Requests that come to a node that does not lead their partitions.
 
+mod handover;
 mod nodes;
 mod ordering;
 

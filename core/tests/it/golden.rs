@@ -9,7 +9,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::broker::replica::message::{Image, Matched, Place, ReplicaMessage};
 use sprawl_core::broker::replica::{
-    Attempt, BadEntry, Body, Draft, Envelope, Header, Note, Record, Segment, Timing,
+    Attempt, BadEntry, Body, Draft, Envelope, Header, LeaseChange, LeaseState, Note, Record,
+    Segment, Timing,
 };
 use sprawl_core::cluster::metadata::{
     Addition, Adjustment, Change, Leaving, Registration, RestoredTopic, Ruling, SettingKey,
@@ -266,6 +267,8 @@ fn segment() -> Segment {
 fn each_entry_has_its_bytes() {
     let mut forms = Forms::default();
     forms.entry("message", Body::Message(draft(b"payload")));
+    let leases = [LeaseState::Held(WallTime(8)), LeaseState::Released, LeaseState::Rejected]
+        .map(|state| LeaseChange { offset: Offset(2), attempt: 3, state });
     let notes = [
         ("start", Note::Start { leader: DiskId(9), boot: Boot(1) }),
         (
@@ -289,6 +292,7 @@ fn each_entry_has_its_bytes() {
         ("released", Note::Released { below: EntryIndex(5) }),
         ("compacted", Note::Compacted { segments: vec![segment()] }),
         ("forgotten", Note::Forgotten { until: WallTime(7) }),
+        ("leases", Note::Leases { subscription: name("s"), changes: leases.to_vec() }),
     ];
     for (name, note) in notes {
         forms.entry(name, Body::Note(note));

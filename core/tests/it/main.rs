@@ -1,5 +1,6 @@
 //! Tests of the whole crate, and of the whole workspace, in one binary.
 
+mod backlogs;
 mod controllers;
 mod dead_letters;
 mod delivery;
@@ -7,6 +8,7 @@ mod failover;
 mod forwarding;
 mod golden;
 mod gossip;
+mod leases;
 mod lone_node;
 mod many_topics;
 mod metadata;

@@ -210,8 +210,15 @@ impl Node {
                     self.subscribed.insert(id, response);
                 }
                 ControlEffect::Joined(_) | ControlEffect::Tell(_) => {}
+                ControlEffect::AskShards { asker: by, ask } => {
+                    for shard in 0..SHARDS {
+                        self.shard(
+                            ShardId(shard),
+                            ShardInput::LogEndsAsked { by, ask: ask.clone() },
+                        );
+                    }
+                }
                 ControlEffect::Send { .. }
-                | ControlEffect::AskShards { .. }
                 | ControlEffect::Reconfigure(_)
                 | ControlEffect::Halt(_) => panic!("a lone node does not {effect:?}"),
             }

@@ -121,7 +121,7 @@ form!(
         .maximum(Some(*RETENTION_BYTES.end()))
 );
 form!(Hexadecimal, text("^[0-9a-f]{32}$"));
-form!(Token, text("^[0-9a-f]{1,16}-[0-9a-f]{1,16}-[0-9a-f]{1,8}$"));
+form!(Token, text("^[0-9a-f]{1,16}-[0-9a-f]{1,16}-[0-9a-f]{1,8}(-[0-9a-f]{8})?$"));
 form!(
     Beginning,
     AnyOfBuilder::new()

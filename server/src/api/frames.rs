@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use sprawl_core::broker::delivery::Delivered;
+use sprawl_core::broker::delivery::{Delivered, TokenScope};
 use tokio_tungstenite::tungstenite::protocol::Message as Frame;
 
 use super::publish::Published;
@@ -126,8 +126,8 @@ fn frame(down: &Down<'_>) -> Frame {
 }
 
 /// A message of the subscription.
-pub(super) fn message(delivered: &Delivered) -> Frame {
-    match Message::delivered(delivered).map_err(fetch::damaged) {
+pub(super) fn message(delivered: &Delivered, scope: Option<TokenScope>) -> Frame {
+    match Message::delivered_in(delivered, scope).map_err(fetch::damaged) {
         Ok(message) => frame(&Down::Message(Box::new(message))),
         Err(damaged) => problem(None, &damaged),
     }

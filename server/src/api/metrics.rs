@@ -90,6 +90,8 @@ struct Router {
     expired: u64,
     /// Messages not delivered because a filter did not want them.
     filtered: u64,
+    /// Pulls after which a limit on unacknowledged messages held further ones back.
+    pulls_throttled: u64,
     /// Messages that became dead letters.
     dead_lettered: u64,
     /// Attempts to store a dead letter that failed and will be repeated.
@@ -280,6 +282,7 @@ impl Router {
         self.extended += counters.extended;
         self.expired += counters.expired;
         self.filtered += counters.filtered;
+        self.pulls_throttled += counters.pulls_throttled;
         self.dead_lettered += counters.dead_lettered;
         self.dead_letter_failures += counters.dead_letter_failures;
         self.trimmed += counters.trimmed;
@@ -426,6 +429,7 @@ impl Writer<'_, '_> {
         self.counter("sprawl_extended", "Deadlines moved", router.extended)?;
         self.counter("sprawl_expired", "Messages whose time was over", router.expired)?;
         self.counter("sprawl_filtered", "Messages that no filter wanted", router.filtered)?;
+        self.counter("sprawl_pulls_throttled", "Pulls that met a limit", router.pulls_throttled)?;
         self.counter("sprawl_dead_lettered", "Dead letters stored", router.dead_lettered)?;
         let help = "Failed attempts to store a dead letter";
         self.counter("sprawl_dead_letter_failures", help, router.dead_letter_failures)?;

@@ -44,6 +44,7 @@ mod forms;
 mod frames;
 mod health;
 mod index;
+mod keepalive;
 mod membership;
 mod metrics;
 mod mint;

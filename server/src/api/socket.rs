@@ -27,6 +27,7 @@ use tokio_tungstenite::tungstenite::protocol::Message as Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use super::frames::{self, Heard, Up};
+use super::keepalive::Keepalive;
 use super::query::{Named, Query};
 use super::stream::{PULL_MAX, PULL_WAIT_MAX, REFUSED_PAUSE};
 use super::wire::{News, Parcel, Wire};
@@ -81,6 +82,7 @@ pub(super) async fn socket(
     tokio::spawn(async move {
         match upgraded.await {
             Ok(stream) => {
+                let _keepalive = Keepalive::start(&face, &subscription);
                 let wire = Wire::new(stream, share, face.0.limits.body_bytes_max).await;
                 Conversation::new(face, subscription, place.guest.clone()).hold(wire).await;
             }
@@ -241,7 +243,8 @@ impl Conversation {
         match pulled {
             Ok(messages) => {
                 self.credit = self.credit.saturating_sub(messages.len());
-                messages.into_iter().for_each(|one| wire.push(Parcel::Message(one)));
+                let scope = verdicts::scope(&self.face, &self.subscription);
+                messages.into_iter().for_each(|one| wire.push(Parcel::Message(one, scope)));
                 None
             }
             Err(problem) => {

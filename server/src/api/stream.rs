@@ -14,11 +14,12 @@ use axum::http::HeaderValue;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use sprawl_core::broker::delivery::Delivered;
+use sprawl_core::broker::delivery::{Delivered, TokenScope};
 use sprawl_core::ids::SubscriptionId;
 use sprawl_core::machine::{Refused, Request, Verdict};
 use tokio::time::Instant;
 
+use super::keepalive::Keepalive;
 use super::query::{Named, Query};
 use super::{Face, answer, fetch, forms, verdicts};
 use crate::message::Message;
@@ -83,6 +84,8 @@ pub(super) async fn stream(
     resume(&face, &subscription, last).await;
     let session = Session::open(&face, &subscription)?;
     let stream = Stream {
+        _keepalive: Keepalive::start(&face, &subscription),
+        scope: None,
         face,
         subscription,
         session,
@@ -108,6 +111,9 @@ pub(super) async fn stream(
 async fn resume(face: &Face, subscription: &SubscriptionId, last: Option<&str>) {
     let Some((session, number)) = last.and_then(|last| last.rsplit_once('-')) else { return };
     let Ok(number) = number.parse() else { return };
+    if !Session::is_current(session, face, subscription) {
+        return;
+    }
     let tokens = face.0.sessions.up_to(session, subscription, number, Instant::now());
     if !tokens.is_empty() {
         let settled = verdicts::settle(face, subscription, tokens, Verdict::Ack).await;
@@ -123,12 +129,18 @@ struct Session {
 
 impl Session {
     fn open(face: &Face, subscription: &SubscriptionId) -> Result<Self, Problem> {
-        let id = face.0.mint.id();
+        let scope = TokenScope::of(&face.0.node.view(), subscription);
+        let id = format!("{}{scope}", face.0.mint.id());
         if face.0.sessions.open(&id, subscription, Instant::now()) {
             return Ok(Self { id, face: face.clone() });
         }
         let detail = "the node is overloaded: too many event streams are open";
         Err(Problem::new(Kind::Overloaded, detail))
+    }
+
+    /// Whether a session belongs to the subscription as it is now, and not to a deleted one.
+    fn is_current(id: &str, face: &Face, subscription: &SubscriptionId) -> bool {
+        id.ends_with(&TokenScope::of(&face.0.node.view(), subscription).to_string())
     }
 }
 
@@ -142,6 +154,9 @@ struct Stream {
     face: Face,
     subscription: SubscriptionId,
     session: Session,
+    _keepalive: Keepalive,
+    /// The scope of the tokens in `batch`.
+    scope: Option<TokenScope>,
     /// How old the first unacknowledged event may be.
     patience: Duration,
     /// What was pulled and is not sent yet.
@@ -175,7 +190,10 @@ impl Stream {
                 return Some(Bytes::from_static(b":\n\n"));
             }
             match self.pull(PULL_WAIT_MAX.min(silence).min(left)).await? {
-                Ok(batch) => self.batch = batch.into(),
+                Ok(batch) => {
+                    self.batch = batch.into();
+                    self.scope = verdicts::scope(&self.face, &self.subscription);
+                }
                 Err(problem) if problem.kind() == Kind::Absent => return None,
                 Err(problem) => return Some(event("problem", None, &problem.document())),
             }
@@ -184,7 +202,10 @@ impl Stream {
 
     /// How long the stream may go on; none when it is to end.
     fn left(&self) -> Option<Duration> {
-        if self.events >= EVENTS_MAX || self.bytes >= EVENTS_BYTES_MAX {
+        if self.events >= EVENTS_MAX
+            || self.bytes >= EVENTS_BYTES_MAX
+            || !Session::is_current(&self.session.id, &self.face, &self.subscription)
+        {
             return None;
         }
         let Some(since) = self.face.0.sessions.waits_since(&self.session.id) else {
@@ -217,7 +238,7 @@ impl Stream {
     }
 
     fn event(&mut self, delivered: &Delivered) -> Bytes {
-        let part = match Message::delivered(delivered).map_err(fetch::damaged) {
+        let part = match Message::delivered_in(delivered, self.scope).map_err(fetch::damaged) {
             Ok(message) => {
                 let sessions = &self.face.0.sessions;
                 let number = sessions.sent(&self.session.id, delivered.token, Instant::now());

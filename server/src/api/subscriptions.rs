@@ -200,10 +200,10 @@ pub(super) async fn pull(
     id: Named,
     mut query: Query,
 ) -> Result<Response, Problem> {
-    let subscription = id.parse()?;
+    let id: SubscriptionId = id.parse()?;
     let (count_max, wait) = (query.max()?, query.wait()?);
     query.end("max, wait")?;
-    let request = |wait| Request::Pull { subscription, count_max, wait };
+    let request = |wait| Request::Pull { subscription: id.clone(), count_max, wait };
     // A node that stops leases nothing that it might not deliver any more.
     let wait = if face.0.stopping.is_given() { Duration::ZERO } else { wait };
     let stopping = face.0.stopping.clone();
@@ -212,7 +212,8 @@ pub(super) async fn pull(
         response = face.ask(request(wait), wait) => answer::pulled(response)?,
         () = stopping.given(), if !wait.is_zero() => Vec::new(),
     };
-    let messages = messages.iter().map(Message::delivered);
+    let scope = super::verdicts::scope(&face, &id);
+    let messages = messages.iter().map(|one| Message::delivered_in(one, scope));
     let messages = messages.collect::<Result<_, _>>().map_err(fetch::damaged)?;
     Ok(json(StatusCode::OK, &Pulled { messages }))
 }

@@ -1,12 +1,13 @@
 //! What is to become of delivered messages: done, given back, or worked on for longer.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use sprawl_core::broker::delivery::AckToken;
+use sprawl_core::broker::delivery::{AckToken, ClientToken, TokenScope};
 use sprawl_core::ids::SubscriptionId;
 use sprawl_core::machine::{Refused, Request, Verdict};
 use utoipa::ToSchema;
@@ -64,14 +65,14 @@ pub(super) struct Extend {
 pub(super) struct Settled {
     /// How many of the tokens were taken.
     acked: u32,
-    /// Tokens that name no message of this subscription, or, unless to acknowledge, a delivery
-    /// whose deadline is over.
+    /// Tokens that name no message delivered to this subscription, or, unless to acknowledge, a
+    /// delivery whose deadline is over.
     expired: Vec<String>,
 }
 
 /// Tokens, and what is to become of their messages.
 pub(super) struct Judged {
-    tokens: Vec<AckToken>,
+    tokens: Vec<ClientToken>,
     verdict: Verdict,
 }
 
@@ -99,13 +100,13 @@ impl TryFrom<Extend> for Judged {
     }
 }
 
-fn tokens(names: &[String]) -> Result<Vec<AckToken>, Problem> {
+fn tokens(names: &[String]) -> Result<Vec<ClientToken>, Problem> {
     if names.len() > TOKENS_MAX {
         let detail = format!("tokens: more than {TOKENS_MAX}; send them in parts");
         return Err(Problem::new(Kind::Impossible, detail));
     }
     let token = |text: &String| {
-        text.parse::<AckToken>()
+        text.parse::<ClientToken>()
             .map_err(|error| Problem::new(Kind::Impossible, format!("tokens: '{text}': {error}")))
     };
     names.iter().map(token).collect()
@@ -202,8 +203,18 @@ pub(super) async fn settled(
     subscription: &SubscriptionId,
     Judged { tokens, verdict }: Judged,
 ) -> Result<Settled, Problem> {
-    let (acked, expired) = settle(face, subscription, tokens, verdict).await?;
-    Ok(Settled { acked, expired: expired.iter().map(ToString::to_string).collect() })
+    let scope = TokenScope::of(&face.0.node.view(), subscription);
+    let is_own = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
+    let own = tokens.iter().filter(|one| is_own(one)).map(|one| one.token).collect();
+    let (acked, refused) = settle(face, subscription, own, verdict).await?;
+    let refused: BTreeSet<AckToken> = refused.into_iter().collect();
+    let expired = tokens.iter().filter(|one| !is_own(one) || refused.contains(&one.token));
+    Ok(Settled { acked, expired: expired.map(ToString::to_string).collect() })
+}
+
+/// The scope for the tokens of messages that were just pulled.
+pub(super) fn scope(face: &Face, subscription: &SubscriptionId) -> Option<TokenScope> {
+    TokenScope::to_issue(&face.0.node.view(), subscription)
 }
 
 /// Settles messages, and tells the sessions of event streams.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use sprawl_core::broker::delivery::Delivered;
+use sprawl_core::broker::delivery::{Delivered, TokenScope};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Error;
@@ -30,7 +30,7 @@ const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// held twice.
 pub(super) enum Parcel {
     /// A message of the subscription.
-    Message(Delivered),
+    Message(Delivered, Option<TokenScope>),
     /// A frame that is made already.
     Frame(Message),
 }
@@ -160,7 +160,7 @@ impl Wire {
         while !self.waiting.is_empty() {
             std::task::ready!(self.socket.poll_ready_unpin(context))?;
             let frame = match self.waiting.pop_front() {
-                Some(Parcel::Message(delivered)) => frames::message(&delivered),
+                Some(Parcel::Message(delivered, scope)) => frames::message(&delivered, scope),
                 Some(Parcel::Frame(frame)) => frame,
                 None => break,
             };

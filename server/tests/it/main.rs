@@ -1,6 +1,7 @@
 //! The real binaries, from outside: processes, sockets, signals, a disk.
 #![cfg(not(madsim))]
 
+mod ack_tokens;
 mod addresses;
 mod bad_input;
 mod browsers;

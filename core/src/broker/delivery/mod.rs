@@ -1,9 +1,12 @@
 //! Who has received what of a partition: leases, deadlines, repeats, delays, dead letters.
 //!
 //! The committed truth is the cursor in the partition's state. What lives here is known to the
-//! leader alone and lost with it: then what was leased is delivered again, and nothing is skipped.
+//! leader alone and lost in a crash: then what was leased is delivered again, and nothing is
+//! skipped. A planned handover writes it to the log first.
 
 mod delays;
+mod handover;
+mod priorities;
 mod ready;
 mod subscriber;
 mod token;
@@ -13,12 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use delays::Delays;
-pub use subscriber::{NORMAL_RUN_MAX, READY_MAX, URGENT_RUN_MAX};
+use priorities::PriorityIndex;
+use subscriber::LogIndex;
+pub use subscriber::{NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX};
 pub(crate) use subscriber::{Next, Run, Subscriber};
 pub use subscriber::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};
-pub use token::{AckToken, BadToken, Delivered};
+pub use token::{AckToken, BadToken, ClientToken, Delivered, TokenScope};
 
-use super::replica::{Attempt, CURSOR_RUNS_MAX, Cursor, Note, Record, Runs};
+use super::replica::{Attempt, Cursor, Note, Record, Runs};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, Offset, Priority, SubscriptionId};
 use crate::machine::{Backlog, Time, Verdict, WallTime};
@@ -73,6 +78,7 @@ pub(crate) struct Deliveries {
     /// When a message that was tried before is ready again.
     parked: BTreeSet<(WallTime, SubscriptionId, Offset)>,
     delays: Delays,
+    priorities: PriorityIndex,
     /// What is acknowledged and not yet written.
     dirty: BTreeMap<SubscriptionId, Runs>,
     /// When to write it.
@@ -83,36 +89,51 @@ pub(crate) struct Deliveries {
     burials_again: BTreeSet<(Time, SubscriptionId, Offset)>,
     /// Whose availability may have changed since the last look.
     touched: BTreeSet<SubscriptionId>,
-    /// Who has something, as of the last look, and the end that it saw.
+    /// Who has something, as of the last look.
     available: BTreeSet<SubscriptionId>,
-    seen_end: Offset,
+    /// Subscriptions that lack only messages: no other is affected by a new one.
+    caught_up: BTreeSet<SubscriptionId>,
+    /// Leases that changed and are not written yet; tracked only during a handover.
+    changed_leases: Option<BTreeMap<SubscriptionId, BTreeSet<Offset>>>,
+    /// Set when the node shuts down: nothing more is leased.
+    is_paused: bool,
 }
 
 impl Deliveries {
-    /// Begins to serve a subscription from its committed cursor.
+    /// Begins to serve a subscription from its committed cursor. An earlier leader may have
+    /// delivered the messages below `inherited_end`.
     pub(crate) fn serve(
         &mut self,
         subscription: &Arc<Subscription>,
         cursor: &Cursor,
         buries: bool,
-        ranked: &BTreeMap<Offset, Priority>,
-        now: WallTime,
+        inherited_end: Option<Offset>,
+        now: Moment,
     ) {
         let id = &subscription.id;
-        if self.subscribers.contains_key(id) {
-            return;
-        }
-        let mut subscriber = Subscriber::new(subscription.clone(), cursor.clone(), buries);
-        for (offset, next) in subscriber.resume(now) {
-            self.schedule(id, offset, next);
-        }
-        for (&offset, &priority) in ranked.range(cursor.floor()..) {
-            if !self.delays.offsets().contains(&offset) {
-                subscriber.prefer(offset, priority);
+        if !self.subscribers.contains_key(id) {
+            let mut subscriber = Subscriber::new(subscription.clone(), cursor.clone(), buries);
+            for (offset, next) in subscriber.resume(&self.priorities, now) {
+                self.schedule(id, offset, next);
             }
+            let deadlines = subscriber.deadlines().map(|(at, offset)| (at, id.clone(), offset));
+            self.deadlines.extend(deadlines);
+            self.subscribers.insert(id.clone(), subscriber);
         }
-        self.subscribers.insert(id.clone(), subscriber);
+        if let (Some(subscriber), Some(end)) = (self.subscribers.get_mut(id), inherited_end) {
+            subscriber.inherit(end);
+        }
         self.touched.insert(id.clone());
+    }
+
+    /// Indexes the priorities of the messages that were committed before this leader epoch.
+    pub(crate) fn index_priorities(&mut self, ranked: &BTreeMap<Offset, Priority>) {
+        ranked.iter().for_each(|(&offset, &priority)| self.priorities.insert(offset, priority));
+    }
+
+    /// Drops the priorities that the partition's state has dropped.
+    pub(crate) fn trim_priorities(&mut self, ranked: &BTreeMap<Offset, Priority>) {
+        self.priorities.trim(ranked.keys().next().copied().unwrap_or(Offset(u64::MAX)));
     }
 
     /// A subscription is gone.
@@ -133,8 +154,8 @@ impl Deliveries {
 
     /// This node leads no more: whoever had something here has nothing.
     pub(crate) fn stop(&mut self) {
-        let (available, seen_end) = (std::mem::take(&mut self.available), self.seen_end);
-        *self = Self { touched: available.clone(), available, seen_end, ..Self::default() };
+        let available = std::mem::take(&mut self.available);
+        *self = Self { touched: available.clone(), available, ..Self::default() };
     }
 
     fn schedule(&mut self, id: &SubscriptionId, offset: Offset, next: Next) {
@@ -148,7 +169,7 @@ impl Deliveries {
         }
     }
 
-    /// A message was committed that is delayed, or not of normal priority.
+    /// A message was committed.
     pub(crate) fn committed(
         &mut self,
         offset: Offset,
@@ -156,32 +177,31 @@ impl Deliveries {
         priority: Priority,
         now: WallTime,
     ) {
+        self.priorities.insert(offset, priority);
         if due > now {
             self.delays.insert(due, offset);
-        } else if priority != Priority::NORMAL {
-            self.prefer(offset, priority);
+        } else if !self.caught_up.is_empty() {
+            self.touched.extend(std::mem::take(&mut self.caught_up));
         }
     }
 
-    fn prefer(&mut self, offset: Offset, priority: Priority) {
-        for (id, subscriber) in &mut self.subscribers {
-            subscriber.prefer(offset, priority);
-            self.touched.insert(id.clone());
-        }
-    }
-
-    /// Reserves the next messages for a reader, leased from now on.
+    /// Reserves the next messages for a reader, leased from now on. A read-ahead reserves more
+    /// than the reader takes.
     pub(crate) fn take(
         &mut self,
         id: &SubscriptionId,
         end: Offset,
-        count_max: usize,
+        (count_max, is_read_ahead): (usize, bool),
         now: Time,
     ) -> Vec<Run> {
-        let Some(subscriber) = self.subscribers.get_mut(id) else {
+        let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| !self.is_paused) else {
             return Vec::new();
         };
-        let runs = subscriber.take(end, self.delays.offsets(), count_max, now);
+        let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
+        let runs = subscriber.take(log, count_max, now);
+        if let Some(first) = runs.first() {
+            subscriber.read_ahead(is_read_ahead.then_some(first.from));
+        }
         let deadline = now + subscriber.ack_wait();
         for offset in runs.iter().flat_map(|run| run.offsets()) {
             self.deadlines.insert((deadline, id.clone(), offset));
@@ -191,13 +211,15 @@ impl Deliveries {
     }
 
     /// Runs were read: pairs each message with its attempt. What was reserved but not read, what
-    /// the window has no room for, and what was acknowledged meanwhile, is given back. What is too
-    /// old, or not wanted, or gave way to a newer message, counts as acknowledged.
+    /// the window or `count_max` has no room for, and what was acknowledged meanwhile, is given
+    /// back. What is too old, or not wanted, or gave way to a newer message, counts as
+    /// acknowledged.
     pub(crate) fn deliver(
         &mut self,
         id: &SubscriptionId,
         runs: &[Run],
         (records, superseded): (Vec<Record>, BTreeSet<Offset>),
+        count_max: usize,
         now: Moment,
         ttl_time: WallTime,
     ) -> Given {
@@ -219,7 +241,7 @@ impl Deliveries {
             } else if !subscriber.wants(&record) {
                 given.filtered += 1;
                 unwanted.push(offset);
-            } else if subscriber.is_full() {
+            } else if subscriber.is_full() || given.messages.len() >= count_max {
                 continue;
             } else if let Some(attempt) = subscriber.delivered(offset, record.len()) {
                 given.messages.push((record, attempt));
@@ -232,7 +254,24 @@ impl Deliveries {
         for offset in unwanted {
             self.done(id, offset, now.time);
         }
+        given.messages.iter().for_each(|(one, _)| self.lease_changed(id, one.header().offset));
+        self.touched.insert(id.clone());
         given
+    }
+
+    /// Whether a limit keeps a subscription from receiving more messages.
+    pub(crate) fn is_throttled(&mut self, id: &SubscriptionId, end: Offset) -> bool {
+        let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
+        self.subscribers.get_mut(id).is_some_and(|subscriber| subscriber.is_throttled(log))
+    }
+
+    pub(crate) fn has_leases(&self) -> bool {
+        !self.deadlines.is_empty()
+    }
+
+    /// The subscriptions that have leases.
+    pub(crate) fn lease_holders(&self) -> impl Iterator<Item = &SubscriptionId> {
+        self.subscribers.iter().filter(|(_, one)| one.leases() > 0).map(|(id, _)| id)
     }
 
     /// Gives back what was reserved and not read.
@@ -258,8 +297,8 @@ impl Deliveries {
     }
 
     /// Takes a verdict. The first is whether it was taken: an acknowledgement is when the message
-    /// is the subscription's, from any attempt; the others when that attempt is leased. The second
-    /// is what must be committed because of it.
+    /// may have been delivered to the subscription, in any attempt (rule S5); the others when that
+    /// attempt is leased. The second is what must be committed because of it.
     pub(crate) fn settle(
         &mut self,
         id: &SubscriptionId,
@@ -278,10 +317,13 @@ impl Deliveries {
                 if subscriber.cursor().contains(offset) || is_late && planted(Bug::LateAckDropped) {
                     return (true, None);
                 }
+                let (delayed, priorities) = (self.delays.offsets(), &self.priorities);
                 // One that joins what is acknowledged beside it makes no more runs.
-                if !subscriber.cursor().touches(offset)
-                    && subscriber.runs_len(self.delays.offsets()) >= CURSOR_RUNS_MAX
-                {
+                let fits = subscriber.cursor().touches(offset)
+                    || !subscriber.is_fragmented(LogIndex { end, delayed, priorities });
+                let is_taken =
+                    subscriber.was_delivered(offset) || subscriber.is_inherited(offset) && fits;
+                if !is_taken {
                     return (false, None);
                 }
                 self.done(id, offset, now.time);
@@ -301,12 +343,14 @@ impl Deliveries {
                 };
                 self.deadlines.remove(&(before, id.clone(), offset));
                 self.deadlines.insert((to, id.clone(), offset));
+                self.lease_changed(id, offset);
                 (true, None)
             }
             Verdict::Release => {
                 let is_leased = subscriber.is_leased(offset, attempt);
                 if is_leased {
                     self.release(id, offset);
+                    self.lease_changed(id, offset);
                 }
                 (is_leased, None)
             }
@@ -335,6 +379,15 @@ impl Deliveries {
             if deadline > now.time {
                 break;
             }
+            // A slow read must not cost a message one of its attempts.
+            if let Some(subscriber) = self.subscribers.get_mut(&id)
+                && let to = now.time + subscriber.ack_wait().max(PROGRESS_DELAY)
+                && subscriber.extend_reserved(offset, to)
+            {
+                self.deadlines.pop_first();
+                self.deadlines.insert((to, id, offset));
+                continue;
+            }
             let retried = self.retry(&id, offset, (None, false), now.cluster);
             attempts.entry(id).or_default().extend(retried);
         }
@@ -343,9 +396,13 @@ impl Deliveries {
     }
 
     /// Makes ready what is due by now: delayed messages, and those that were tried before.
-    pub(crate) fn mature(&mut self, ranked: &BTreeMap<Offset, Priority>, now: Moment) {
+    pub(crate) fn mature(&mut self, now: Moment) {
         while let Some(offset) = self.delays.pop(now.cluster) {
-            self.prefer(offset, ranked.get(&offset).copied().unwrap_or_default());
+            let priority = self.priorities.priority_of(offset);
+            for subscriber in self.subscribers.values_mut() {
+                subscriber.on_due(offset, priority, &self.priorities);
+            }
+            self.touched.extend(std::mem::take(&mut self.caught_up));
         }
         while self.parked.first().is_some_and(|(due, ..)| *due <= now.cluster) {
             let (_, id, offset) = self.parked.pop_first().expect("there is one");
@@ -365,6 +422,11 @@ impl Deliveries {
         if self.flush_at.is_none_or(|at| at > now) {
             return Vec::new();
         }
+        self.flush_now()
+    }
+
+    /// The entries for all acknowledgements that are not written yet.
+    pub(crate) fn flush_now(&mut self) -> Vec<Note> {
         self.flush_at = None;
         let mut notes = Vec::new();
         for (subscription, runs) in std::mem::take(&mut self.dirty) {
@@ -454,16 +516,17 @@ impl Deliveries {
 
     /// Whose availability has changed since the last look, and to what.
     pub(crate) fn refresh(&mut self, end: Offset) -> Vec<(SubscriptionId, bool)> {
-        if std::mem::replace(&mut self.seen_end, end) != end {
-            let have_not = self.subscribers.keys().filter(|id| !self.available.contains(*id));
-            let have_not: Vec<SubscriptionId> = have_not.cloned().collect();
-            self.touched.extend(have_not);
-        }
+        let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
         let mut changed = Vec::new();
         for id in std::mem::take(&mut self.touched) {
-            let waiting = self.delays.offsets();
-            let held = self.subscribers.get_mut(&id);
-            let has_some = held.is_some_and(|subscriber| subscriber.has_some(end, waiting));
+            let held = self.subscribers.get_mut(&id).filter(|_| !self.is_paused);
+            let (has_room, has_some) =
+                held.map_or((false, false), |one| (one.room() > 0, one.has_some(log)));
+            if has_room && !has_some {
+                self.caught_up.insert(id.clone());
+            } else {
+                self.caught_up.remove(&id);
+            }
             let before = self.available.contains(&id);
             if has_some != before {
                 if has_some {

@@ -1,5 +1,5 @@
-//! Messages that are delivered out of the log's order: those tried before, those that were
-//! delayed, those of another priority than the normal one.
+//! Messages that are delivered out of the log's order: those tried before, and those that were
+//! delayed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,23 +40,26 @@ impl Ready {
     }
 
     /// The most urgent of those that are more urgent than normal.
-    pub(crate) fn first_urgent(&self) -> Option<Offset> {
+    pub(crate) fn first_urgent(&self) -> Option<(Reverse<Priority>, Offset)> {
         let normal = (Reverse(Priority::NORMAL), Offset(0));
-        self.order.range(..normal).next().map(|&(_, offset)| offset)
+        self.order.range(..normal).next().copied()
     }
 
     /// The first of normal priority.
-    pub(crate) fn first_normal(&self) -> Option<Offset> {
+    pub(crate) fn first_normal(&self) -> Option<(Reverse<Priority>, Offset)> {
         let of = |offset| (Reverse(Priority::NORMAL), offset);
-        let range = of(Offset(0))..=of(Offset(u64::MAX));
-        self.order.range(range).next().map(|&(_, offset)| offset)
+        self.order.range(of(Offset(0))..=of(Offset(u64::MAX))).next().copied()
     }
 
     /// The most urgent of those that are less urgent than normal.
-    pub(crate) fn first_idle(&self) -> Option<Offset> {
+    pub(crate) fn first_idle(&self) -> Option<(Reverse<Priority>, Offset)> {
         let normal = (Reverse(Priority::NORMAL), Offset(u64::MAX));
-        let after = (Bound::Excluded(normal), Bound::Unbounded);
-        self.order.range(after).next().map(|&(_, offset)| offset)
+        self.order.range((Bound::Excluded(normal), Bound::Unbounded)).next().copied()
+    }
+
+    /// The message with the lowest offset.
+    pub(crate) fn oldest(&self) -> Option<(Reverse<Priority>, Offset)> {
+        self.held.first_key_value().map(|(&offset, &(priority, _))| (Reverse(priority), offset))
     }
 
     pub(crate) fn offsets(&self) -> impl Iterator<Item = Offset> {

@@ -1,22 +1,32 @@
 //! One subscription in one partition, as its leader serves it.
 
+mod order;
+mod resume;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use order::LogIndex;
+use order::Scans;
+
 use super::ready::Ready;
-use crate::broker::replica::{Attempt, CURSOR_RUNS_MAX, Cursor, Record};
+use crate::broker::replica::{Attempt, Cursor, Record};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{Offset, Priority};
 use crate::machine::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// How many messages of a partition a subscription holds unacknowledged at most.
+/// How many messages of a partition a subscription holds unacknowledged at most. Retries that wait
+/// for their delay do not count.
 pub const WINDOW_MESSAGES_MAX: usize = 1_000;
 /// How many bytes of them; one message more may pass it.
 pub const WINDOW_BYTES_MAX: usize = 16 << 20;
-/// How many messages are known to be ready out of order at most; beyond, a message of another
-/// priority comes when its turn in the log does.
+/// The most retries of a subscription that wait in one partition. At this limit it receives no new
+/// messages until one of them is due.
+pub const RETRIES_MAX: usize = 1_000_000;
+/// The most messages that are queued ahead of the backlog. Beyond it, a delayed message that comes
+/// due is delivered when its turn in the log comes.
 pub const READY_MAX: usize = 10_000;
 /// How many urgent messages in a row pass the others at most.
 pub const URGENT_RUN_MAX: u32 = 8;
@@ -47,6 +57,8 @@ struct Lease {
     attempt: u32,
     priority: Priority,
     bytes: usize,
+    /// False while the message is only reserved and still being read.
+    is_sent: bool,
 }
 
 /// A message that is to be delivered again, later.
@@ -83,34 +95,37 @@ pub(crate) struct Subscriber {
     cursor: Cursor,
     /// Whether undeliverable messages have a topic to go to.
     buries: bool,
-    /// The first message that was never taken in this reign.
-    next: Offset,
+    scans: Scans,
+    /// The end of the log when this leader took the subscription over from an earlier one.
+    inherited_end: Offset,
+    /// The first message of a read-ahead. Nothing else is leased while it is being read, or that
+    /// would overtake the surplus which the read-ahead returns.
+    read_ahead: Option<Offset>,
     leases: BTreeMap<Offset, Lease>,
     leased_bytes: usize,
     ready: Ready,
     parked: BTreeMap<Offset, Parked>,
+    /// The parked messages without a delay. They count towards the window.
+    retrying: BTreeSet<Offset>,
     /// On their way to the dead letters, with whether their member rejected them.
     burying: BTreeMap<Offset, bool>,
-    /// How many of one kind in a row passed the other.
-    urgent_run: u32,
-    normal_run: u32,
 }
 
 impl Subscriber {
     pub(crate) fn new(subscription: Arc<Subscription>, cursor: Cursor, buries: bool) -> Self {
-        let next = cursor.floor();
         Self {
             subscription,
             cursor,
             buries,
-            next,
+            scans: Scans::default(),
+            inherited_end: Offset(0),
+            read_ahead: None,
             leases: BTreeMap::new(),
             leased_bytes: 0,
             ready: Ready::default(),
             parked: BTreeMap::new(),
             burying: BTreeMap::new(),
-            urgent_run: 0,
-            normal_run: 0,
+            retrying: BTreeSet::new(),
         }
     }
 
@@ -130,9 +145,14 @@ impl Subscriber {
         self.leases.len()
     }
 
-    /// Whether something could be delivered; `waiting` are the messages that are delayed.
-    pub(crate) fn has_some(&mut self, end: Offset, waiting: &BTreeSet<Offset>) -> bool {
-        self.room() > 0 && (self.ready.len() > 0 || self.stream(end, waiting).is_some())
+    /// Whether something could be delivered.
+    pub(super) fn has_some(&mut self, log: LogIndex<'_>) -> bool {
+        self.room() > 0 && self.has_candidate(log)
+    }
+
+    /// Whether a limit keeps the subscription from receiving more messages.
+    pub(super) fn is_throttled(&mut self, log: LogIndex<'_>) -> bool {
+        self.has_too_many_retries() || self.room() == 0 && self.has_candidate(log)
     }
 
     /// Whether the window holds as many bytes as it may.
@@ -141,37 +161,22 @@ impl Subscriber {
     }
 
     /// How many more messages the window takes.
-    fn room(&self) -> usize {
-        if self.is_full() {
+    pub(super) fn room(&self) -> usize {
+        if self.is_full() || self.read_ahead.is_some_and(|first| self.is_reserved(first)) {
             return 0;
         }
-        let held = self.leases.len() + self.parked.len() + self.burying.len();
+        let held = self.leases.len() + self.retrying.len() + self.burying.len();
         WINDOW_MESSAGES_MAX.saturating_sub(held)
     }
 
-    /// How many runs of acknowledged messages there are that no delayed one stands between: each of
-    /// those ends a run, and is in the partition's state anyway.
-    pub(crate) fn runs_len(&self, waiting: &BTreeSet<Offset>) -> usize {
-        self.cursor.runs_len().saturating_sub(waiting.len())
+    /// Whether the message is leased but has not been sent yet.
+    pub(super) fn is_reserved(&self, offset: Offset) -> bool {
+        self.leases.get(&offset).is_some_and(|lease| !lease.is_sent)
     }
 
-    /// The next message in the log's order that is neither done, nor held, nor delayed.
-    fn stream(&mut self, end: Offset, waiting: &BTreeSet<Offset>) -> Option<Offset> {
-        if self.runs_len(waiting) >= CURSOR_RUNS_MAX - WINDOW_MESSAGES_MAX {
-            // Each that is handed out now may become a run of its own, and is to find room.
-            return None;
-        }
-        loop {
-            self.next = self.cursor.first_open(self.next);
-            if self.next >= end {
-                return None;
-            }
-            let delayed = waiting.contains(&self.next) && !planted(Bug::DelayIgnored);
-            if !self.holds(self.next) && !delayed {
-                return Some(self.next);
-            }
-            self.next = self.next.next();
-        }
+    /// Marks the reservation that starts with this message as a read-ahead.
+    pub(super) fn read_ahead(&mut self, first: Option<Offset>) {
+        self.read_ahead = first;
     }
 
     /// Whether a message is leased, ready, parked or buried.
@@ -183,60 +188,21 @@ impl Subscriber {
     }
 
     /// Leases the next messages, as runs in the order of delivery.
-    pub(crate) fn take(
-        &mut self,
-        end: Offset,
-        waiting: &BTreeSet<Offset>,
-        count_max: usize,
-        now: Time,
-    ) -> Vec<Run> {
+    pub(super) fn take(&mut self, log: LogIndex<'_>, count_max: usize, now: Time) -> Vec<Run> {
         let deadline = now + self.ack_wait();
         let mut runs: Vec<Run> = Vec::new();
         for _ in 0..count_max.min(self.room()) {
-            let stream = self.stream(end, waiting);
-            let Some((offset, priority, attempt)) = self.choose(stream) else { break };
-            self.leases.insert(offset, Lease { deadline, attempt, priority, bytes: 0 });
+            let Some((offset, priority)) = self.choose(log) else { break };
+            let ready = self.ready.remove(offset);
+            let attempt = ready.map_or_else(|| self.cursor.attempts(offset), |(_, number)| number);
+            let lease = Lease { deadline, attempt, priority, bytes: 0, is_sent: false };
+            self.leases.insert(offset, lease);
             match runs.last_mut() {
                 Some(run) if run.from.0 + run.count as u64 == offset.0 => run.count += 1,
                 Some(_) | None => runs.push(Run { from: offset, count: 1 }),
             }
         }
         runs
-    }
-
-    /// The most urgent goes first, but lets the others pass now and then. Of normal priority, what
-    /// is ready stands before the stream: order is kept.
-    fn choose(&mut self, stream: Option<Offset>) -> Option<(Offset, Priority, u32)> {
-        let (urgent, idle) = (self.ready.first_urgent(), self.ready.first_idle());
-        let normal = self.ready.first_normal();
-        let has_normal = normal.is_some() || stream.is_some();
-        if let Some(offset) = urgent {
-            let passes = has_normal || idle.is_some();
-            self.urgent_run += u32::from(passes);
-            if !passes || self.urgent_run <= URGENT_RUN_MAX {
-                return self.choose_ready(offset);
-            }
-        }
-        self.urgent_run = 0;
-        if let Some(offset) = idle {
-            self.normal_run += u32::from(has_normal);
-            if !has_normal || self.normal_run > NORMAL_RUN_MAX {
-                self.normal_run = 0;
-                return self.choose_ready(offset);
-            }
-        }
-        let is_last = planted(Bug::ReadyBehindTheLog) && stream.is_some();
-        if let Some(offset) = normal.filter(|_| !is_last) {
-            return self.choose_ready(offset);
-        }
-        let offset = stream?;
-        self.next = offset.next();
-        Some((offset, Priority::NORMAL, self.cursor.attempts(offset)))
-    }
-
-    fn choose_ready(&mut self, offset: Offset) -> Option<(Offset, Priority, u32)> {
-        let (priority, attempt) = self.ready.remove(offset)?;
-        Some((offset, priority, attempt))
     }
 
     /// Whether a message that was read is wanted.
@@ -262,6 +228,7 @@ impl Subscriber {
     /// A leased message is handed out; gives its attempt, or nothing if the lease is gone.
     pub(crate) fn delivered(&mut self, offset: Offset, bytes: usize) -> Option<u32> {
         let lease = self.leases.get_mut(&offset)?;
+        lease.is_sent = true;
         self.leased_bytes += bytes;
         self.leased_bytes -= std::mem::replace(&mut lease.bytes, bytes);
         Some(lease.attempt)
@@ -278,20 +245,29 @@ impl Subscriber {
     pub(crate) fn acknowledge(&mut self, offset: Offset) -> Option<Time> {
         self.cursor.acknowledge(offset);
         self.ready.remove(offset);
-        self.parked.remove(&offset);
+        self.unpark(offset);
         self.burying.remove(&offset);
         self.end_lease(offset).map(|lease| lease.deadline)
     }
 
     /// Moves a lease's deadline; gives the former one, or nothing when there is no such lease.
     pub(crate) fn extend(&mut self, offset: Offset, attempt: u32, to: Time) -> Option<Time> {
-        let lease = self.leases.get_mut(&offset).filter(|lease| lease.attempt == attempt)?;
+        let lease = self
+            .leases
+            .get_mut(&offset)
+            .filter(|lease| lease.is_sent && lease.attempt == attempt)?;
         Some(std::mem::replace(&mut lease.deadline, to))
+    }
+
+    /// Moves the deadline of a message that is still being read; `false` for any other.
+    pub(super) fn extend_reserved(&mut self, offset: Offset, to: Time) -> bool {
+        let lease = self.leases.get_mut(&offset).filter(|lease| !lease.is_sent);
+        lease.map(|lease| lease.deadline = to).is_some()
     }
 
     /// Whether this delivery of the message is leased.
     pub(crate) fn is_leased(&self, offset: Offset, attempt: u32) -> bool {
-        self.leases.get(&offset).is_some_and(|lease| lease.attempt == attempt)
+        self.leases.get(&offset).is_some_and(|lease| lease.is_sent && lease.attempt == attempt)
     }
 
     /// The lease is over: gives its deadline, and the attempt that is to be committed next.
@@ -313,6 +289,9 @@ impl Subscriber {
         let (attempt, priority) = (number, lease.priority);
         let parked = Parked { attempt, priority, due, committed: false, rejected };
         self.parked.insert(offset, parked);
+        if pause.is_zero() {
+            self.retrying.insert(offset);
+        }
         Some((lease.deadline, Attempt { offset, number, due }))
     }
 
@@ -329,7 +308,7 @@ impl Subscriber {
         self.cursor.attempt(attempt);
         let rejected = parked.rejected;
         if rejected || self.is_dead(number) {
-            self.parked.remove(&offset);
+            self.unpark(offset);
             self.burying.insert(offset, rejected);
             return Some(Next::Bury);
         }
@@ -340,22 +319,9 @@ impl Subscriber {
         Some(Next::Ready)
     }
 
-    /// What was committed of messages tried before: what is to become of each.
-    pub(crate) fn resume(&mut self, now: WallTime) -> Vec<(Offset, Next)> {
-        let tried: Vec<Attempt> = self.cursor.tried().collect();
-        let mut all = Vec::new();
-        for Attempt { offset, number, due } in tried {
-            if self.is_dead(number) {
-                self.burying.insert(offset, false);
-                all.push((offset, Next::Bury));
-            } else if due > now {
-                let (priority, rejected) = (Priority::NORMAL, false);
-                let parked = Parked { attempt: number, priority, due, committed: true, rejected };
-                self.parked.insert(offset, parked);
-                all.push((offset, Next::Wait(due)));
-            }
-        }
-        all
+    fn unpark(&mut self, offset: Offset) {
+        self.parked.remove(&offset);
+        self.retrying.remove(&offset);
     }
 
     /// A parked message's time has come.
@@ -364,17 +330,8 @@ impl Subscriber {
             && parked.committed
             && parked.due <= now
         {
-            self.parked.remove(&offset);
+            self.unpark(offset);
             self.ready.insert(offset, parked.priority, parked.attempt);
-        }
-    }
-
-    /// A delayed message is due, or one of another priority was committed: it need not wait for
-    /// its turn in the log.
-    pub(crate) fn prefer(&mut self, offset: Offset, priority: Priority) {
-        let crowded = offset >= self.next && self.ready.len() >= READY_MAX;
-        if !crowded && !self.cursor.contains(offset) && !self.holds(offset) {
-            self.ready.insert(offset, priority, self.cursor.attempts(offset));
         }
     }
 
@@ -386,7 +343,7 @@ impl Subscriber {
     /// Messages below `below` are gone; gives the deadlines of the leases that this ends.
     pub(crate) fn trim(&mut self, below: Offset) -> Vec<(Time, Offset)> {
         self.cursor.cover(Offset(0), below);
-        self.next = self.next.max(below);
+        self.retrying = self.retrying.split_off(&below);
         self.ready.trim(below);
         self.parked = self.parked.split_off(&below);
         self.burying = self.burying.split_off(&below);
@@ -429,33 +386,5 @@ impl Subscriber {
             return Err(format!("message {} is held twice", pair[0]));
         }
         self.cursor.check()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::subscription::{Delivery, StartFrom};
-    use crate::ids::ChangeIndex;
-
-    #[test]
-    fn messages_that_wait_for_their_delay_do_not_keep_back_the_others() {
-        let mut cursor = Cursor::at(ChangeIndex(1), Offset(0));
-        let end = Offset(2 * CURSOR_RUNS_MAX as u64);
-        (1..end.0).step_by(2).for_each(|done| cursor.acknowledge(Offset(done)));
-        let waiting: BTreeSet<Offset> = (0..end.0).step_by(2).map(Offset).collect();
-        let subscription = Subscription {
-            id: "s".parse().expect("a name"),
-            created: ChangeIndex(1),
-            topics: Vec::new(),
-            matched: Default::default(),
-            from: StartFrom::Earliest,
-            delivery: Delivery::default(),
-            used: WallTime(0),
-        };
-        let mut subscriber = Subscriber::new(Arc::new(subscription), cursor, true);
-        let next = end.next();
-        assert!(subscriber.has_some(next, &waiting), "all between the runs is delayed");
-        assert!(!subscriber.has_some(next, &BTreeSet::new()), "a run more needs room");
     }
 }

@@ -2,7 +2,9 @@
 
 mod archiving;
 mod burying;
+mod handover;
 mod publishing;
+mod pulling;
 mod reading;
 mod replicating;
 mod retention;
@@ -14,15 +16,17 @@ pub use archiving::ArchiveOptions;
 pub(super) use burying::BURIALS_MAX;
 pub(super) use publishing::PUBLISH_WAIT;
 use publishing::Publishes;
-pub(super) use reading::{FETCHES_MAX, Fetch, Pulling};
+pub(super) use pulling::Pulling;
+pub(super) use reading::{FETCHES_MAX, Fetch};
 
 use super::delivery::{AckToken, Deliveries, attempt_notes};
 use super::desk::{Desk, Reading, ReplyTo};
-use super::replica::{Evicted, Note, Replica, Replication, Step, What};
+use super::replica::{Evicted, LeaseChange, LeaseState, Note, Replica, Replication, Step, What};
 use crate::cluster::metadata;
 use crate::cluster::subscription::{StartFrom, Subscription};
 use crate::cluster::topic::Tier;
 use crate::ids::{Boot, DiskId, EntryIndex, Offset, SubscriptionId};
+use crate::level::SETTINGS_LEVEL;
 use crate::machine::{
     Digest, DiskSpace, Held, PartitionStatus, Refused, Report, ShardEffect, Time, Verdict, WallTime,
 };
@@ -34,6 +38,7 @@ pub(crate) struct Partition {
     view: Arc<metadata::Partition>,
     pub(super) replica: Replica,
     deliveries: Deliveries,
+    handover: Option<handover::Handover>,
     publishes: Publishes,
     /// Readers, by the time when to answer them with nothing.
     fetches: BTreeMap<(Time, ReplyTo), Fetch>,
@@ -62,6 +67,7 @@ impl Partition {
             view,
             replica,
             deliveries: Deliveries::default(),
+            handover: None,
             publishes: Publishes::default(),
             fetches: BTreeMap::new(),
             unsynced: VecDeque::new(),
@@ -154,6 +160,7 @@ impl Partition {
     fn committed(&mut self, step: &Step, desk: &mut Desk<'_>) {
         let serving = self.replica.serving();
         self.archiving.committed(step);
+        self.deliveries.trim_priorities(&self.replica.state.ranked);
         match &step.what {
             What::Message(_, timing, _) => {
                 self.answer_firsts(step.index, desk);
@@ -163,7 +170,7 @@ impl Partition {
                 }
             }
             What::Note(Note::CursorFixed { subscription, .. }) if serving => {
-                self.serve(subscription, desk);
+                self.serve(subscription, None, desk);
             }
             What::Note(Note::Attempts { subscription, attempts }) => {
                 let now = desk.cluster_time;
@@ -177,6 +184,7 @@ impl Partition {
                 | Note::CursorFixed { .. }
                 | Note::CursorDropped { .. }
                 | Note::Progress { .. }
+                | Note::Leases { .. }
                 | Note::Released { .. }
                 | Note::Forgotten { .. },
             ) => {}
@@ -197,6 +205,7 @@ impl Partition {
         self.drop_superseded(desk);
         self.begin_retention();
         self.count_unarchived();
+        self.deliveries.index_priorities(&self.replica.state.ranked);
         for &(due, offset) in &self.replica.state.delayed {
             let priority = self.replica.state.ranked.get(&offset).copied().unwrap_or_default();
             self.deliveries.committed(offset, due, priority, desk.cluster_time);
@@ -204,14 +213,14 @@ impl Partition {
         let ids: Vec<SubscriptionId> = self.replica.state.cursors.keys().cloned().collect();
         for id in &ids {
             if desk.bench.view.subscriptions.contains_key(id) {
-                self.serve(id, desk);
+                self.serve(id, Some(self.replica.state.end), desk);
             } else {
                 self.drop_cursor(id, desk);
             }
         }
     }
 
-    fn serve(&mut self, id: &SubscriptionId, desk: &mut Desk<'_>) {
+    fn serve(&mut self, id: &SubscriptionId, inherited_end: Option<Offset>, desk: &mut Desk<'_>) {
         let (Some(cursor), Some(subscription)) =
             (self.replica.state.cursors.get(id), desk.bench.view.subscriptions.get(id).cloned())
         else {
@@ -224,9 +233,8 @@ impl Partition {
         if served.is_some_and(|served| served.created != subscription.created) {
             self.deliveries.forget(id);
         }
-        let (buries, now) = (self.dead_letter_topic().is_some(), desk.cluster_time);
-        let ranked = &self.replica.state.ranked;
-        self.deliveries.serve(&subscription, cursor, buries, ranked, now);
+        let (buries, now) = (self.dead_letter_topic().is_some(), desk.moment());
+        self.deliveries.serve(&subscription, cursor, buries, inherited_end, now);
         self.report_fixed(&subscription, desk);
     }
 
@@ -259,7 +267,17 @@ impl Partition {
         let (end, now) = (self.replica.state.end, desk.moment());
         let (taken, attempt) = self.deliveries.settle(id, token, verdict, end, now);
         if let Some(attempt) = attempt {
-            self.write_notes(attempt_notes(id, &[attempt]), desk);
+            let mut notes = attempt_notes(id, &[attempt]);
+            // The next leader must not take a rejection for an ordinary retry.
+            if matches!(verdict, Verdict::Nack { dead_letter: true, .. })
+                && self.dead_letter_topic().is_some()
+                && desk.bench.view.level >= SETTINGS_LEVEL
+            {
+                let (offset, state) = (attempt.offset, LeaseState::Rejected);
+                let changes = vec![LeaseChange { offset, attempt: attempt.number, state }];
+                notes.push(Note::Leases { subscription: id.clone(), changes });
+            }
+            self.write_notes(notes, desk);
         }
         let counters = desk.counters();
         match verdict {
@@ -287,7 +305,7 @@ impl Partition {
             let (_, fetch) = self.fetches.pop_first().expect("there is one");
             self.fetch_now(fetch, desk);
         }
-        self.deliveries.mature(&self.replica.state.ranked, desk.moment());
+        self.deliveries.mature(desk.moment());
         if desk.may_write() {
             let mut notes = self.deliveries.expire(desk.moment());
             notes.extend(self.deliveries.flush(now));
@@ -312,7 +330,17 @@ impl Partition {
         let replication = self.replication.wakeup(now, &self.replica);
         let archiving = self.archiving.wakeup();
         let others = [self.publishes.wakeup(), self.retention.wakeup(), archiving, replication];
-        [fetch, delivery, due, self.seeks_again].into_iter().chain(others).flatten().min()
+        let handover = self.handover.as_ref().and_then(handover::Handover::wakeup);
+        [fetch, delivery, due, handover, self.seeks_again].into_iter().chain(others).flatten().min()
+    }
+
+    pub(crate) fn has_leases(&self) -> bool {
+        self.deliveries.has_leases()
+    }
+
+    /// The subscriptions that have leases here.
+    pub(crate) fn lease_holders(&self) -> impl Iterator<Item = &SubscriptionId> {
+        self.deliveries.lease_holders()
     }
 
     /// Whose messages have come or gone since the last look.
@@ -323,6 +351,7 @@ impl Partition {
     /// The topic is gone: whoever waits is answered, and the budgets get back what it held.
     pub(crate) fn dissolve(mut self, desk: &mut Desk<'_>) {
         self.publishes.abandon(desk);
+        self.abandon_handover(desk);
         self.give_up_trims(Time(u64::MAX), desk);
         for fetch in std::mem::take(&mut self.fetches).into_values() {
             let is_elsewhere = desk.bench.view.partitions.contains_key(&self.view.id);

@@ -1,21 +1,16 @@
-//! Reading without a subscription, and handing out to one.
+//! Reading without a subscription, and the reads from the disk that all readers share.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Partition;
-use crate::broker::delivery::{AckToken, DELIVERY_BYTES_MAX, Delivered, Run};
+use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::desk::{Desk, Reading, ReplyTo};
 use crate::broker::replica::{Found, Record, Segment};
 use crate::cluster::origin::Home;
-use crate::ids::{MessageId, Offset, ReadId, SubscriptionId};
+use crate::ids::{MessageId, Offset, ReadId};
 use crate::machine::{FetchFrom, Recalled, Refused, Response, ShardEffect, Time, Unreadable};
 use crate::zoo::{Bug, planted};
 
-/// How often one pull asks the disk at most.
-const PULL_READS_MAX: usize = 16;
-/// How many messages one read finds at most to have given way to newer ones.
-const SUPERSEDED_MAX: u64 = 10_000;
 /// The pause before it is looked for again where a subscription begins.
 const SEEK_PAUSE: Duration = Duration::from_secs(1);
 /// How many readers without subscription wait for a partition's next message at most.
@@ -31,52 +26,6 @@ pub(in crate::broker) struct Fetch {
     pub(in crate::broker) only: Option<MessageId>,
     /// Until when it waits for the first one.
     pub(in crate::broker) until: Time,
-}
-
-/// Messages of a subscription on their way to a reader.
-#[derive(Clone, Debug)]
-pub(in crate::broker) struct Pulling {
-    pub(in crate::broker) reply: ReplyTo,
-    subscription: SubscriptionId,
-    /// All that is leased for it.
-    runs: Vec<Run>,
-    /// How many of the runs were read.
-    runs_read: usize,
-    /// How often the disk was asked.
-    reads: usize,
-    records: Vec<Record>,
-    /// Messages that gave way to newer ones of their keys.
-    superseded: BTreeSet<Offset>,
-}
-
-impl Pulling {
-    /// How many bytes it may still bring.
-    fn room(&self) -> usize {
-        DELIVERY_BYTES_MAX.saturating_sub(self.records.iter().map(Record::len).sum())
-    }
-
-    /// The next run is read; false when it is not whole, and so the last one: what is left of it
-    /// is not overtaken by the next.
-    fn take(&mut self, records: Vec<Record>) -> bool {
-        let whole = self.runs.get(self.runs_read).is_some_and(|run| run.count == records.len());
-        self.runs_read += 1;
-        self.records.extend(records);
-        whole
-    }
-
-    /// The next run is read where messages may have given way to newer ones: those have that stand
-    /// before one that was read.
-    fn take_sparse(&mut self, mut records: Vec<Record>) -> bool {
-        let Some(run) = self.runs.get(self.runs_read).copied() else { return false };
-        let there: BTreeSet<Offset> = records.iter().map(|one| one.header().offset).collect();
-        let last = there.last().map_or(0, |last| last.0.min(run.from.0 + SUPERSEDED_MAX));
-        let before = (run.from.0..last).map(Offset);
-        self.superseded.extend(before.filter(|offset| !there.contains(offset)));
-        records.retain(|one| run.holds(one.header().offset));
-        self.runs_read += 1;
-        self.records.extend(records);
-        run.offsets().all(|offset| there.contains(&offset) || self.superseded.contains(&offset))
-    }
 }
 
 impl Partition {
@@ -281,7 +230,7 @@ impl Partition {
                 desk.refuse(fetch.reply, refused);
             }
             Reading::Pull(pulling) if pulling.records.is_empty() => {
-                let Pulling { reply, subscription, runs, .. } = pulling;
+                let super::Pulling { reply, subscription, runs, .. } = *pulling;
                 let offsets = runs.iter().flat_map(|run| run.offsets());
                 offsets.for_each(|offset| self.deliveries.release(&subscription, offset));
                 desk.refuse(reply, refused);
@@ -289,7 +238,7 @@ impl Partition {
             Reading::Pull(pulling) => {
                 // The next try would end like this one.
                 let reply = pulling.reply;
-                if !self.pulled(pulling, desk) {
+                if !self.pulled(*pulling, desk) {
                     desk.refuse(reply, refused);
                 }
             }
@@ -345,7 +294,7 @@ impl Partition {
                 };
                 let pulling = if is_whole { self.gather(pulling, desk) } else { Some(pulling) };
                 if let Some(pulling) = pulling {
-                    self.finish_pull(pulling, desk);
+                    self.finish_pull(*pulling, desk);
                 }
             }
             Reading::Bury(burial) => {
@@ -369,7 +318,7 @@ impl Partition {
             Reading::Fetch(fetch) => self.fetch_now(fetch, desk),
             Reading::Pull(pulling) => {
                 if let Some(pulling) = self.gather(pulling, desk) {
-                    self.finish_pull(pulling, desk);
+                    self.finish_pull(*pulling, desk);
                 }
             }
             Reading::Bury(burial) => self.read(burial.offset, 1, Reading::Bury(burial), desk),
@@ -448,94 +397,5 @@ impl Partition {
                 self.reading_ended(what, refused, desk);
             }
         }
-    }
-
-    /// Leases the next messages of a subscription and answers with them; false if there are none.
-    pub(in crate::broker) fn pull(
-        &mut self,
-        reply: ReplyTo,
-        id: &SubscriptionId,
-        count_max: usize,
-        desk: &mut Desk<'_>,
-    ) -> bool {
-        loop {
-            let end = self.replica.state.end;
-            let runs = self.deliveries.take(id, end, count_max, desk.now.since_start);
-            if runs.is_empty() {
-                return false;
-            }
-            let pulling = Pulling {
-                reply,
-                subscription: id.clone(),
-                runs,
-                runs_read: 0,
-                reads: 0,
-                records: Vec::new(),
-                superseded: BTreeSet::new(),
-            };
-            let Some(pulling) = self.gather(pulling, desk) else {
-                return true;
-            };
-            desk.counters().cache_hits += 1;
-            if self.pulled(pulling, desk) {
-                return true;
-            }
-        }
-    }
-
-    /// Reads the runs that are left, as far as memory holds them and the delivery has room. Gives
-    /// nothing when the disk was asked for the next one.
-    fn gather(&mut self, mut pulling: Pulling, desk: &mut Desk<'_>) -> Option<Pulling> {
-        while let Some(&run) = pulling.runs.get(pulling.runs_read)
-            && pulling.room() > 0
-        {
-            match self.replica.read(run.from, run.count, pulling.room()) {
-                Found::Here(found) => {
-                    if !pulling.take(found) {
-                        break;
-                    }
-                }
-                Found::Below if pulling.reads >= PULL_READS_MAX => break,
-                Found::Below => {
-                    pulling.reads += 1;
-                    self.read(run.from, run.count, Reading::Pull(pulling), desk);
-                    return None;
-                }
-            }
-        }
-        Some(pulling)
-    }
-
-    /// Answers with what was read; looks for other messages when nothing of it is wanted.
-    fn finish_pull(&mut self, pulling: Pulling, desk: &mut Desk<'_>) {
-        let (reply, subscription) = (pulling.reply, pulling.subscription.clone());
-        let count_max = pulling.runs.iter().map(|run| run.count).sum();
-        if !self.pulled(pulling, desk) && !self.pull(reply, &subscription, count_max, desk) {
-            desk.answer(reply, Response::Pulled(Vec::new()));
-        }
-    }
-
-    /// Answers with what was read and is wanted; false when nothing is.
-    fn pulled(&mut self, pulling: Pulling, desk: &mut Desk<'_>) -> bool {
-        let Pulling { reply, subscription, runs, records, superseded, .. } = pulling;
-        let (now, ttl_time) = (desk.moment(), desk.ttl_time());
-        let read = (records, superseded);
-        let given = self.deliveries.deliver(&subscription, &runs, read, now, ttl_time);
-        let counters = desk.counters();
-        counters.expired += given.expired;
-        counters.filtered += given.filtered;
-        counters.delivered += given.messages.len() as u64;
-        counters.redelivered += given.messages.iter().filter(|(_, n)| *n > 1).count() as u64;
-        if given.messages.is_empty() {
-            return false;
-        }
-        let (topic, partition) = (&self.view.topic, self.view.number);
-        let with_token = |(record, attempt): (Record, u32)| {
-            let offset = record.header().offset;
-            let token = AckToken { partition: self.view.id, offset, attempt };
-            Delivered { topic: topic.clone(), partition, record, token }
-        };
-        desk.answer(reply, Response::Pulled(given.messages.into_iter().map(with_token).collect()));
-        true
     }
 }

@@ -215,6 +215,7 @@ impl Partition {
             self.answer_firsts(self.replica.commit(), desk);
         }
         self.refuse_overtaken(desk);
+        self.advance_handover(desk);
         let commit = self.replica.commit();
         while let Some((_, bytes)) = self.uncommitted.pop_front_if(|(at, _)| *at <= commit) {
             self.uncommitted_bytes -= bytes;
@@ -253,6 +254,7 @@ impl Partition {
         for fetch in std::mem::take(&mut self.fetches).into_values() {
             desk.refuse(fetch.reply, Refused::NotReady);
         }
+        self.abandon_handover(desk);
         self.deliveries.stop();
         self.retention = super::retention::Retention::default();
         self.stop_archiving();

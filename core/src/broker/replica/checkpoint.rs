@@ -149,7 +149,7 @@ impl State {
             archive: self.archive.clone(),
         };
         let from = stored.from();
-        let mut bytes = encode(&stored, &self.parts);
+        let mut bytes = encode(&stored, &super::leases::pack(&self.cursors, &self.parts));
         bytes.extend_from_slice(if is_hollow { &MARK_HOLLOW } else { &MARK_WHOLE });
         let checksum = checksum(partition, &bytes);
         bytes.extend_from_slice(&checksum.to_le_bytes());
@@ -171,7 +171,8 @@ impl State {
             MARK_WHOLE => false,
             mark => return Err(BadCheckpoint::Contradiction(format!("the mark {mark:?}"))),
         };
-        let (stored, parts) = decode(&sealed[..sealed.len() - mark.len()])?;
+        let (mut stored, mut parts) = decode(&sealed[..sealed.len() - mark.len()])?;
+        super::leases::unpack(&mut stored.cursors, &mut parts)?;
         stored.check().map_err(BadCheckpoint::Contradiction)?;
         let retained = stored.first_kept().filter(|_| is_hollow);
         let from = retained.map_or(stored.from(), |retained| retained.min(stored.from()));

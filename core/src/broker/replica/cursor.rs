@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::entry::Attempt;
+use super::leases::{LeaseChange, LeaseState};
 use super::runs::Runs;
 use crate::ids::{ChangeIndex, Offset};
 use crate::machine::WallTime;
 
-/// How many runs of acknowledged messages a cursor keeps above its floor.
-pub const CURSOR_RUNS_MAX: usize = 100_000;
+/// The number of acknowledged ranges above a cursor's floor from which on its subscription is
+/// served in log order, regardless of priority.
+pub const CURSOR_RUNS_MAX: usize = 1_000_000;
 
 /// Everything below `floor`, and the runs above it, are acknowledged.
 ///
@@ -25,6 +27,10 @@ pub(crate) struct Cursor {
     /// The number of the delivery that is due or was the last, where it is not the first, and
     /// since when it is due.
     attempts: BTreeMap<Offset, (u32, WallTime)>,
+    /// The leases that a leader wrote for its successor. They are stored in a part of the
+    /// checkpoint.
+    #[serde(skip)]
+    leases: BTreeMap<Offset, LeaseChange>,
 }
 
 impl Cursor {
@@ -93,7 +99,35 @@ impl Cursor {
         let &Attempt { offset, number, due } = attempt;
         if !self.contains(offset) && number >= self.attempts(offset) {
             self.attempts.insert(offset, (number, due));
+            if self.leases.get(&offset).is_some_and(|lease| lease.attempt < number) {
+                self.leases.remove(&offset);
+            }
         }
+    }
+
+    /// Records the state of a lease, unless its message is acknowledged or rejected, or is at a
+    /// later attempt.
+    pub(crate) fn change_lease(&mut self, change: &LeaseChange) {
+        let offset = change.offset;
+        let known = self.leases.get(&offset);
+        let is_rejected = known.is_some_and(|lease| lease.state == LeaseState::Rejected);
+        if is_rejected || self.contains(offset) || change.attempt < self.attempts(offset) {
+            return;
+        }
+        match change.state {
+            LeaseState::Held(_) | LeaseState::Rejected => self.leases.insert(offset, *change),
+            LeaseState::Released => self.leases.remove(&offset),
+        };
+    }
+
+    /// The recorded leases, by offset.
+    pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseChange> {
+        self.leases.values().copied()
+    }
+
+    /// Removes and returns the recorded leases.
+    pub(crate) fn take_leases(&mut self) -> Vec<LeaseChange> {
+        std::mem::take(&mut self.leases).into_values().collect()
     }
 
     /// Acknowledges `first..end`.
@@ -110,6 +144,7 @@ impl Cursor {
         covered.iter().for_each(|at| {
             self.attempts.remove(at);
         });
+        self.leases.extract_if(first..end, |_, _| true).for_each(drop);
     }
 
     /// What is left of it where the log ends at `end`, for the subscription that goes on with it.

@@ -15,12 +15,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::Segment;
+use super::{LeaseChange, Segment};
 use crate::ids::{
     BadNumber, Boot, ChangeIndex, DiskId, EntryIndex, Epoch, MessageId, Offset, PartitionId,
 };
 use crate::ids::{NUMBER_MAX, Priority, Sequence, Source, SubscriptionId, TopicName};
-use crate::level::{BASE_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::machine::WallTime;
 use crate::wire::{self, BadFrame};
 
@@ -170,6 +170,13 @@ pub enum Note {
         /// Since when it was not, at the latest.
         until: WallTime,
     },
+    /// Changes of leases, for the next leader.
+    Leases {
+        /// The subscription.
+        subscription: SubscriptionId,
+        /// The changes, by offset.
+        changes: Vec<LeaseChange>,
+    },
 }
 
 impl Versioned for Note {
@@ -185,6 +192,7 @@ impl Versioned for Note {
             | Self::Released { .. }
             | Self::Compacted { .. }
             | Self::Forgotten { .. } => BASE_LEVEL,
+            Self::Leases { .. } => SETTINGS_LEVEL,
         }
     }
 }

@@ -24,7 +24,7 @@ pub const DUE_KEPT: Duration = Duration::from_secs(600);
 /// Of how many messages that have come due a partition knows when that was: of the newest.
 const LATELY_MAX: usize = 10_000;
 /// How many messages a partition knows the priority of; beyond, the oldest are as any other.
-pub const RANKED_MAX: usize = 100_000;
+pub const RANKED_MAX: usize = 1_000_000;
 
 /// What an entry does to the state when it is committed; made without the payload, so that the
 /// entries that wait for their commit cost little.
@@ -208,6 +208,11 @@ impl State {
             Note::Attempts { subscription, attempts } => {
                 if let Some(cursor) = self.cursors.get_mut(subscription) {
                     attempts.iter().for_each(|attempt| cursor.attempt(attempt));
+                }
+            }
+            Note::Leases { subscription, changes } => {
+                if let Some(cursor) = self.cursors.get_mut(subscription) {
+                    changes.iter().for_each(|change| cursor.change_lease(change));
                 }
             }
             Note::Trim { below } if *below >= self.end && planted(Bug::EmptiedLogBeginsAnew) => {

@@ -2,21 +2,26 @@
 //! what it has.
 //!
 //! To the controller it is a node that has failed, with the difference that nobody has to wait
-//! until its silence is noticed.
+//! until its silence is noticed. First, though, the shards commit their delivery state (rule S9).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Control, is_registered};
 use crate::cluster::consensus::RaftChange;
-use crate::cluster::message::ControlMessage;
+use crate::cluster::message::{AskLogEnds, ControlMessage, LogEnds};
 use crate::cluster::metadata::{Member, Partition};
-use crate::ids::RequestId;
+use crate::ids::{PartitionId, RequestId};
 use crate::machine::{ControlEffect, ControlResponse, Now, Time};
 
 /// How long others have to take over.
 pub const FAREWELL_WAIT: Duration = Duration::from_secs(2);
 /// After what time it is said again.
 const AGAIN: Duration = Duration::from_millis(200);
+/// The time limit for committing delivery state, before the controller is told.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which the shards are asked whether it is committed.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A run that is about to end.
 #[derive(Debug)]
@@ -26,6 +31,8 @@ pub(super) struct Farewell {
     deadline: Time,
     /// When to say it again.
     again: Time,
+    /// Partitions whose delivery state is not committed yet; `None` once the wait for them is over.
+    draining: Option<BTreeSet<PartitionId>>,
 }
 
 impl Control {
@@ -37,8 +44,12 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         let since = now.since_start;
-        let (deadline, again) = (since + FAREWELL_WAIT, since);
-        let farewell = Farewell { asked: Some(id), deadline, again };
+        let (me, view) = (self.said.disk, &self.view);
+        let led = view.held_by(me).filter(|held| held.leader == me);
+        let subscribed = led.filter(|held| view.subscribers.contains_key(&held.topic));
+        let draining = Some(subscribed.map(|held| held.id).collect());
+        let (deadline, again) = (since + DRAIN_TIMEOUT, since);
+        let farewell = Farewell { asked: Some(id), deadline, again, draining };
         // Of two who ask the later one is told.
         let former = self.farewell.replace(farewell).and_then(|former| former.asked);
         if let Some(id) = former {
@@ -49,6 +60,9 @@ impl Control {
 
     /// Says that this run is about to end, and to who asked that nothing depends on it any more.
     pub(super) fn take_leave(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        if self.drain(now.since_start, effects) {
+            return;
+        }
         let Some(mut farewell) = self.farewell.take() else { return };
         let is_over = self.is_over();
         if is_over || farewell.deadline <= now.since_start {
@@ -60,6 +74,40 @@ impl Control {
             self.say_farewell(now, effects);
         }
         self.farewell = Some(farewell);
+    }
+
+    /// Asks the shards to commit their delivery state. Returns whether they are still waited for.
+    fn drain(&mut self, now: Time, effects: &mut Vec<ControlEffect>) -> bool {
+        let Some(farewell) = &mut self.farewell else { return false };
+        let Some(draining) = &farewell.draining else { return false };
+        if draining.is_empty() || farewell.deadline <= now || !is_registered(&self.view, &self.said)
+        {
+            farewell.draining = None;
+            (farewell.deadline, farewell.again) = (now + FAREWELL_WAIT, now);
+            return false;
+        }
+        if farewell.again <= now {
+            farewell.again = now + DRAIN_POLL_INTERVAL;
+            let partitions = draining.iter().copied().collect();
+            let ask = AskLogEnds { number: AskLogEnds::DRAIN, partitions };
+            effects.push(ControlEffect::AskShards { asker: self.said.disk, ask });
+        }
+        true
+    }
+
+    /// Handles a shard's report that the delivery state of these partitions is committed.
+    pub(super) fn on_drained(
+        &mut self,
+        ends: &LogEnds,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        if let Some(draining) = self.farewell.as_mut().and_then(|held| held.draining.as_mut()) {
+            for (partition, _) in &ends.ends {
+                draining.remove(partition);
+            }
+            self.take_leave(now, effects);
+        }
     }
 
     fn say_farewell(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
@@ -110,6 +158,7 @@ impl Control {
     /// When to look again at the latest.
     pub(super) fn leaves_by(&self) -> Option<Time> {
         let farewell = self.farewell.as_ref()?;
-        farewell.asked.map(|_| farewell.deadline)
+        let next = if farewell.draining.is_some() { farewell.again } else { farewell.deadline };
+        farewell.asked.map(|_| next)
     }
 }

@@ -197,7 +197,9 @@ impl Control {
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
-        if asker == self.said.disk {
+        if asker == self.said.disk && ends.number == AskLogEnds::DRAIN {
+            self.on_drained(&ends, now, effects);
+        } else if asker == self.said.disk {
             self.log_ends_told(asker, ends, now, effects);
         } else {
             let message = ControlMessage::LogEnds(ends);

@@ -10,6 +10,7 @@ use sprawl_core::broker::replica::message::ReplicaMessage;
 use sprawl_core::broker::replica::{Record, Submission, Terms};
 use sprawl_core::broker::routing::{Answer, CallFailed, wire};
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
+use sprawl_core::cluster::message::AskLogEnds;
 use sprawl_core::cluster::metadata::{Change, Partition, View};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
@@ -225,6 +226,19 @@ impl Nodes {
         self.told.clear();
     }
 
+    /// Loses the replication messages that are in flight.
+    pub(super) fn drop_replication(&mut self) {
+        self.told.clear();
+    }
+
+    /// Asks a node for the end of a topic's first partition, as the controller does before a move.
+    pub(super) fn ask_log_end(&mut self, disk: u128, topic: &str) {
+        let id = self.partition(topic).id;
+        let (by, ask) = (DiskId(1), AskLogEnds { number: 1, partitions: vec![id] });
+        self.shard(DiskId(disk), shard_of(id, SHARDS), ShardInput::LogEndsAsked { by, ask });
+        self.run();
+    }
+
     /// How the first partition of a topic stands, as the first node sees it.
     pub(super) fn partition(&self, topic: &str) -> Partition {
         let view = &self.members[&DiskId(1)].view;
@@ -239,6 +253,7 @@ impl Nodes {
             let partition = store.partition;
             let member = self.members.get_mut(&disk).expect("a node");
             let log = member.logs.entry(partition).or_default();
+            store.cut_after.into_iter().for_each(|last| log.truncate(last.0 as usize));
             log.extend(store.records.iter().map(|record| record.bytes().clone()));
             self.shard(disk, at, ShardInput::Stored(vec![(partition, store.number)]));
         }

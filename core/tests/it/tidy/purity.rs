@@ -17,7 +17,7 @@ const WORLD: [(&str, &str); 8] = [
 
 /// Where core may derive serde: what leaves the process, as it is stored or agreed on, and of the
 /// machines' time the wall's alone.
-const SERDE: [(&str, Option<&str>); 34] = [
+const SERDE: [(&str, Option<&str>); 35] = [
     ("core/src/wire.rs", None),
     ("core/src/ids.rs", None),
     ("core/src/machine/time.rs", Some("WallTime")),
@@ -51,6 +51,7 @@ const SERDE: [(&str, Option<&str>); 34] = [
     ("core/src/broker/replica/segment.rs", None),
     ("core/src/broker/replica/blocks.rs", None),
     ("core/src/broker/replica/cursor.rs", None),
+    ("core/src/broker/replica/leases.rs", None),
     ("core/src/broker/replica/producers.rs", None),
     ("core/src/broker/replica/runs.rs", None),
 ];

@@ -1,0 +1,46 @@
+//! Tracks changes of leases during a handover, so that the next leader finds them in the log.
+
+use super::{Deliveries, Moment, NOTE_ITEMS_MAX};
+use crate::broker::replica::{LeaseChange, Note};
+use crate::ids::{Offset, SubscriptionId};
+
+impl Deliveries {
+    /// Starts to track leases. All current ones count as changed.
+    pub(crate) fn begin_handover(&mut self) {
+        let leases = self.deadlines.iter().map(|(_, id, offset)| (id, *offset));
+        let changed = self.changed_leases.insert(Default::default());
+        leases.for_each(|(id, offset)| {
+            changed.entry(id.clone()).or_default().insert(offset);
+        });
+    }
+
+    pub(crate) fn end_handover(&mut self) {
+        self.changed_leases = None;
+    }
+
+    /// Stops leasing messages for the rest of this leader epoch.
+    pub(crate) fn pause(&mut self) {
+        self.is_paused = true;
+        self.touched.extend(self.available.iter().cloned());
+    }
+
+    pub(super) fn lease_changed(&mut self, id: &SubscriptionId, offset: Offset) {
+        if let Some(changed) = &mut self.changed_leases {
+            changed.entry(id.clone()).or_default().insert(offset);
+        }
+    }
+
+    /// The entries for the leases that changed since the last call.
+    pub(crate) fn flush_leases(&mut self, now: Moment) -> Vec<Note> {
+        let mut notes = Vec::new();
+        for (id, offsets) in self.changed_leases.as_mut().map(std::mem::take).unwrap_or_default() {
+            let Some(subscriber) = self.subscribers.get(&id) else { continue };
+            let changes = offsets.into_iter().filter_map(|at| subscriber.lease_change(at, now));
+            let changes: Vec<LeaseChange> = changes.collect();
+            for chunk in changes.chunks(NOTE_ITEMS_MAX) {
+                notes.push(Note::Leases { subscription: id.clone(), changes: chunk.to_vec() });
+            }
+        }
+        notes
+    }
+}

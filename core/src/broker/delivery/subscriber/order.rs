@@ -1,0 +1,254 @@
+//! The order in which a subscription receives the messages of a partition.
+//!
+//! A subscription scans the log once for each priority, so it needs no memory for its backlog.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::{NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, Subscriber, URGENT_RUN_MAX};
+use crate::broker::delivery::priorities::{PRIORITIES, PriorityIndex};
+use crate::broker::replica::CURSOR_RUNS_MAX;
+use crate::ids::{Offset, Priority};
+use crate::zoo::{Bug, planted};
+
+/// The part of a partition's state that decides which message is next.
+#[derive(Clone, Copy)]
+pub(in crate::broker::delivery) struct LogIndex<'a> {
+    pub(in crate::broker::delivery) end: Offset,
+    /// Messages that are not due yet.
+    pub(in crate::broker::delivery) delayed: &'a BTreeSet<Offset>,
+    pub(in crate::broker::delivery) priorities: &'a PriorityIndex,
+}
+
+/// The positions of a subscription's scans. A scan passes only messages that are acknowledged,
+/// held or delayed.
+#[derive(Debug, Default)]
+pub(super) struct Scans {
+    by_priority: [Offset; PRIORITIES],
+    /// The scan of the messages below the horizon of the priority index.
+    unindexed: Offset,
+    /// The number of urgent messages in a row that overtook others.
+    urgent_run: u32,
+    /// The number of messages in a row that overtook those of low priority.
+    normal_run: u32,
+}
+
+/// A message that may be delivered now. The smallest is the most urgent.
+type Candidate = (Reverse<Priority>, Offset);
+
+impl Subscriber {
+    /// Whether a message could be delivered if the window had room.
+    pub(super) fn has_candidate(&mut self, log: LogIndex<'_>) -> bool {
+        self.ready.len() > 0
+            || self.scan_normal(log).is_some()
+            || self.scan_best(0..PRIORITIES as u8, log).is_some()
+    }
+
+    /// Picks the next message. The most urgent goes first, but lets the others pass now and then.
+    /// Among normal ones, those in `ready` precede the scan, which keeps their order.
+    pub(super) fn choose(&mut self, log: LogIndex<'_>) -> Option<(Offset, Priority)> {
+        let scanned = self.scan_normal(log).map(|offset| (Reverse(Priority::NORMAL), offset));
+        let chosen = if self.is_fragmented(log) {
+            self.choose_oldest(scanned, log)
+        } else {
+            self.choose_by_priority(scanned, log)
+        };
+        chosen.map(|(Reverse(priority), offset)| (offset, priority))
+    }
+
+    fn choose_by_priority(
+        &mut self,
+        scanned: Option<Candidate>,
+        log: LogIndex<'_>,
+    ) -> Option<Candidate> {
+        let normal = Priority::NORMAL.number();
+        let urgent = self.scan_best(normal + 1..PRIORITIES as u8, log);
+        let urgent = urgent.into_iter().chain(self.ready.first_urgent()).min();
+        let low = self.scan_best(0..normal, log).into_iter().chain(self.ready.first_idle()).min();
+        let normal = match planted(Bug::ReadyBehindTheLog) {
+            false => self.ready.first_normal().or(scanned),
+            true => scanned.or(self.ready.first_normal()),
+        };
+        if urgent.is_some() {
+            let overtakes = normal.is_some() || low.is_some();
+            self.scans.urgent_run += u32::from(overtakes);
+            if !overtakes || self.scans.urgent_run <= URGENT_RUN_MAX {
+                return urgent;
+            }
+        }
+        self.scans.urgent_run = 0;
+        if low.is_some() {
+            self.scans.normal_run += u32::from(normal.is_some());
+            if normal.is_none() || self.scans.normal_run > NORMAL_RUN_MAX {
+                self.scans.normal_run = 0;
+                return low;
+            }
+        }
+        normal
+    }
+
+    /// Picks by offset alone, which closes the gaps between acknowledged ranges.
+    fn choose_oldest(
+        &mut self,
+        scanned: Option<Candidate>,
+        log: LogIndex<'_>,
+    ) -> Option<Candidate> {
+        let ready = self.ready.oldest();
+        let indexed = (0..PRIORITIES as u8).filter_map(|at| self.scan_best(at..at + 1, log));
+        indexed.chain(scanned).chain(ready).min_by_key(|&(_, offset)| offset)
+    }
+
+    /// Whether the cursor has too many ranges. Gaps left by delayed messages and waiting retries
+    /// do not count: they have limits of their own.
+    pub(in crate::broker::delivery) fn is_fragmented(&self, log: LogIndex<'_>) -> bool {
+        self.cursor.runs_len() >= CURSOR_RUNS_MAX + log.delayed.len() + self.parked.len()
+    }
+
+    /// Whether so many retries wait that no new message is delivered.
+    pub(super) fn has_too_many_retries(&self) -> bool {
+        self.parked.len() >= RETRIES_MAX
+    }
+
+    fn is_free(&self, offset: Offset, log: LogIndex<'_>) -> bool {
+        let is_delayed = log.delayed.contains(&offset) && !planted(Bug::DelayIgnored);
+        !is_delayed && !self.holds(offset)
+    }
+
+    /// The first free message of normal priority.
+    fn scan_normal(&mut self, log: LogIndex<'_>) -> Option<Offset> {
+        if self.has_too_many_retries() {
+            return None;
+        }
+        let horizon = log.priorities.horizon();
+        while self.scans.unindexed < horizon {
+            let offset = self.cursor.first_open(self.scans.unindexed);
+            self.scans.unindexed = offset;
+            if offset < horizon {
+                if self.is_free(offset, log) {
+                    return Some(offset);
+                }
+                self.scans.unindexed = offset.next();
+            }
+        }
+        let lane = usize::from(Priority::NORMAL.number());
+        let mut offset = self.scans.by_priority[lane].max(horizon);
+        loop {
+            offset = self.cursor.first_open(offset);
+            self.scans.by_priority[lane] = offset;
+            if offset >= log.end {
+                return None;
+            }
+            offset = match log.priorities.range_end(offset) {
+                Some(end) => end,
+                None if self.is_free(offset, log) => return Some(offset),
+                None => offset.next(),
+            };
+        }
+    }
+
+    /// The first free message of the highest of these priorities that has one in the index.
+    fn scan_best(&mut self, numbers: std::ops::Range<u8>, log: LogIndex<'_>) -> Option<Candidate> {
+        if log.priorities.is_empty() || self.has_too_many_retries() {
+            return None;
+        }
+        for priority in numbers.rev().filter_map(Priority::new) {
+            let lane = usize::from(priority.number());
+            while let Some(offset) = log.priorities.first(priority, self.scans.by_priority[lane]) {
+                let open = self.cursor.first_open(offset);
+                if open == offset && self.is_free(offset, log) {
+                    return Some((Reverse(priority), offset));
+                }
+                self.scans.by_priority[lane] = open.max(offset.next());
+            }
+        }
+        None
+    }
+
+    /// Makes a delayed message ready now that it is due. If many are ready already and its scan
+    /// has yet to reach it, it is left to the scan.
+    pub(in crate::broker::delivery) fn on_due(
+        &mut self,
+        offset: Offset,
+        priority: Priority,
+        priorities: &PriorityIndex,
+    ) {
+        let scan = match offset < priorities.horizon() {
+            true => self.scans.unindexed,
+            false => self.scans.by_priority[usize::from(priority.number())],
+        };
+        let is_left_to_scan = offset >= scan && self.ready.len() >= READY_MAX;
+        if !is_left_to_scan && !self.cursor.contains(offset) && !self.holds(offset) {
+            self.ready.insert(offset, priority, self.cursor.attempts(offset));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::broker::replica::Cursor;
+    use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
+    use crate::ids::ChangeIndex;
+    use crate::machine::{Time, WallTime};
+
+    fn subscriber(cursor: Cursor) -> Subscriber {
+        let subscription = Subscription {
+            id: "s".parse().expect("a name"),
+            created: ChangeIndex(1),
+            topics: Vec::new(),
+            matched: Default::default(),
+            from: StartFrom::Earliest,
+            delivery: Delivery::default(),
+            used: WallTime(0),
+        };
+        Subscriber::new(Arc::new(subscription), cursor, true)
+    }
+
+    #[test]
+    fn fragmented_cursor_is_served_in_log_order_unless_the_gaps_are_delayed_messages() {
+        let mut cursor = Cursor::at(ChangeIndex(1), Offset(0));
+        let last = Offset(2 * CURSOR_RUNS_MAX as u64);
+        (1..last.0).step_by(2).for_each(|done| cursor.acknowledge(Offset(done)));
+        let mut priorities = PriorityIndex::default();
+        priorities.insert(last, Priority::MAX);
+        let mut subscriber = subscriber(cursor);
+        let mut next = |delayed: &[Offset]| {
+            let delayed = &delayed.iter().copied().collect();
+            subscriber.choose(LogIndex { end: last.next(), delayed, priorities: &priorities })
+        };
+        assert_eq!(next(&[]), Some((Offset(0), Priority::NORMAL)));
+        assert_eq!(next(&[Offset(2)]), Some((last, Priority::MAX)));
+    }
+
+    proptest! {
+        /// Messages that drop out of the index after a scan skipped them are still delivered.
+        #[test]
+        fn each_message_is_delivered_once_while_the_index_shrinks(
+            numbers in prop::collection::vec(0u8..10, 1..80),
+            trims in prop::collection::vec(0u64..4, 80),
+        ) {
+            let mut priorities = PriorityIndex::default();
+            for (offset, number) in (0..).zip(&numbers) {
+                priorities.insert(Offset(offset), Priority::new(*number).expect("a priority"));
+            }
+            let mut subscriber = subscriber(Cursor::at(ChangeIndex(1), Offset(0)));
+            let (end, delayed) = (Offset(numbers.len() as u64), &BTreeSet::new());
+            let (mut delivered, mut below) = (Vec::new(), 0);
+            for trim in trims {
+                let log = LogIndex { end, delayed, priorities: &priorities };
+                for run in subscriber.take(log, 1, Time(0)) {
+                    delivered.push(run.from.0);
+                    subscriber.acknowledge(run.from);
+                }
+                below += trim;
+                priorities.trim(Offset(below));
+            }
+            delivered.sort_unstable();
+            prop_assert_eq!(delivered, (0..end.0).collect::<Vec<_>>());
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The state that a subscriber takes over from earlier leaders, and leaves for the next.
+
+use std::time::Duration;
+
+use super::{Lease, Next, Parked, Subscriber, WINDOW_MESSAGES_MAX};
+use crate::broker::delivery::Moment;
+use crate::broker::delivery::priorities::PriorityIndex;
+use crate::broker::replica::{Attempt, LeaseChange, LeaseState};
+use crate::ids::Offset;
+use crate::machine::WallTime;
+
+impl Subscriber {
+    /// Restores the committed leases and retries, and returns the next step of each retry.
+    pub(in crate::broker::delivery) fn resume(
+        &mut self,
+        priorities: &PriorityIndex,
+        now: Moment,
+    ) -> Vec<(Offset, Next)> {
+        let mut steps = Vec::new();
+        for LeaseChange { offset, attempt, state } in self.cursor.take_leases() {
+            match state {
+                LeaseState::Held(until) if self.leases.len() < WINDOW_MESSAGES_MAX => {
+                    let left = Duration::from_millis(until.0.saturating_sub(now.cluster.0));
+                    let (deadline, priority) = (now.time + left, priorities.priority_of(offset));
+                    let lease = Lease { deadline, attempt, priority, bytes: 0, is_sent: true };
+                    self.leases.insert(offset, lease);
+                }
+                LeaseState::Rejected if self.buries => {
+                    self.burying.insert(offset, true);
+                    steps.push((offset, Next::Bury));
+                }
+                LeaseState::Held(_) | LeaseState::Rejected | LeaseState::Released => {}
+            }
+        }
+        let tried: Vec<Attempt> = self.cursor.tried().filter(|at| !self.holds(at.offset)).collect();
+        for Attempt { offset, number, due } in tried {
+            if self.is_dead(number) {
+                self.burying.insert(offset, false);
+                steps.push((offset, Next::Bury));
+            } else if due > now.cluster {
+                let (priority, rejected) = (priorities.priority_of(offset), false);
+                let parked = Parked { attempt: number, priority, due, committed: true, rejected };
+                self.parked.insert(offset, parked);
+                steps.push((offset, Next::Wait(due)));
+            }
+        }
+        steps
+    }
+
+    /// The current lease of a message, in its stored form; `None` if it is acknowledged.
+    pub(in crate::broker::delivery) fn lease_change(
+        &self,
+        offset: Offset,
+        now: Moment,
+    ) -> Option<LeaseChange> {
+        if self.cursor.contains(offset) {
+            return None;
+        }
+        let (attempt, state) = match self.leases.get(&offset).filter(|lease| lease.is_sent) {
+            Some(lease) => {
+                let left = lease.deadline.since(now.time).as_millis() as u64;
+                (lease.attempt, LeaseState::Held(WallTime(now.cluster.0.saturating_add(left))))
+            }
+            None => (self.cursor.attempts(offset), LeaseState::Released),
+        };
+        Some(LeaseChange { offset, attempt, state })
+    }
+
+    /// Notes that an earlier leader may have delivered any message below `end`.
+    pub(in crate::broker::delivery) fn inherit(&mut self, end: Offset) {
+        self.inherited_end = end;
+    }
+
+    /// Whether an earlier leader may have delivered the message.
+    pub(in crate::broker::delivery) fn is_inherited(&self, offset: Offset) -> bool {
+        offset < self.inherited_end
+    }
+
+    /// Whether the message is known to have been delivered to this subscription.
+    pub(in crate::broker::delivery) fn was_delivered(&self, offset: Offset) -> bool {
+        self.leases.get(&offset).is_some_and(|lease| lease.is_sent)
+            || self.parked.contains_key(&offset)
+            || self.burying.contains_key(&offset)
+            || self.cursor.attempts(offset) > 1
+    }
+}

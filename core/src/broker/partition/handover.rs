@@ -1,0 +1,120 @@
+//! A leader's preparation for a planned move or shutdown (rule S9).
+//!
+//! During a handover the leader writes acknowledgements and leases to the log at once, and
+//! confirms a settlement only when it is committed.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::Partition;
+use crate::broker::desk::Desk;
+use crate::ids::{EntryIndex, RequestId};
+use crate::level::SETTINGS_LEVEL;
+use crate::machine::Time;
+
+/// A handover ends after this long if the controller leaves the leadership where it is.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A handover in progress.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    /// The end of the handover; `None` when the node shuts down.
+    until: Option<Time>,
+    /// The last entry that may hold delivery state.
+    written: EntryIndex,
+    /// Settlements that wait for the commit of an entry, each with its deadline.
+    held: VecDeque<(EntryIndex, Time, RequestId)>,
+}
+
+impl Handover {
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        let until = self.until?;
+        Some(self.held.front().map_or(until, |&(_, deadline, _)| deadline.min(until)))
+    }
+}
+
+impl Partition {
+    /// Whether this replica leads and has subscriptions.
+    pub(in crate::broker) fn has_delivery_state(&self) -> bool {
+        self.replica.leading() && !self.replica.state.cursors.is_empty()
+    }
+
+    /// Starts a handover, or prolongs the current one.
+    pub(in crate::broker) fn begin_handover(&mut self, is_shutdown: bool, desk: &mut Desk<'_>) {
+        let until = desk.now.since_start + HANDOVER_TIMEOUT;
+        let handover = self.handover.get_or_insert_with(|| {
+            self.deliveries.begin_handover();
+            let written = self.replica.last();
+            Handover { until: Some(until), written, held: VecDeque::new() }
+        });
+        handover.until = handover.until.filter(|_| !is_shutdown).map(|_| until);
+        if is_shutdown {
+            self.deliveries.pause();
+        }
+        self.write_delivery_state(desk);
+    }
+
+    /// Whether all delivery state that was written for the next leader is committed.
+    pub(in crate::broker) fn is_drained(&self) -> bool {
+        self.handover.as_ref().is_none_or(|handover| handover.written <= self.replica.commit())
+    }
+
+    /// Writes the acknowledgements and leases that are only in memory, during a handover.
+    pub(super) fn write_delivery_state(&mut self, desk: &mut Desk<'_>) {
+        if self.handover.is_none() || !desk.may_write() {
+            return;
+        }
+        let mut notes = self.deliveries.flush_now();
+        let leases = self.deliveries.flush_leases(desk.moment());
+        if desk.bench.view.level >= SETTINGS_LEVEL {
+            notes.extend(leases);
+        }
+        if !notes.is_empty() {
+            self.write_notes(notes, desk);
+            let last = self.replica.last();
+            self.handover.iter_mut().for_each(|handover| handover.written = last);
+        }
+    }
+
+    /// Defers the response to a settle request until its effects are committed. Returns `false`
+    /// if the response need not wait.
+    pub(in crate::broker) fn hold_settlement(
+        &mut self,
+        request: RequestId,
+        desk: &mut Desk<'_>,
+    ) -> bool {
+        self.write_delivery_state(desk);
+        let last = self.replica.last();
+        let is_pending = last > self.replica.commit();
+        let Some(handover) = self.handover.as_mut().filter(|_| is_pending) else { return false };
+        handover.written = last;
+        handover.held.push_back((last, desk.now.since_start + HANDOVER_TIMEOUT, request));
+        true
+    }
+
+    /// Confirms the settlements that are committed. After the timeout no move has happened, so
+    /// they are confirmed without a commit, as at any other time (rule S3).
+    pub(super) fn advance_handover(&mut self, desk: &mut Desk<'_>) {
+        let Some(handover) = &mut self.handover else { return };
+        let (now, commit) = (desk.now.since_start, self.replica.commit());
+        let is_over = handover.until.is_some_and(|until| until <= now);
+        let times_out = handover.until.is_some();
+        while let Some((.., request)) = handover.held.pop_front_if(|(index, deadline, _)| {
+            *index <= commit || is_over || times_out && *deadline <= now
+        }) {
+            desk.bench.settlements.push_back((request, true));
+        }
+        if is_over {
+            self.handover = None;
+            self.deliveries.end_handover();
+        }
+    }
+
+    /// Ends the handover because this replica no longer leads. The outcome of the settlements
+    /// that still wait is unknown.
+    pub(super) fn abandon_handover(&mut self, desk: &mut Desk<'_>) {
+        for (.., request) in self.handover.take().unwrap_or_default().held {
+            desk.bench.settlements.push_back((request, false));
+        }
+    }
+}
