@@ -47,6 +47,7 @@ mod forms;
 mod frames;
 mod health;
 mod index;
+mod keepalive;
 mod membership;
 mod metrics;
 mod mint;

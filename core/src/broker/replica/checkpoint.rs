@@ -153,7 +153,7 @@ impl State {
             archive: self.archive.clone(),
         };
         let from = stored.from();
-        let mut parts = self.parts.clone();
+        let mut parts = super::leases::pack(&self.cursors, &self.parts);
         if !self.carried.is_empty() {
             let messages: Vec<&CarriedMessage> = self.carried.messages().collect();
             parts.insert(CARRIED_PART, wire::encode_state(&messages).into());
@@ -180,7 +180,8 @@ impl State {
             MARK_WHOLE => false,
             mark => return Err(BadCheckpoint::Contradiction(format!("the mark {mark:?}"))),
         };
-        let (stored, mut parts) = decode(&sealed[..sealed.len() - mark.len()])?;
+        let (mut stored, mut parts) = decode(&sealed[..sealed.len() - mark.len()])?;
+        super::leases::unpack(&mut stored.cursors, &mut parts)?;
         stored.check().map_err(BadCheckpoint::Contradiction)?;
         let mut carried = Carried::default();
         if let Some(part) = parts.remove(&CARRIED_PART) {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::{CarriedMessage, Segment};
+use super::{CarriedMessage, LeaseChange, Segment};
 use crate::ids::{
     BadNumber, Boot, ChangeIndex, DiskId, EntryIndex, Epoch, MessageId, Offset, PartitionId,
 };
@@ -179,6 +179,13 @@ pub enum Note {
         /// Delayed messages that are removed: carried ones whose time is over, and superseded ones.
         dropped: Vec<Offset>,
     },
+    /// Changes of leases, for the next leader.
+    Leases {
+        /// The subscription.
+        subscription: SubscriptionId,
+        /// The changes, by offset.
+        changes: Vec<LeaseChange>,
+    },
 }
 
 impl Note {
@@ -199,7 +206,7 @@ impl Versioned for Note {
             | Self::Released { .. }
             | Self::Compacted { .. }
             | Self::Forgotten { .. } => BASE_LEVEL,
-            Self::TrimCarrying { .. } => SETTINGS_LEVEL,
+            Self::TrimCarrying { .. } | Self::Leases { .. } => SETTINGS_LEVEL,
         }
     }
 }

@@ -52,6 +52,7 @@ const SERDE: [(&str, Option<&str>); 35] = [
     ("core/src/broker/replica/blocks.rs", None),
     ("core/src/broker/replica/carried.rs", Some("CarriedMessage")),
     ("core/src/broker/replica/cursor.rs", None),
+    ("core/src/broker/replica/leases.rs", None),
     ("core/src/broker/replica/producers.rs", None),
     ("core/src/broker/replica/runs.rs", None),
 ];
