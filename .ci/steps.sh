@@ -3,8 +3,16 @@
 
 TEST_LOG=${TEST_LOG:-target/test.log}
 mkdir -p "$(dirname "$TEST_LOG")"
-# Snapshots are compared, never written.
-export INSTA_UPDATE=no
+# Snapshots are compared, not written.
+export INSTA_UPDATE=${INSTA_UPDATE:-no}
+
+# A node reports a warning on a disk that is 80 % full, and rejects publishes from 90 %. Where the
+# temporary directory is that full, the tests keep their data in memory instead.
+is_nearly_full() { df -P "$1" | awk 'NR == 2 { exit !($4 < $2 / 4) }'; }
+if is_nearly_full "${TMPDIR:-/tmp}" && [ -w /dev/shm ] &&
+  [ "$(df -Pk /dev/shm | awk 'NR == 2 { print $4 }')" -gt 4000000 ]; then
+  export TMPDIR=/dev/shm
+fi
 
 # step TITLE COMMAND...
 step() {

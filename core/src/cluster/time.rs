@@ -22,7 +22,7 @@ const READING_AGE_MAX: Duration = Duration::from_secs(10);
 const VOTERS_TRUSTED_MIN: usize = 3;
 
 /// The margin by which a stored time must be ahead of the clocks before it is taken for the result
-/// of a wrong clock, and no longer holds cluster time up (rule T5).
+/// of a wrong clock, and no longer holds cluster time up (rule T6).
 pub const STORED_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// The start of 2025. A wall clock that shows an earlier time has not been set.
 const WALL_MIN: WallTime = WallTime(1_735_689_600_000);

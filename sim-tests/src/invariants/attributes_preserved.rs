@@ -8,7 +8,7 @@ use sprawl_core::broker::replica::{Envelope, Header, Submission};
 use super::Findings;
 
 /// Delays and TTLs count from the entry's time, unless that is more than this ahead of the leader's
-/// cluster time (rule T5).
+/// cluster time (rule T6).
 const LOG_AHEAD_MS_MAX: u64 = 60_000;
 
 /// Checks a message that was read or delivered against its publish request. `skew_ms` bounds the

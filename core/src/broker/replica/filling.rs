@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn what_fills_its_log_owes_no_state() {
-        let trim = || Note::Trim { below: Offset(0) };
+        let trim = || Note::Trim { below: Offset(1) };
         let mut first = Recovery::begin(PARTITION, None);
         assert!((1..4).all(|at| first.feed(EntryIndex(at), note(at, trim()).bytes().clone())));
         let mut given = first.finish();

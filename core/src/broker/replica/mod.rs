@@ -337,7 +337,7 @@ impl Replica {
             self.next.1 = self.state.end;
         }
         let offset = self.log_end();
-        // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T5).
+        // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T6).
         let is_ahead = crate::cluster::time::is_far_ahead(self.next.2, now);
         let timing =
             Timing::of(terms, topic_ttl, if is_ahead { now } else { self.next.2.max(now) });

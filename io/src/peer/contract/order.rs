@@ -63,12 +63,13 @@ pub(super) async fn a_queue_is_bounded<B: Bench>(bench: &mut B) {
 }
 
 pub(super) async fn a_large_body_holds_up_no_small_one<B: Bench>(bench: &mut B) {
+    // Built before connecting: it would block the runtime for longer than a peer may be silent.
+    let length = Lane::Data.body_bytes_max();
+    let large: Bytes = (0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>().into();
     let (one, mut other) = pair(bench).await;
     echo(other.inbound.lane(Lane::Control));
     let mut bulk = other.inbound.lane(Lane::Data);
     assert_eq!(patiently(&one, other.address, Lane::Control).await, text("hello"));
-    let length = Lane::Data.body_bytes_max();
-    let large: Bytes = (0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>().into();
     one.peers.tell(other.address, Lane::Data, large.clone());
     let heartbeats = async {
         // Each is answered while the large one is on its way, or after it.

@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     topic: TopicArgument,
     /// The position to start at
-    #[arg(long, value_enum, default_value_t = Start::Latest)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Start::Latest)]
     from: Start,
     /// Stop after this many messages
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
