@@ -109,8 +109,10 @@ pub(super) async fn fetch(
         // A node that stops does not wait for what may not come: it says what there is.
         () = stopping.given() => face.ask(request(Duration::ZERO), Duration::ZERO).await,
     };
-    let found = answer::fetched(response)?;
+    let mut found = answer::fetched(response)?;
     check_position(&topic, &from, partition_id, &found)?;
+    // An offset that is assigned but not committed is valid, but a failover may assign it again.
+    found.next = found.next.min(found.end);
     page(&topic, &found)
 }
 
