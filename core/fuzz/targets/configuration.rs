@@ -13,6 +13,13 @@ use tempfile::TempDir;
 #[expect(dead_code, unreachable_pub, unused_imports, reason = "only reading is fuzzed")]
 mod config;
 
+/// Replaces the server's module, which reads cgroup files and is not in the simulated build.
+mod host {
+    pub(crate) fn default_cache_bytes() -> usize {
+        sprawl_core::broker::ShardOptions::default().cache_bytes
+    }
+}
+
 static FOLDER: LazyLock<TempDir> = LazyLock::new(|| {
     let memory = PathBuf::from("/dev/shm");
     let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };

@@ -45,7 +45,7 @@ impl State {
                 self.blocks.cut_after(last, to);
             }
             None => {
-                self.trim(self.end);
+                self.trim_all_but_carried();
                 self.blocks = Blocks::default();
             }
         }
@@ -63,6 +63,16 @@ impl State {
         self.ranked.split_off(&end);
         // What the log remembers of ids is not in the object store by itself.
         (self.window, self.is_hollow) = (Window::after(self.time), false);
+    }
+
+    /// Removes the whole log. Carried messages are part of the state, so they survive.
+    fn trim_all_but_carried(&mut self) {
+        if self.carried.is_empty() {
+            return self.trim(self.end);
+        }
+        let delayed = self.delayed.iter().map(|&(_, offset)| offset);
+        let in_log: Vec<_> = delayed.filter(|offset| *offset >= self.start).collect();
+        self.trim_carrying(self.end, &[], &in_log);
     }
 }
 
@@ -141,5 +151,32 @@ impl Replication {
         let (begins, stored) = (state.begins(), state.checkpoint(self.id));
         self.replace(state, begins, stored.bytes, scene);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::replica::{CarriedMessage, Draft, Envelope, Header, Timing};
+    use crate::ids::{ClusterId, EntryIndex, Epoch, Offset, PartitionId};
+    use crate::machine::WallTime;
+
+    #[test]
+    fn restore_without_segments_keeps_carried_messages() {
+        let (due, carried) = (WallTime(9), Offset(1));
+        let timing = Timing { due, ..Timing::default() };
+        let (epoch, index, time) = (Epoch(1), EntryIndex(2), WallTime(1));
+        let header = Header { epoch, index, offset: carried, time, is_message: true, timing };
+        let id = "id".parse().expect("an id");
+        let envelope =
+            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
+        let mut state = State { start: Offset(3), end: Offset(6), ..State::default() };
+        state.carried.insert(CarriedMessage::new(&header, Draft { envelope, payload: "x".into() }));
+        state.delayed = [(due, carried), (due, Offset(4))].into();
+
+        state.inherit(Home { cluster: ClusterId(1), partition: PartitionId(1) }, |_, _| None);
+        assert_eq!(state.start, Offset(6));
+        assert!(state.carried.contains(carried));
+        assert_eq!(state.delayed, [(due, carried)].into());
     }
 }

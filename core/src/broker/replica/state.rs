@@ -282,7 +282,12 @@ impl State {
         self.ranked = self.ranked.split_off(&below);
     }
 
-    fn trim_carrying(&mut self, below: Offset, carried: &[CarriedMessage], dropped: &[Offset]) {
+    pub(super) fn trim_carrying(
+        &mut self,
+        below: Offset,
+        carried: &[CarriedMessage],
+        dropped: &[Offset],
+    ) {
         let (start, below) = (self.start, below.min(self.end));
         // A purge that was appended after the leader read a message has removed it for good.
         let carried = carried.iter().filter(|message| (start..below).contains(&message.offset()));

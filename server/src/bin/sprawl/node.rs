@@ -380,7 +380,11 @@ async fn archive(archive: &config::Archive) -> anyhow::Result<Archive> {
             Arc::new(folder.with_context(|| format!("the folder {}", path.display()))?)
         }
         Place::S3(options) => {
-            Arc::new(S3::open_with(options.clone(), &CaBundle::from_env()?).await)
+            // Without TLS to the bucket or to a credential service, the bundle is not needed.
+            let is_plain = options.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+            let uses_tls = !is_plain || options.keys.is_none();
+            let bundle = if uses_tls { CaBundle::from_env()? } else { CaBundle::default() };
+            Arc::new(S3::open_with(options.clone(), &bundle).await)
         }
     };
     Ok(Archive { objects, options: archive.options })

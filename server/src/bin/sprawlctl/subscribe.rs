@@ -65,7 +65,7 @@ async fn follow(node: &Patient, arguments: &Arguments, format: Format) -> anyhow
     // An existing subscription keeps its filter only if the request repeats it.
     if arguments.id.is_some()
         && let path = format!("/subscriptions/{id}")
-        && let Ok(existing) = node.ask(Method::GET, &path, None, Duration::ZERO).await
+        && let Some(existing) = node.find(&path).await?
     {
         wanted["filter"] = existing["filter"].clone();
     }
