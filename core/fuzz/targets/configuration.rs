@@ -10,7 +10,7 @@ use sprawl_server::{VERSION, duration, origins, size, text};
 use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]
-#[expect(dead_code, unreachable_pub, unused_imports, reason = "only reading is fuzzed")]
+#[expect(dead_code, unreachable_pub, reason = "only reading is fuzzed")]
 mod config;
 
 /// Replaces the server's module, which reads cgroup files and is not in the simulated build.
