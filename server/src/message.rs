@@ -168,6 +168,14 @@ impl<'de> Deserialize<'de> for TextOrInteger {
             fn visit_i64<E: serde::de::Error>(self, number: i64) -> Result<String, E> {
                 Ok(number.to_string())
             }
+            fn visit_f64<E: serde::de::Error>(self, number: f64) -> Result<String, E> {
+                if number.fract() != 0.0 {
+                    return Err(E::invalid_type(serde::de::Unexpected::Float(number), &self));
+                }
+                // JSON Schema counts 1.0 as an integer, but its text could be "1" or "1.0".
+                let why = "the text of this number is ambiguous; put it in double quotes";
+                Err(E::custom(format!("{}{why}", crate::problem::IMPOSSIBLE_VALUE)))
+            }
         }
         deserializer.deserialize_any(AsText).map(Self)
     }

@@ -9,6 +9,10 @@ use serde::Serialize;
 use sprawl_core::machine::Refused;
 use utoipa::ToSchema;
 
+/// Starts the message of a decoding error for a value that fits the schema but cannot be used.
+/// Such a request gets 422 instead of 400.
+pub(crate) const IMPOSSIBLE_VALUE: &str = "impossible value: ";
+
 /// The media type of problem documents.
 pub const MEDIA_TYPE: &str = "application/problem+json";
 /// After how many seconds to try again what was refused for load, or before a leader serves.

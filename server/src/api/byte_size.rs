@@ -11,6 +11,7 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::forms;
 use super::whole::Whole;
+use crate::problem::IMPOSSIBLE_VALUE;
 
 /// A size in bytes.
 struct ByteSize(u64);
@@ -43,7 +44,7 @@ impl Visitor<'_> for SizeVisitor {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<u64, E> {
-        crate::size::parse(text).map_err(E::custom)
+        crate::size::parse(text).map_err(|why| E::custom(format!("{IMPOSSIBLE_VALUE}{why}")))
     }
 }
 

@@ -457,7 +457,7 @@ mod tests {
         let patch = read(r#"{"retention_bytes":2e6,"max_message_bytes":null}"#);
         let sizes = patch.map(|patch| (patch.retention_bytes, patch.message_bytes_max));
         assert_eq!(sizes, Ok((Some(Some(2_000_000)), Some(None))));
-        assert_eq!(read(r#"{"retention_bytes":"much"}"#), Err(Kind::Malformed));
+        assert_eq!(read(r#"{"retention_bytes":"much"}"#), Err(Kind::Impossible));
         assert_eq!(read(r#"{"retention_bytes":-1}"#), Err(Kind::Malformed));
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::error::Category;
 
-use crate::problem::{Kind, Problem};
+use crate::problem::{IMPOSSIBLE_VALUE, Kind, Problem};
 use crate::text;
 
 /// Explains an error from decoding `body[start..]`.
@@ -10,6 +10,9 @@ pub(super) fn explain(body: &[u8], start: usize, error: &serde_json::Error) -> P
     let place = format!(" at line {} column {}", error.line(), error.column());
     let message = error.to_string();
     let message = message.strip_suffix(&place).unwrap_or(&message);
+    if let Some(reason) = message.strip_prefix(IMPOSSIBLE_VALUE) {
+        return Problem::new(Kind::Impossible, reason.to_owned());
+    }
     let detail = match (text::utf8(body), error.classify()) {
         (Err(cause), _) => format!("it is not JSON: {cause}"),
         (Ok(text), _) if text.trim_ascii().is_empty() => {
