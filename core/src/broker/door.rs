@@ -340,10 +340,9 @@ impl Shard {
                 break;
             }
             self.routes.pull_deadlines.pop_first();
-            // An empty pull that is asking ends when the answer comes: what it brings is leased.
-            if self.routes.pulls.get(&id).is_some_and(|pull| pull.asking) {
-                self.on_fill_timeout(id, now, effects);
-            } else if let Some(pull) = self.routes.pulls.remove(&id) {
+            // A pull that is asking ends when the answer comes: what it brings is leased.
+            let is_asking = self.routes.pulls.get(&id).is_some_and(|pull| pull.asking);
+            if !is_asking && let Some(pull) = self.routes.pulls.remove(&id) {
                 let nothing = pull.nothing();
                 self.bench.desk(now, effects).answer(pull.reply, nothing);
             }

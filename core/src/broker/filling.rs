@@ -1,19 +1,18 @@
 //! Fills a pull from several partitions (rule R7).
 //!
-//! Collected messages are already leased, so the search for more has a short deadline. A source
-//! that misses it is overdue: its late messages are released, and no pull of the subscription asks
-//! it until then, because that pull would receive newer messages first.
+//! Collected messages are already leased, so the search for more has a short deadline, after which
+//! no further source is asked. A source that was asked is always awaited: it may have leased
+//! messages, and the client's next pull, through any node, would overtake them.
 
 use std::time::Duration;
 
 use super::delivery::{DELIVERY_BYTES_MAX, Delivered};
-use super::desk::ReplyTo;
 use super::routing::Place;
 use super::shard::Shard;
 use crate::ids::RequestId;
-use crate::machine::{Now, Response, ShardEffect, Verdict};
+use crate::machine::{Now, Response, ShardEffect};
 
-/// The longest search for more messages. It also ends after a tenth of the lease.
+/// The longest time in which further sources are asked; at most a tenth of the lease.
 const FILL_WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl Shard {
@@ -59,64 +58,14 @@ impl Shard {
         self.end_pull(id, Response::Pulled(messages), now, effects);
     }
 
-    /// Answers a pull whose source has missed the deadline. It stays until the source answers.
-    pub(super) fn on_fill_timeout(
-        &mut self,
-        id: RequestId,
-        now: Now,
-        effects: &mut Vec<ShardEffect>,
-    ) {
+    /// Keeps a pull that has messages from asking nodes that are down, or past its deadline.
+    pub(super) fn limit_fill(&mut self, id: RequestId, now: Now) {
         let Some(pull) = self.routes.pulls.get_mut(&id) else { return };
-        let Some(source) = pull.source.filter(|_| !pull.collected.is_empty()) else { return };
-        pull.is_abandoned = true;
-        self.routes.overdue.entry((pull.subscription.clone(), source)).or_default();
-        let response = Response::Pulled(std::mem::take(&mut pull.collected));
-        self.bench.desk(now, effects).answer(pull.reply, response);
-    }
-
-    /// Releases the messages of an overdue source, and resumes the pulls that waited for it.
-    pub(super) fn on_late_response(
-        &mut self,
-        id: RequestId,
-        response: Response,
-        now: Now,
-        effects: &mut Vec<ShardEffect>,
-    ) {
-        let Some(pull) = self.routes.pulls.remove(&id) else { return };
-        if let Response::Pulled(messages) = response
-            && !messages.is_empty()
-        {
-            let tokens = messages.into_iter().map(|message| message.token).collect();
-            let subscription = &pull.subscription;
-            self.settle(ReplyTo::Nobody, subscription, tokens, Verdict::Release, now, effects);
+        if pull.collected.is_empty() {
+            return;
         }
-        let key = pull.source.map(|source| (pull.subscription, source));
-        for waiting in key.and_then(|key| self.routes.overdue.remove(&key)).unwrap_or_default() {
-            self.ask(waiting, now, effects);
-        }
-    }
-
-    /// Keeps a pull away from overdue sources. A pull that has messages skips them, and also nodes
-    /// that are down. An empty one asks them last; returns true if it has to wait for one now.
-    pub(super) fn waits_for_overdue(&mut self, id: RequestId) -> bool {
-        let Some(pull) = self.routes.pulls.get_mut(&id) else { return false };
-        let overdue = &mut self.routes.overdue;
-        let is_overdue = |place: &Place| {
-            !overdue.is_empty() && overdue.contains_key(&(pull.subscription.clone(), *place))
-        };
-        if !pull.collected.is_empty() {
-            let is_down =
-                |place: &Place| matches!(place, Place::Node(node) if !self.view.is_up(*node));
-            pull.to_ask.retain(|place| !is_overdue(place) && !is_down(place));
-            return false;
-        }
-        if let Some(at) = pull.to_ask.iter().position(|place| !is_overdue(place)) {
-            pull.to_ask.rotate_left(at);
-            return false;
-        }
-        let Some(&place) = pull.to_ask.front() else { return false };
-        overdue.entry((pull.subscription.clone(), place)).or_default().push(id);
-        pull.asking = true;
-        true
+        let is_late = pull.deadline <= now.since_start;
+        let is_down = |place: &Place| matches!(place, Place::Node(node) if !self.view.is_up(*node));
+        pull.to_ask.retain(|place| !is_late && !is_down(place));
     }
 }

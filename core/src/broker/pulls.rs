@@ -182,9 +182,7 @@ impl Shard {
     /// Asks the next place, or begins to wait.
     pub(super) fn ask(&mut self, id: RequestId, now: Now, effects: &mut Vec<ShardEffect>) {
         let me = self.me;
-        if self.waits_for_overdue(id) {
-            return;
-        }
+        self.limit_fill(id, now);
         let Some(pull) = self.routes.pulls.get_mut(&id) else {
             return;
         };
@@ -341,9 +339,6 @@ impl Shard {
         effects: &mut Vec<ShardEffect>,
     ) {
         let Some(pull) = self.routes.pulls.get(&id) else { return };
-        if pull.is_abandoned {
-            return self.on_late_response(id, response, now, effects);
-        }
         let has_some = !pull.collected.is_empty();
         match response {
             Response::Pulled(messages) if messages.is_empty() => {

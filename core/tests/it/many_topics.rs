@@ -63,8 +63,7 @@ fn a_pull_stops_filling_at_the_byte_limit() {
 }
 
 #[test]
-fn a_slow_shard_does_not_hold_back_leased_messages_and_loses_none() {
-    let mut timeouts = 0;
+fn a_pull_awaits_a_slow_shard_so_that_the_next_cannot_overtake_its_messages() {
     // Successive pulls begin at different shards.
     for earlier in 0..2 {
         let mut node = ten_topics(1);
@@ -74,7 +73,7 @@ fn a_slow_shard_does_not_hold_back_leased_messages_and_loses_none() {
         });
         let id = pull(&mut node, 1_000, Duration::ZERO);
         node.pass(Duration::from_millis(500));
-        timeouts += usize::from(node.answers.contains_key(&id));
+        assert!(!node.answers.contains_key(&id), "the other shard holds leased messages");
         node.holds = None;
         node.perform_held();
         got.extend(pulled(&mut node, id));
@@ -82,7 +81,6 @@ fn a_slow_shard_does_not_hold_back_leased_messages_and_loses_none() {
         assert_eq!(got.len(), 10);
         assert!(got.iter().all(|message| message.token.attempt == 1));
     }
-    assert!(timeouts > 0, "a pull that began at its own shard is answered at its deadline");
 }
 
 #[test]

@@ -161,8 +161,6 @@ pub(crate) struct Pull {
     /// The messages leased for it so far, and their size.
     pub(crate) collected: Vec<Delivered>,
     pub(crate) collected_bytes: usize,
-    /// Whether it was answered before `source` had responded.
-    pub(crate) is_abandoned: bool,
 }
 
 impl Pull {
@@ -187,7 +185,6 @@ impl Pull {
             source: None,
             collected: Vec::new(),
             collected_bytes: 0,
-            is_abandoned: false,
         }
     }
 
@@ -266,8 +263,6 @@ pub(crate) struct Routes {
     pub(crate) pulls: BTreeMap<RequestId, Pull>,
     /// When to end a pull.
     pub(crate) pull_deadlines: BTreeMap<(Time, RequestId), ()>,
-    /// Places that still owe a response to an abandoned pull, and the pulls that wait for them.
-    pub(crate) overdue: BTreeMap<(SubscriptionId, Place), Vec<RequestId>>,
     /// What the answer of a forwarded request is for.
     pub(crate) forwards: BTreeMap<RequestId, Forwarded>,
     /// Verdicts that several shards take, by their own name.
@@ -299,7 +294,6 @@ impl Routes {
     pub(crate) fn check(&self) -> Result<(), String> {
         self.sequencer.check()?;
         let bounds = [
-            ("overdue places", self.overdue.len(), self.pulls.len()),
             ("messages waiting for topics", self.wanting.len(), WANTED_MAX),
             ("pulls", self.pulls.len(), PULLS_MAX),
             ("forwards", self.forwards.len(), FORWARDS_MAX),
