@@ -48,7 +48,12 @@ fn cluster_recovers_after_all_nodes_move() {
     start_on_new_ports(&mut nodes, hosts, 1);
     publish(nodes.node(1), "after");
     nodes.settled("all nodes at their new addresses", |shown| all_healthy(shown, 3));
-    let stored = crate::http::read_all(&nodes.node(2).address, "t");
+    // Leadership may still be moving, which a client sees as 503 and retries.
+    let page = eventually("a partition with a leader", || {
+        let reply = get(&nodes.node(2).address, "/topics/t/messages?offset=0");
+        (reply.status != 503).then(|| reply.json())
+    });
+    let stored = page["messages"].as_array().unwrap_or_else(|| panic!("no messages: {page}"));
     assert_eq!(
         stored.iter().map(|message| &message["id"]).collect::<Vec<_>>(),
         ["before", "after"]
