@@ -142,6 +142,57 @@ pub(crate) struct Grave {
     pub(crate) burial: Burial,
 }
 
+/// The dead letters that a shard is publishing.
+#[derive(Debug, Default)]
+pub(crate) struct DeadLetters {
+    /// Dead letters that partitions have created and the shard has not routed yet.
+    queued: VecDeque<(Grave, Submission)>,
+    in_flight: BTreeMap<RequestId, Grave>,
+    /// Partitions that wait until fewer dead letters are pending.
+    deferred: BTreeSet<PartitionId>,
+}
+
+impl DeadLetters {
+    /// Returns the number of dead letters that are not routed yet.
+    pub(crate) fn queued(&self) -> usize {
+        self.queued.len()
+    }
+
+    /// Returns the number of dead letters that are queued or in flight.
+    pub(crate) fn pending(&self) -> usize {
+        self.queued.len() + self.in_flight.len()
+    }
+
+    pub(crate) fn push(&mut self, source: Grave, message: Submission) {
+        self.queued.push_back((source, message));
+    }
+
+    /// Marks the oldest queued dead letter as in flight, and returns it with its request id.
+    pub(crate) fn start_next(
+        &mut self,
+        allocate_id: impl FnOnce() -> RequestId,
+    ) -> Option<(RequestId, Submission)> {
+        let (source, message) = self.queued.pop_front()?;
+        let id = allocate_id();
+        self.in_flight.insert(id, source);
+        Some((id, message))
+    }
+
+    /// Removes a dead letter whose publish has ended, and returns its source.
+    pub(crate) fn finish(&mut self, id: RequestId) -> Option<Grave> {
+        self.in_flight.remove(&id)
+    }
+
+    /// Records that a partition has dead letters beyond the shard's limit.
+    pub(crate) fn defer(&mut self, partition: PartitionId) {
+        self.deferred.insert(partition);
+    }
+
+    pub(crate) fn pop_deferred(&mut self) -> Option<PartitionId> {
+        self.deferred.pop_first()
+    }
+}
+
 /// The budgets of a shard, in bytes, and who may be evicted next.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
@@ -187,20 +238,8 @@ pub(crate) struct Bench {
     pub(crate) images: Images,
     /// The newest view.
     pub(crate) view: Arc<View>,
-    /// Dead letters to store, and those that are being stored.
-    pub(crate) outbox: VecDeque<(Grave, Submission)>,
-    pub(crate) graves: BTreeMap<RequestId, Grave>,
-    /// Partitions whose dead letters wait until fewer are being stored.
-    pub(crate) burials_put_off: BTreeSet<PartitionId>,
+    pub(crate) dead_letters: DeadLetters,
     pub(crate) clock: ClusterClock,
-}
-
-impl super::Shard {
-    /// Returns this shard's estimate of cluster time.
-    #[must_use]
-    pub fn cluster_time(&self, now: Now) -> WallTime {
-        self.bench.clock.at(now)
-    }
 }
 
 impl Bench {
@@ -220,11 +259,6 @@ impl Bench {
         let turn = now.max(*next);
         *next = turn + pause;
         turn
-    }
-
-    /// How many dead letters are being stored.
-    pub(crate) fn burials_under_way(&self) -> usize {
-        self.outbox.len() + self.graves.len()
     }
 
     pub(crate) fn desk<'a>(&'a mut self, now: Now, effects: &'a mut Vec<ShardEffect>) -> Desk<'a> {

@@ -1,18 +1,9 @@
 //! The life of a message: the data plane.
 
 pub mod admission;
-mod auto_create;
-mod batches;
 pub mod delivery;
 mod desk;
-mod door;
-mod evicting;
-mod filling;
-mod handover;
-mod keepalive;
-mod ordering;
 mod partition;
-mod pulls;
 pub mod replica;
 pub mod routing;
 pub mod shard;

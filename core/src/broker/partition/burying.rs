@@ -37,9 +37,9 @@ impl Partition {
         while desk.may_write()
             && let Some(burial) = self.deliveries.next_burial()
         {
-            if desk.bench.burials_under_way() >= BURIALS_MAX {
+            if desk.bench.dead_letters.pending() >= BURIALS_MAX {
                 self.deliveries.put_off(burial);
-                desk.bench.burials_put_off.insert(self.view.id);
+                desk.bench.dead_letters.defer(self.view.id);
                 return;
             }
             match self.replica.read(burial.offset, 1, 0) {
@@ -65,9 +65,8 @@ impl Partition {
         }
         let grave = Grave { partition: self.view.id, burial };
         let terms = Terms { priority: header.timing.priority, ..Terms::default() };
-        desk.bench
-            .outbox
-            .push_back((grave, Submission { source: Source::NODE, topic, draft, terms }));
+        let message = Submission { source: Source::NODE, topic, draft, terms };
+        desk.bench.dead_letters.push(grave, message);
     }
 
     /// The message as a dead letter. Its id follows from where it comes from, so that it is

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::asked::AskedBy;
 use super::breaker::Breakers;
 use super::calls::Hops;
 use super::dice::Dice;
@@ -71,8 +70,8 @@ impl Trip {
     }
 
     /// One that another node began.
-    pub(crate) fn of(asked: &AskedBy) -> Self {
-        Self { hops: asked.hops, is_peers: true, ..Self::new(asked.deadline) }
+    pub(crate) fn of(hops: Hops, deadline: Time) -> Self {
+        Self { hops, is_peers: true, ..Self::new(deadline) }
     }
 }
 
@@ -113,13 +112,9 @@ pub(crate) struct Errands {
     pauses: BTreeSet<(Time, RequestId)>,
     bytes: usize,
     dice: Dice,
-    /// What other nodes have asked and is not answered.
-    pub(crate) asked: BTreeMap<RequestId, AskedBy>,
     /// Which nodes are asked to say when there is something of which subscription, and by which
     /// call.
     pub(crate) awaits: BTreeMap<(SubscriptionId, DiskId), RequestId>,
-    /// A request that was handed on more often than was counted.
-    pub(crate) uncounted: Option<Hops>,
 }
 
 impl Errands {
@@ -131,9 +126,7 @@ impl Errands {
             pauses: BTreeSet::new(),
             bytes: 0,
             dice: Dice::new(seed),
-            asked: BTreeMap::new(),
             awaits: BTreeMap::new(),
-            uncounted: None,
         }
     }
 
@@ -215,7 +208,6 @@ impl Errands {
             ("requests to other nodes", self.under_way.len(), ERRANDS_MAX),
             ("pauses", self.pauses.len(), self.under_way.len()),
             ("subscriptions awaited", self.awaits.len(), self.under_way.len()),
-            ("requests of other nodes", self.asked.len(), super::asked::ASKED_MAX),
         ];
         if let Some((what, len, max)) = bounds.iter().find(|(_, len, max)| len > max) {
             return Err(format!("{len} {what}, the bound is {max}"));

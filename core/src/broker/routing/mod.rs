@@ -3,34 +3,25 @@
 //! A message without key goes to the partition of its id, so that a repeat finds the first one.
 //! Every request ends as answered, refused or unknown: whatever waits here has a deadline.
 
-pub(super) mod asked;
-mod awaits;
+pub(super) mod attempts;
 pub(super) mod breaker;
 mod calls;
 mod dice;
 pub(super) mod errands;
 pub(super) mod sequencer;
 pub(super) mod topic_wait;
-mod tries;
 pub mod wire;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 pub use calls::{Answer, Ask, CallFailed, HOPS_MAX, Hops, ROUTES_TOLD_MAX, Told};
 pub use errands::{PAUSE_MAX, PAUSE_MIN, READ_WAIT, ROUTE_WAIT};
 pub use sequencer::is_ordered;
 
-use self::errands::Trip;
-use self::sequencer::Sequencer;
-use self::topic_wait::TopicWaiters;
-use super::delivery::{AckToken, Delivered};
-use super::desk::ReplyTo;
 use super::replica::{Envelope, Submission};
 use crate::cluster::metadata::View;
-use crate::ids::{ChangeIndex, DiskId, IdHash, PartitionId, RequestId, ShardId};
-use crate::ids::{SubscriptionId, TopicName};
-use crate::machine::{Refused, Request, Response, Time};
+use crate::ids::{ChangeIndex, IdHash, PartitionId, TopicName};
+use crate::machine::Request;
 
 /// How long a message waits for its topic to be made; up to twice as long behind many new topics.
 pub const TOPIC_WAIT: Duration = Duration::from_secs(5);
@@ -123,188 +114,6 @@ pub fn slot(envelope: &Envelope) -> u64 {
         (Some(key), _) => IdHash::of(key.as_bytes()).slot(),
         (None, Some(sequence)) => IdHash::of(sequence.producer.as_str().as_bytes()).slot(),
         (None, None) => envelope.id.hash().slot(),
-    }
-}
-
-/// Where a subscription has partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
-    /// In a shard of this node.
-    Shard(ShardId),
-    /// At another node.
-    Node(DiskId),
-}
-
-/// A pull that asks the places of its subscription, one after the other, and then waits for one
-/// of them to call.
-#[derive(Debug)]
-pub(crate) struct Pull {
-    pub(crate) reply: ReplyTo,
-    pub(crate) subscription: SubscriptionId,
-    pub(crate) count_max: usize,
-    /// When to answer with nothing.
-    pub(crate) deadline: Time,
-    /// Places still to be asked in this round; empty while it waits for a call.
-    pub(crate) to_ask: VecDeque<Place>,
-    /// Whether a place is being asked right now.
-    pub(crate) asking: bool,
-    /// Whether it is another node's, and so about this node's partitions alone.
-    pub(crate) own: bool,
-    /// Whether it says that there is something, and takes nothing.
-    pub(crate) tells: bool,
-    /// Whether a place has said that it has nothing.
-    pub(crate) heard_nothing: bool,
-    /// Whether a place could not say.
-    pub(crate) heard_unready: bool,
-    /// The place that was asked last.
-    pub(crate) source: Option<Place>,
-    /// The messages leased for it so far, and their size.
-    pub(crate) collected: Vec<Delivered>,
-    pub(crate) collected_bytes: usize,
-}
-
-impl Pull {
-    /// One that has asked nobody.
-    pub(crate) fn new(
-        reply: ReplyTo,
-        subscription: SubscriptionId,
-        count_max: usize,
-        deadline: Time,
-    ) -> Self {
-        Self {
-            reply,
-            subscription,
-            count_max,
-            deadline,
-            to_ask: VecDeque::new(),
-            asking: false,
-            own: matches!(reply, ReplyTo::Peer(_)),
-            tells: false,
-            heard_nothing: false,
-            heard_unready: false,
-            source: None,
-            collected: Vec::new(),
-            collected_bytes: 0,
-        }
-    }
-
-    /// What it is answered when nothing came.
-    pub(crate) fn nothing(&self) -> Response {
-        if self.tells {
-            Response::Available(false)
-        } else if self.heard_unready && !self.heard_nothing {
-            Response::Refused(Refused::NotReady)
-        } else {
-            Response::Pulled(Vec::new())
-        }
-    }
-}
-
-/// What the answer to a forwarded request is for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Forwarded {
-    /// It is the answer.
-    Request(ReplyTo),
-    /// It is a part of these verdicts' answer.
-    Verdicts(RequestId),
-    /// It is the answer of some messages of this batch.
-    Part(RequestId),
-}
-
-/// A batch of messages, of which other partitions and shards have taken parts.
-#[derive(Debug)]
-pub(crate) struct Batch {
-    pub(crate) reply: ReplyTo,
-    /// What became of each message, as far as it is known.
-    pub(crate) outcomes: Vec<Option<Response>>,
-    pub(crate) missing: usize,
-    /// Which messages other shards took, by this shard's name for the part.
-    pub(crate) parts: BTreeMap<RequestId, Vec<u32>>,
-    /// How far its messages have come that other nodes are to take.
-    pub(crate) trip: Trip,
-    /// Messages with a try of unknown outcome: none of them is refused any more.
-    pub(crate) doubtful: BTreeSet<u32>,
-}
-
-impl Batch {
-    /// What became of the message at this place.
-    pub(crate) fn fill(&mut self, at: u32, response: Response) {
-        let is_refused = matches!(response, Response::Refused(_));
-        if let Some(place @ None) = self.outcomes.get_mut(at as usize) {
-            let in_doubt = is_refused && self.doubtful.contains(&at);
-            *place = Some(if in_doubt { Response::Unknown } else { response });
-            self.missing -= 1;
-        }
-    }
-}
-
-/// One request with verdicts, of which other shards and nodes have taken parts.
-#[derive(Debug)]
-pub(crate) struct Verdicts {
-    pub(crate) reply: ReplyTo,
-    /// How many of them have yet to answer.
-    pub(crate) missing: usize,
-    pub(crate) count: u32,
-    pub(crate) expired: Vec<AckToken>,
-    /// Whether a part of it ended otherwise, so that nobody knows about its tokens.
-    pub(crate) unknown: bool,
-    /// Why a part of it was refused; the answer, when no other part was taken.
-    pub(crate) refused: Option<Refused>,
-}
-
-/// What is on its way in one shard.
-#[derive(Debug, Default)]
-pub(crate) struct Routes {
-    /// Messages that wait for their topic, in the order of their deadlines.
-    pub(crate) wanting: TopicWaiters,
-    /// Publishes that have to keep their order.
-    pub(crate) sequencer: Sequencer,
-    /// Pulls that this shard is the door of, by their own name.
-    pub(crate) pulls: BTreeMap<RequestId, Pull>,
-    /// When to end a pull.
-    pub(crate) pull_deadlines: BTreeMap<(Time, RequestId), ()>,
-    /// What the answer of a forwarded request is for.
-    pub(crate) forwards: BTreeMap<RequestId, Forwarded>,
-    /// Verdicts that several shards take, by their own name.
-    pub(crate) verdicts: BTreeMap<RequestId, Verdicts>,
-    /// Batches that are not answered, by their own name.
-    pub(crate) batches: BTreeMap<RequestId, Batch>,
-    next: RequestId,
-}
-
-impl Routes {
-    /// A name for something that another shard will answer.
-    pub(crate) fn name(&mut self) -> RequestId {
-        self.next = self.next.next();
-        self.next
-    }
-
-    /// Whether so much is forwarded that nothing more is.
-    pub(crate) fn is_forwarding_enough(&self) -> bool {
-        self.forwards.len() >= FORWARDS_MAX
-    }
-
-    /// When to give something up.
-    pub(crate) fn wakeup(&self) -> Option<Time> {
-        let wanting = self.wanting.wakeup();
-        let pull = self.pull_deadlines.first_key_value().map(|(&(at, _), ())| at);
-        [wanting, pull].into_iter().flatten().min()
-    }
-
-    pub(crate) fn check(&self) -> Result<(), String> {
-        self.sequencer.check()?;
-        let bounds = [
-            ("messages waiting for topics", self.wanting.len(), WANTED_MAX),
-            ("pulls", self.pulls.len(), PULLS_MAX),
-            ("forwards", self.forwards.len(), FORWARDS_MAX),
-            ("verdicts under way", self.verdicts.len(), VERDICTS_MAX),
-            ("batches", self.batches.len(), BATCHES_MAX),
-            ("pull deadlines", self.pull_deadlines.len(), self.pulls.len()),
-        ];
-        match bounds.iter().find(|(_, len, max)| len > max) {
-            Some((what, len, max)) => Err(format!("{len} {what}, the bound is {max}")),
-            None => Ok(()),
-        }
     }
 }
 

@@ -1,0 +1,37 @@
+//! Publishes the dead letters that partitions have queued, and reports the results back.
+
+use super::{InputContext, Shard};
+use crate::broker::desk::ReplyTo;
+use crate::broker::partition::BURIALS_MAX;
+use crate::ids::RequestId;
+use crate::machine::Response;
+
+impl Shard {
+    pub(super) fn publish_dead_letters(&mut self, ctx: &mut InputContext<'_>) {
+        while let Some((id, message)) =
+            self.resources.dead_letters.start_next(|| self.request_ids.allocate())
+        {
+            self.publish(ReplyTo::Grave(id), message, ctx);
+        }
+    }
+
+    /// Passes the result to the source partition, and resumes partitions that hit the limit.
+    pub(super) fn on_dead_letter_done(
+        &mut self,
+        id: RequestId,
+        response: &Response,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let is_stored = matches!(response, Response::Published { .. });
+        if let Some(source) = self.resources.dead_letters.finish(id) {
+            self.with_partition(source.partition, ctx, |partition, ctx| {
+                partition.buried(&source, is_stored, ctx);
+            });
+        }
+        while self.resources.dead_letters.pending() < BURIALS_MAX
+            && let Some(deferred) = self.resources.dead_letters.pop_deferred()
+        {
+            self.with_partition(deferred, ctx, |partition, ctx| partition.start_burials(ctx));
+        }
+    }
+}

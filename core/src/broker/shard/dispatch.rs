@@ -1,0 +1,161 @@
+//! Dispatches requests to their handlers, and responses to their receivers.
+
+use super::peer_request::Location;
+use super::sibling::SiblingPurpose;
+use super::{Completion, InputContext, Shard};
+use crate::broker::desk::ReplyTo;
+use crate::broker::routing::target;
+use crate::ids::{ChangeIndex, PartitionId, TopicName};
+use crate::machine::{Message, Refused, Request, Response, ShardEffect};
+
+impl Shard {
+    /// Serves a request in this shard, or forwards it to the shard or node that can.
+    pub(super) fn serve(&mut self, reply: ReplyTo, request: Request, ctx: &mut InputContext<'_>) {
+        let has_view = self.view.version != ChangeIndex(0);
+        let needs_view =
+            !matches!(request, Request::Publish(_) | Request::PublishBatch(..) | Request::Describe);
+        if needs_view && !has_view {
+            // Without a view, the shard cannot tell which topics and subscriptions exist.
+            return self.reject(reply, Refused::NotReady, ctx);
+        }
+        match request {
+            Request::Publish(message) if matches!(reply, ReplyTo::Client(_)) => {
+                self.publish_in_order(reply, message, ctx);
+            }
+            Request::Publish(message) => self.publish(reply, message, ctx),
+            Request::PublishBatch(items, routed) => self.publish_batch(reply, items, &routed, ctx),
+            Request::Fetch { .. } | Request::Trim { .. } => {
+                self.serve_partition(reply, request, ctx);
+            }
+            Request::Pull { subscription, count_max, wait } => {
+                if self.view.subscriptions.contains_key(&subscription) {
+                    self.pull(reply, subscription, count_max, wait, ctx);
+                } else {
+                    self.reject(reply, Refused::NoSubscription(subscription), ctx);
+                }
+            }
+            Request::Settle { subscription, tokens, verdict } => {
+                self.settle(reply, &subscription, tokens, verdict, ctx);
+            }
+            Request::Await { subscription, lasts } => {
+                self.serve_remote_watch(reply, subscription, lasts, ctx);
+            }
+            Request::Describe => {
+                let status = Box::new(self.status());
+                self.respond(reply, Response::Described(status), ctx);
+            }
+        }
+    }
+
+    /// Queues a response for [`Self::deliver_responses`].
+    pub(super) fn respond(
+        &mut self,
+        reply: ReplyTo,
+        response: Response,
+        ctx: &mut InputContext<'_>,
+    ) {
+        self.resources.desk(ctx.now, ctx.effects).answer(reply, response);
+    }
+
+    /// Queues a rejection for [`Self::deliver_responses`].
+    pub(super) fn reject(&mut self, reply: ReplyTo, error: Refused, ctx: &mut InputContext<'_>) {
+        self.resources.desk(ctx.now, ctx.effects).refuse(reply, error);
+    }
+
+    /// Queues the final response of a request, if it has completed.
+    pub(super) fn complete(&mut self, completion: Option<Completion>, ctx: &mut InputContext<'_>) {
+        if let Some((reply, response)) = completion {
+            self.respond(reply, response, ctx);
+        }
+    }
+
+    /// Delivers the queued responses. A response to one of this shard's own requests may queue
+    /// more of them.
+    pub(super) fn deliver_responses(&mut self, ctx: &mut InputContext<'_>) {
+        while let Some((reply, response)) = self.resources.answers.pop_front() {
+            match reply {
+                ReplyTo::Client(id) => {
+                    self.resources.counters.refused +=
+                        u64::from(matches!(response, Response::Refused(_)));
+                    ctx.effects.push(ShardEffect::Reply { id, response });
+                }
+                ReplyTo::Own(id) => self.on_poll_response(id, response, ctx),
+                ReplyTo::Item(batch, position) => {
+                    let completion = self.batches.on_item_response(batch, position, response);
+                    self.complete(completion, ctx);
+                }
+                ReplyTo::Group(id) => self.on_group_done(id, &response, ctx),
+                ReplyTo::Nobody => {}
+                ReplyTo::Grave(id) => self.on_dead_letter_done(id, &response, ctx),
+                ReplyTo::Peer(id) => {
+                    if let Some(answer) = self.inbound_requests.finish(id, response) {
+                        ctx.effects.push(ShardEffect::Answer { id, answer });
+                    }
+                }
+                ReplyTo::Errand(id) => self.on_attempt_done(id, Ok(response), false, ctx),
+                ReplyTo::Shard(to, id) => {
+                    let message = Message::Answer { id, response };
+                    ctx.effects.push(ShardEffect::Send { to, message });
+                }
+            }
+        }
+    }
+
+    /// Routes a request that names one partition by topic and number.
+    fn serve_partition(&mut self, reply: ReplyTo, request: Request, ctx: &mut InputContext<'_>) {
+        let Some(id) = target(&self.view, &request) else {
+            if let Request::Fetch { topic, partition, .. }
+            | Request::Trim { topic, partition, .. } = request
+            {
+                let error = match self.peer_request_of(reply) {
+                    None => self.missing_partition_error(topic, partition),
+                    // The peer has a newer view, or will soon learn that the partition is deleted.
+                    Some(_) => Refused::NotReady,
+                };
+                self.reject(reply, error, ctx);
+            }
+            return;
+        };
+        match self.locate(id, reply) {
+            Some(Location::Local) => self.serve_local_partition(id, reply, request, ctx),
+            Some(Location::Sibling(shard)) => {
+                self.forward_to_sibling(shard, SiblingPurpose::Whole(reply), request, ctx);
+            }
+            Some(Location::Remote(leader)) => self.forward_to_leader(reply, request, leader, ctx),
+            Some(Location::Unknown) | None => self.reject(reply, Refused::NotReady, ctx),
+        }
+    }
+
+    /// Serves a fetch or trim in this shard. Rejects it if no view has opened the partition yet.
+    fn serve_local_partition(
+        &mut self,
+        id: PartitionId,
+        reply: ReplyTo,
+        request: Request,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let served = self.with_partition(id, ctx, |partition, ctx| match request {
+            Request::Fetch { from, count_max, wait, .. } => {
+                partition.fetch(reply, from, count_max, wait, ctx);
+            }
+            Request::Trim { below, .. } => partition.trim(reply, below, ctx),
+            Request::Publish(_)
+            | Request::PublishBatch(..)
+            | Request::Pull { .. }
+            | Request::Settle { .. }
+            | Request::Await { .. }
+            | Request::Describe => panic!("only fetch and trim requests name a partition"),
+        });
+        if served.is_none() {
+            self.reject(reply, Refused::NotReady, ctx);
+        }
+    }
+
+    fn missing_partition_error(&self, topic: TopicName, number: u32) -> Refused {
+        if self.view.topics.contains_key(&topic) {
+            Refused::NoPartition(topic, number)
+        } else {
+            Refused::NoTopic(topic)
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Cache eviction: drops the shard's oldest entries when the cache is full or they are too old.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::partitions::Partitions;
+use crate::broker::desk::{Bench, Ledger};
+use crate::broker::replica::Evicted;
+use crate::ids::PartitionId;
+use crate::machine::Now;
+
+/// The maximum number of unevictable entries, such as uncommitted ones, that one pass skips.
+const SKIPPED_MAX: usize = 64;
+/// The number of skips after which a full cache evicts pinned entries too.
+const PINNED_SKIPPED_MAX: usize = 8;
+/// The number of stale items that the eviction queue may gain, beyond twice its live items,
+/// before it is compacted.
+const STALE_SLACK: usize = 1_024;
+
+impl Partitions {
+    /// Evicts entries until the cache is within its size and age limits. `queued_bytes`, the size
+    /// of the admission queue, counts against the cache: queued publishes displace cached entries.
+    pub(super) fn evict(&mut self, resources: &mut Bench, queued_bytes: usize, now: Now) {
+        let budget = &mut resources.ledger;
+        if budget.evictions.len() > budget.evictions_max {
+            self.compact_eviction_queue(budget);
+        }
+        let time = resources.clock.at(now).0;
+        let age_max = resources.options.cache_age;
+        let cutoff = age_max.map(|age| time.saturating_sub(age.as_millis() as u64));
+        let capacity = resources.options.cache_bytes.saturating_sub(queued_bytes);
+        // The oldest entry may be pinned, or wait for an unresponsive replica. Newer entries are
+        // then evicted instead.
+        let mut skipped = 0;
+        while (budget.cached > capacity || cutoff.is_some())
+            && skipped < SKIPPED_MAX
+            && let Some(&id) = budget.evictions.front()
+        {
+            let partition = self.get_mut(id);
+            let oldest = partition.as_ref().and_then(|partition| partition.has_cached_since());
+            let is_fresh = cutoff.zip(oldest).is_some_and(|(cutoff, oldest)| oldest.0 >= cutoff);
+            if budget.cached <= capacity && is_fresh {
+                break;
+            }
+            budget.evictions.pop_front();
+            let keep_pinned = budget.cached <= capacity || skipped < PINNED_SKIPPED_MAX;
+            match partition.map_or(Evicted::Nothing, |partition| partition.evict(keep_pinned)) {
+                Evicted::Entry(bytes) => {
+                    budget.cached -= bytes;
+                    self.mark_touched(id);
+                }
+                Evicted::Nothing => {}
+                Evicted::Stays => {
+                    budget.evictions.push_back(id);
+                    skipped += 1;
+                }
+            }
+        }
+    }
+
+    /// Removes the queue items of entries that are no longer cached, mostly of deleted topics.
+    fn compact_eviction_queue(&self, budget: &mut Ledger) {
+        let mut cached: BTreeMap<PartitionId, usize> =
+            self.iter().map(|(id, partition)| (id, partition.cached_entries())).collect();
+        let mut live = VecDeque::new();
+        // A partition caches its newest entries, so keep its newest items.
+        for id in budget.evictions.drain(..).rev() {
+            if let Some(remaining) = cached.get_mut(&id).filter(|remaining| **remaining > 0) {
+                *remaining -= 1;
+                live.push_front(id);
+            }
+        }
+        budget.evictions_max = 2 * live.len() + STALE_SLACK;
+        budget.evictions = live;
+    }
+}

@@ -1,0 +1,67 @@
+//! Planned leader handovers: starts them, and completes the settle requests that they defer.
+
+use std::collections::BTreeSet;
+
+use super::{InputContext, Shard};
+use crate::broker::partition::Partition;
+use crate::cluster::message::{AskLogEnds, LogEnds};
+use crate::ids::{DiskId, PartitionId, RequestId};
+use crate::machine::{Report, Response, ShardEffect};
+
+impl Shard {
+    /// Reports the ends of logs. The controller queries a live leader before it moves leadership,
+    /// so the request also starts a handover. The response to this node's own drain request lists
+    /// only partitions whose delivery state is committed.
+    pub(super) fn on_log_ends_request(
+        &mut self,
+        requester: DiskId,
+        request: &AskLogEnds,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let is_shutdown = requester == self.node.0 && request.number == AskLogEnds::DRAIN;
+        let mut ends = Vec::new();
+        for &id in &request.partitions {
+            if self.partitions.get(id).is_some_and(Partition::has_delivery_state) {
+                self.with_partition(id, ctx, |partition, ctx| {
+                    partition.begin_handover(is_shutdown, ctx);
+                });
+            }
+            if let Some(partition) = self.partitions.get(id)
+                && (!is_shutdown || partition.is_drained())
+            {
+                ends.push((id, partition.log_end()));
+            }
+        }
+        if !ends.is_empty() {
+            let ends = LogEnds { number: request.number, ends };
+            ctx.effects.push(ShardEffect::Report(Report::LogEnds { asker: requester, ends }));
+        }
+    }
+
+    /// Makes a settle request wait for those of its partitions that are in a handover.
+    pub(super) fn hold_settlement(
+        &mut self,
+        request: RequestId,
+        partitions: &BTreeSet<PartitionId>,
+        ctx: &mut InputContext<'_>,
+    ) {
+        for &id in partitions {
+            let is_held = self
+                .with_partition(id, ctx, |partition, ctx| partition.hold_settlement(request, ctx));
+            if is_held == Some(true) {
+                self.settle_requests.add_part(request);
+            }
+        }
+    }
+
+    /// Completes the settle requests that partitions have stopped holding.
+    pub(super) fn release_settlements(&mut self, ctx: &mut InputContext<'_>) {
+        while let Some((request, is_confirmed)) = self.resources.settlements.pop_front() {
+            // The tokens were counted when they were settled.
+            let confirmed = Response::Settled { count: 0, expired: Vec::new() };
+            let response = if is_confirmed { confirmed } else { Response::Unknown };
+            let completion = self.settle_requests.on_part_response(request, response);
+            self.complete(completion, ctx);
+        }
+    }
+}

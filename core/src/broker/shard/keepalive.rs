@@ -1,0 +1,52 @@
+//! Keeps subscriptions from expiring while they have a live lease or a waiting pull.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{InputContext, Shard};
+use crate::ids::{PartitionId, SubscriptionId};
+use crate::machine::Time;
+
+/// The interval between reports of subscriptions in use; far below the shortest `expires`.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The timer for reports of subscriptions in use.
+#[derive(Debug, Default)]
+pub(super) struct Keepalive {
+    /// Partitions that had leases at some time since the last report.
+    leasing: BTreeSet<PartitionId>,
+    due: Option<Time>,
+}
+
+impl Keepalive {
+    /// Records that a partition has leases.
+    pub(super) fn track(&mut self, partition: PartitionId) {
+        self.leasing.insert(partition);
+    }
+
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.due
+    }
+}
+
+impl Shard {
+    /// Reports the subscriptions in use when the timer is due, and arms it while there are any.
+    pub(super) fn keep_alive(&mut self, ctx: &mut InputContext<'_>) {
+        let now = ctx.now.since_start;
+        if self.keepalive.due.take_if(|due| *due <= now).is_some() {
+            let mut used: BTreeSet<SubscriptionId> =
+                self.pulls.client_pulls().map(|(_, subscription)| subscription.clone()).collect();
+            self.keepalive.leasing.retain(|&id| {
+                let partition = self.partitions.get(id).filter(|partition| partition.has_leases());
+                if let Some(partition) = partition {
+                    used.extend(partition.lease_holders().cloned());
+                }
+                partition.is_some()
+            });
+            used.iter().for_each(|id| self.report_use(id, ctx));
+        }
+        if !self.keepalive.leasing.is_empty() || !self.pulls.is_empty() {
+            self.keepalive.due.get_or_insert(now + KEEPALIVE_INTERVAL);
+        }
+    }
+}

@@ -1,0 +1,349 @@
+//! The shard state machine: one shard's partitions, and the requests that enter the node there.
+//!
+//! [`Shard`] owns one state type per concern. These types never call back into the shard: they
+//! return completions, which the shard dispatches. Responses are queued, and delivered at the end
+//! of each input.
+
+mod auto_create;
+mod batch;
+mod dead_letter;
+mod dispatch;
+mod eviction;
+mod forward;
+mod handover;
+mod keepalive;
+mod ordering;
+mod partitions;
+mod peer_request;
+mod publish;
+mod pull;
+mod pull_state;
+mod remote_watch;
+mod settlement;
+mod sibling;
+mod storage;
+mod view;
+mod watchers;
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use self::batch::Batches;
+use self::keepalive::Keepalive;
+use self::partitions::Partitions;
+use self::peer_request::InboundRequests;
+use self::pull_state::Pulls;
+use self::settlement::SettleRequests;
+use self::sibling::SiblingRequests;
+use self::watchers::Watchers;
+use super::admission::Admission;
+use super::desk::{Bench, Desk, ReplyTo, ShardOptions};
+use super::partition::Partition;
+use super::replica::Replica;
+use super::replica::message::ReplicaMessage;
+use super::routing::WANTED_MAX;
+use super::routing::errands::Errands;
+use super::routing::sequencer::Sequencer;
+use super::routing::topic_wait::TopicWaiters;
+use crate::cluster::metadata::View;
+use crate::ids::{Boot, DiskId, Epoch, PartitionId, RequestId, ShardId};
+use crate::machine::{
+    Broken, Digest, Machine, Now, Response, ShardEffect, ShardInput, ShardStatus, Time, WallTime,
+};
+use crate::zoo::{Bug, planted};
+
+/// The initial state and configuration of a shard.
+#[derive(Debug)]
+pub struct ShardSeed {
+    /// The shard's index within its node.
+    pub me: ShardId,
+    /// The number of shards in the node.
+    pub shards: u16,
+    /// The node and its current boot.
+    pub node: (DiskId, Boot),
+    /// The shard's limits and thresholds.
+    pub options: ShardOptions,
+    /// Both clocks at node start. Cluster time advances from here by the monotonic clock.
+    pub origin: Now,
+    /// The shard's replicas recovered from disk, each with the highest epoch it has accepted.
+    pub replicas: Vec<(Replica, Epoch)>,
+    /// The RNG seed for the backoff jitter of forwarded requests.
+    pub seed: u64,
+}
+
+/// A state machine that shares nothing with the node's other shards except the metadata view.
+#[derive(Debug)]
+pub struct Shard {
+    id: ShardId,
+    shard_count: u16,
+    node: (DiskId, Boot),
+    view: Arc<View>,
+    partitions: Partitions,
+    resources: Bench,
+    admission: Admission,
+    request_ids: RequestIds,
+    topic_waiters: TopicWaiters,
+    sequencer: Sequencer,
+    batches: Batches,
+    settle_requests: SettleRequests,
+    pulls: Pulls,
+    watchers: Watchers,
+    keepalive: Keepalive,
+    sibling_requests: SiblingRequests,
+    forwarder: Errands,
+    inbound_requests: InboundRequests,
+    /// Set when a disk sync fails. The shard then ignores all inputs.
+    failed: bool,
+}
+
+/// The time of the current input, and the sink for its effects.
+struct InputContext<'a> {
+    now: Now,
+    effects: &'a mut Vec<ShardEffect>,
+}
+
+/// The final response to a request, and its receiver.
+type Completion = (ReplyTo, Response);
+
+/// The allocator of ids for the requests that this shard tracks.
+#[derive(Debug, Default)]
+struct RequestIds {
+    last: RequestId,
+}
+
+impl RequestIds {
+    fn allocate(&mut self) -> RequestId {
+        self.last = self.last.next();
+        self.last
+    }
+}
+
+impl Shard {
+    /// Creates a shard from its state on disk. It leads no partition until a view assigns one.
+    #[must_use]
+    pub fn recover(init: ShardSeed) -> Self {
+        let ShardSeed { me, shards, node, options, origin, replicas, seed } = init;
+        Self {
+            id: me,
+            shard_count: shards,
+            node,
+            view: Arc::default(),
+            partitions: Partitions::new(replicas),
+            resources: Bench::new(options, origin),
+            admission: Admission::new(&options, format!("{}-{}-{}", node.0, node.1, me.0)),
+            request_ids: RequestIds::default(),
+            topic_waiters: TopicWaiters::default(),
+            sequencer: Sequencer::default(),
+            batches: Batches::default(),
+            settle_requests: SettleRequests::default(),
+            pulls: Pulls::default(),
+            watchers: Watchers::default(),
+            keepalive: Keepalive::default(),
+            sibling_requests: SiblingRequests::default(),
+            forwarder: Errands::new(seed),
+            inbound_requests: InboundRequests::default(),
+            failed: false,
+        }
+    }
+
+    /// Returns the shard's index within its node.
+    #[must_use]
+    pub fn id(&self) -> ShardId {
+        self.id
+    }
+
+    /// Returns this shard's estimate of cluster time.
+    #[must_use]
+    pub fn cluster_time(&self, now: Now) -> WallTime {
+        self.resources.clock.at(now)
+    }
+
+    /// Returns the bytes of publishes that are in the admission queue or not yet durable.
+    #[must_use]
+    pub fn waiting_bytes(&self) -> usize {
+        self.admission.waiting_bytes() + self.resources.ledger.in_flight
+    }
+
+    /// Returns the replicas that the last input touched, for invariant checkers.
+    pub fn touched(&self) -> impl Iterator<Item = &Replica> {
+        self.partitions.touched().map(|partition| &partition.replica)
+    }
+
+    /// Returns the shard's partition states, counters and memory usage.
+    #[must_use]
+    pub fn status(&self) -> ShardStatus {
+        ShardStatus {
+            view: self.view.version,
+            disk: self.resources.disk,
+            partitions: self.partitions.iter().map(|(_, partition)| partition.status()).collect(),
+            counters: self.resources.counters.clone(),
+            lookups: self.forwarder.dht.lookups(),
+            admission: self.admission.status(),
+            in_flight_bytes: self.resources.ledger.in_flight as u64,
+            cached_bytes: self.resources.ledger.cached as u64,
+        }
+    }
+
+    /// Runs `work` on a partition, then updates its timer, keepalive and watchers. Returns `None`
+    /// if this shard does not host the partition.
+    fn with_partition<R>(
+        &mut self,
+        id: PartitionId,
+        ctx: &mut InputContext<'_>,
+        work: impl FnOnce(&mut Partition, &mut Desk<'_>) -> R,
+    ) -> Option<R> {
+        let mut context = self.resources.desk(ctx.now, ctx.effects);
+        let (result, partition) = self.partitions.update(id, &mut context, work)?;
+        if partition.has_leases() {
+            self.keepalive.track(id);
+        }
+        for (subscription, is_available) in partition.refresh() {
+            self.watchers.set_available(subscription, id, is_available);
+        }
+        Some(result)
+    }
+
+    fn on_input(&mut self, input: ShardInput, ctx: &mut InputContext<'_>) {
+        match input {
+            ShardInput::Viewed(view) => self.on_view(view, ctx),
+            ShardInput::Requested { id, request } => self.serve(ReplyTo::Client(id), request, ctx),
+            ShardInput::Asked { id, from: _, ask } => self.on_peer_request(id, ask, ctx),
+            ShardInput::Called { call, result } => self.on_call_done(call, result, ctx),
+            ShardInput::Received { from, message } => self.on_sibling_message(from, message, ctx),
+            ShardInput::Replicated { from, messages } => {
+                self.on_replica_messages(from, messages, ctx);
+            }
+            ShardInput::LogEndsAsked { by, ask } => self.on_log_ends_request(by, &ask, ctx),
+            ShardInput::Stored(writes) => {
+                for (id, number) in writes {
+                    self.with_partition(id, ctx, |partition, ctx| partition.stored(number, ctx));
+                }
+            }
+            ShardInput::ReadDone { read, result } => self.on_read_done(read, result, ctx),
+            ShardInput::Sought { read, result } => self.on_seek_done(read, result, ctx),
+            ShardInput::Archived { partition, number, result } => {
+                self.with_partition(partition, ctx, |partition, ctx| {
+                    partition.archived(number, result, ctx);
+                });
+            }
+            ShardInput::Timed(clock) => self.resources.clock = clock,
+            ShardInput::DiskSpace(space) => self.on_disk_space(space, ctx),
+            ShardInput::DiskFailed => self.failed = true,
+            ShardInput::Woke => self.on_timer(ctx),
+        }
+    }
+
+    /// Delivers replication messages from another node to this shard's replicas.
+    fn on_replica_messages(
+        &mut self,
+        from: (DiskId, Boot),
+        messages: Vec<(PartitionId, ReplicaMessage)>,
+        ctx: &mut InputContext<'_>,
+    ) {
+        for (id, message) in messages {
+            if self.partitions.contains(id) {
+                self.with_partition(id, ctx, |partition, ctx| {
+                    partition.received(from, message, ctx);
+                });
+            } else {
+                self.partitions.buffer_early_message(id, from, message);
+            }
+        }
+    }
+
+    fn on_timer(&mut self, ctx: &mut InputContext<'_>) {
+        for id in self.partitions.take_due(ctx.now.since_start) {
+            self.with_partition(id, ctx, |partition, ctx| {
+                partition.timer = None;
+                partition.wake(ctx);
+            });
+        }
+        self.retry_due(ctx);
+        self.expire_topic_waiters(ctx);
+        self.expire_pulls(ctx);
+        self.shed_expired(ctx);
+    }
+
+    /// Runs the work that an input has queued or unblocked, until none is left.
+    fn finish_input(&mut self, ctx: &mut InputContext<'_>) {
+        self.drain_admission(ctx);
+        self.publish_load_event(ctx);
+        loop {
+            self.release_settlements(ctx);
+            self.deliver_responses(ctx);
+            // Planted bug: dead letters are batched while their originals are already settled.
+            if !planted(Bug::BuriedAfterDone) || self.resources.dead_letters.queued() >= 4 {
+                self.publish_dead_letters(ctx);
+            }
+            let has_notified = self.notify_watchers(ctx);
+            let resources = &self.resources;
+            if !has_notified && resources.answers.is_empty() && resources.settlements.is_empty() {
+                break;
+            }
+        }
+        self.keep_alive(ctx);
+        self.partitions.evict(&mut self.resources, self.admission.waiting_bytes(), ctx.now);
+    }
+
+    /// Checks the limits on pending requests.
+    fn check_requests(&self) -> Result<(), String> {
+        self.sequencer.check()?;
+        check_limit("messages waiting for topics", self.topic_waiters.len(), WANTED_MAX)?;
+        self.pulls.check()?;
+        self.sibling_requests.check()?;
+        self.settle_requests.check()?;
+        self.batches.check()?;
+        self.inbound_requests.check()?;
+        self.forwarder.check()
+    }
+}
+
+impl Machine for Shard {
+    type Input = ShardInput;
+    type Effect = ShardEffect;
+
+    fn handle(&mut self, now: Now, input: ShardInput, effects: &mut Vec<ShardEffect>) {
+        if self.failed {
+            return;
+        }
+        self.partitions.clear_touched();
+        let mut ctx = InputContext { now, effects };
+        self.on_input(input, &mut ctx);
+        self.finish_input(&mut ctx);
+    }
+
+    fn wakeup(&self) -> Option<Time> {
+        if self.failed {
+            return None;
+        }
+        let wakeups = [
+            self.topic_waiters.wakeup(),
+            self.pulls.wakeup(),
+            self.forwarder.wakeup(),
+            self.admission.wakeup(),
+            self.partitions.wakeup(),
+            self.keepalive.wakeup(),
+        ];
+        wakeups.into_iter().flatten().min()
+    }
+
+    fn digest(&self, hash: &mut Digest) {
+        (self.id, self.view.version, self.failed).hash(hash);
+        self.partitions.iter().for_each(|(_, partition)| partition.digest(hash));
+    }
+
+    fn check(&self) -> Result<(), Broken> {
+        let violation = |detail| Broken { invariant: "BoundsHold", detail };
+        self.partitions.touched().try_for_each(Partition::check).map_err(violation)?;
+        self.check_requests().map_err(violation)?;
+        if let Some(hops) = self.inbound_requests.miscounted_hops() {
+            return Err(Broken { invariant: "HopBound", detail: format!("{hops:?}") });
+        }
+        self.admission.check().map_err(violation)?;
+        self.watchers.check().map_err(violation)
+    }
+}
+
+fn check_limit(name: &str, len: usize, limit: usize) -> Result<(), String> {
+    if len > limit { Err(format!("{len} {name}, the limit is {limit}")) } else { Ok(()) }
+}

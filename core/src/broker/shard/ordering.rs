@@ -1,0 +1,137 @@
+//! Keeps a client's publishes of one key or producer in submission order across retries (rule R8).
+//!
+//! This layer sits above routing and sees only final responses, so it covers every retry path.
+//! Publishes to a partition that this node leads are never retried, and bypass it unless an earlier
+//! publish is still unfinished.
+
+use std::collections::BTreeMap;
+
+use super::batch::{BatchItems, outcome_at};
+use super::{InputContext, Shard};
+use crate::broker::desk::ReplyTo;
+use crate::broker::replica::Submission;
+use crate::broker::routing::sequencer::{QUEUE_FULL, Queued};
+use crate::broker::routing::{ROUTE_WAIT, Routed, TOPIC_WAIT, is_ordered, target_of};
+use crate::ids::{DiskId, PartitionId, RequestId};
+use crate::machine::{Refused, Response};
+use crate::zoo::{Bug, planted};
+
+impl Shard {
+    /// Routes a client's message, after earlier messages of its key and producer.
+    pub(super) fn publish_in_order(
+        &mut self,
+        reply: ReplyTo,
+        message: Submission,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let is_local = || self.leader_of(target_of(&self.view, &message)) == Some(self.node.0);
+        if needs_order(&message) && (self.sequencer.blocks(&message) || !is_local()) {
+            let arrived = ctx.now.since_start;
+            self.sequence(vec![Queued { reply, submission: message, arrived }], ctx);
+        } else {
+            self.publish(reply, message, ctx);
+        }
+    }
+
+    /// Sequences the parts of a client's batch that need it, and returns the other messages.
+    ///
+    /// The batch is split by leader: messages of one partition stay together, and a failed leader
+    /// does not delay the keys of another.
+    pub(super) fn sequence_batch(
+        &mut self,
+        batch: RequestId,
+        items: BatchItems,
+        routed: &Routed,
+        ctx: &mut InputContext<'_>,
+    ) -> BatchItems {
+        if !items.iter().any(|(_, message)| needs_order(message)) {
+            return items;
+        }
+        let mut parts: BTreeMap<Option<DiskId>, BatchItems> = BTreeMap::new();
+        for (position, message) in items {
+            let partition =
+                routed.of(&self.view, position).or_else(|| target_of(&self.view, &message));
+            parts.entry(self.leader_of(partition)).or_default().push((position, message));
+        }
+        let mut direct = Vec::new();
+        for (leader, part) in parts {
+            let needs_sequencing = |(_, message): &(u32, Submission)| {
+                if leader == Some(self.node.0) {
+                    self.sequencer.blocks(message)
+                } else {
+                    is_ordered(message)
+                }
+            };
+            if part.iter().any(needs_sequencing) {
+                let arrived = ctx.now.since_start;
+                let to_queued = |(position, message)| Queued {
+                    reply: ReplyTo::Item(batch, position),
+                    submission: message,
+                    arrived,
+                };
+                self.sequence(part.into_iter().map(to_queued).collect(), ctx);
+            } else {
+                direct.extend(part);
+            }
+        }
+        direct
+    }
+
+    /// Passes a group's final response to its clients, and sends the groups that waited for it.
+    pub(super) fn on_group_done(
+        &mut self,
+        id: RequestId,
+        response: &Response,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let (replies, unblocked) = self.sequencer.finish(id);
+        for (index, reply) in replies.into_iter().enumerate() {
+            self.respond(reply, outcome_at(response, index), ctx);
+        }
+        for id in unblocked {
+            self.send_group(id, ctx);
+        }
+    }
+
+    fn leader_of(&self, partition: Option<PartitionId>) -> Option<DiskId> {
+        Some(self.view.partitions.get(&partition?)?.leader)
+    }
+
+    fn sequence(&mut self, messages: Vec<Queued>, ctx: &mut InputContext<'_>) {
+        match self.sequencer.push(messages) {
+            Ok(Some(id)) => self.send_group(id, ctx),
+            Ok(None) => {}
+            Err(messages) => {
+                for Queued { reply, .. } in messages {
+                    self.reject(reply, Refused::Overloaded(QUEUE_FULL), ctx);
+                }
+            }
+        }
+    }
+
+    /// Sends a group as one request. Messages that have waited for `ROUTE_WAIT` are rejected, and
+    /// the retries of the others end as early as those of a message that waited for its topic.
+    fn send_group(&mut self, id: RequestId, ctx: &mut InputContext<'_>) {
+        let (mut replies, mut messages) = (Vec::new(), Vec::new());
+        let mut oldest = ctx.now.since_start;
+        for Queued { reply, submission: message, arrived } in self.sequencer.take(id) {
+            if arrived + ROUTE_WAIT <= ctx.now.since_start {
+                self.reject(reply, Refused::NotReady, ctx);
+            } else {
+                oldest = oldest.min(arrived);
+                replies.push(reply);
+                messages.push(message);
+            }
+        }
+        self.sequencer.mark_sent(id, replies, oldest + TOPIC_WAIT + ROUTE_WAIT);
+        let reply = ReplyTo::Group(id);
+        match <[Submission; 1]>::try_from(messages) {
+            Ok([message]) => self.publish(reply, message, ctx),
+            Err(messages) => self.publish_batch(reply, messages, &Routed::default(), ctx),
+        }
+    }
+}
+
+fn needs_order(message: &Submission) -> bool {
+    is_ordered(message) && !planted(Bug::RetriesReordered)
+}

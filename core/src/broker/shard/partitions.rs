@@ -1,0 +1,194 @@
+//! The partitions that a shard hosts, and their timers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::broker::desk::Desk;
+use crate::broker::partition::Partition;
+use crate::broker::replica::message::ReplicaMessage;
+use crate::broker::replica::{Replica, Replication, Thresholds};
+use crate::cluster::metadata::{self, View};
+use crate::ids::{Boot, DiskId, Epoch, PartitionId};
+use crate::machine::Time;
+
+/// The size of the range of write numbers that a partition gets when it is opened. The numbers
+/// wrap only after so many other partitions were opened that no old write is still in flight.
+const WRITES_PER_PARTITION: u64 = 1 << 40;
+/// The maximum number of partitions with a buffered early message.
+const EARLY_MESSAGES_MAX: usize = 4_096;
+
+/// A leader's message for a partition that is not in the view yet, and its sender.
+type EarlyMessage = ((DiskId, Boot), ReplicaMessage);
+
+/// The open partitions of a shard, and state for partitions that no view has listed yet.
+#[derive(Debug, Default)]
+pub(super) struct Partitions {
+    /// Boxed, so that half-full B-tree nodes stay small.
+    open: BTreeMap<PartitionId, Box<Partition>>,
+    /// Replicas recovered from disk that no view has listed yet.
+    recovered: BTreeMap<PartitionId, (Replica, Epoch)>,
+    /// The number of partitions opened in this boot.
+    opened_count: u64,
+    early_messages: BTreeMap<PartitionId, EarlyMessage>,
+    timers: PartitionTimers,
+    /// The partitions that the last input touched, for invariant checkers.
+    touched: Vec<PartitionId>,
+}
+
+impl Partitions {
+    pub(super) fn new(replicas: Vec<(Replica, Epoch)>) -> Self {
+        let recovered =
+            replicas.into_iter().map(|(replica, epoch)| (replica.id(), (replica, epoch))).collect();
+        Self { recovered, ..Self::default() }
+    }
+
+    pub(super) fn contains(&self, id: PartitionId) -> bool {
+        self.open.contains_key(&id)
+    }
+
+    pub(super) fn get(&self, id: PartitionId) -> Option<&Partition> {
+        self.open.get(&id).map(Box::as_ref)
+    }
+
+    /// Returns a partition for a change that does not affect its timer; see [`Self::update`].
+    pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        self.open.get_mut(&id).map(Box::as_mut)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
+        self.open.iter().map(|(&id, partition)| (id, partition.as_ref()))
+    }
+
+    pub(super) fn ids(&self) -> Vec<PartitionId> {
+        self.open.keys().copied().collect()
+    }
+
+    /// Opens a partition from its recovered replica, or an empty one, unless it is already open.
+    pub(super) fn open(
+        &mut self,
+        metadata: &Arc<metadata::Partition>,
+        node: (DiskId, Boot),
+        thresholds: Thresholds,
+    ) {
+        let id = metadata.id;
+        self.open.entry(id).or_insert_with(|| {
+            let empty = || (Replica::empty(id), Epoch(0));
+            let (replica, accepted) = self.recovered.remove(&id).unwrap_or_else(empty);
+            self.opened_count += 1;
+            let first_write = self.opened_count.wrapping_mul(WRITES_PER_PARTITION);
+            let replication = Replication::new(node, &replica, accepted, thresholds, first_write);
+            Box::new(Partition::new(metadata.clone(), replica, replication))
+        });
+    }
+
+    /// Runs `work` on a partition, marks it as touched and arms its timer. Returns the result and
+    /// the partition, or `None` if it is not open.
+    pub(super) fn update<R>(
+        &mut self,
+        id: PartitionId,
+        ctx: &mut Desk<'_>,
+        work: impl FnOnce(&mut Partition, &mut Desk<'_>) -> R,
+    ) -> Option<(R, &mut Partition)> {
+        let partition = self.open.get_mut(&id)?.as_mut();
+        if self.touched.last() != Some(&id) {
+            self.touched.push(id);
+        }
+        let result = work(partition, ctx);
+        let wakeup = partition.wakeup(ctx.now.since_start, ctx.bench.disk, &ctx.bench.clock);
+        self.timers.arm(id, &mut partition.timer, wakeup);
+        Some((result, partition))
+    }
+
+    /// Removes a partition and cancels its timer.
+    pub(super) fn remove(&mut self, id: PartitionId) -> Option<Box<Partition>> {
+        let partition = self.open.remove(&id)?;
+        self.timers.cancel(id, partition.timer);
+        Some(partition)
+    }
+
+    /// Removes the recovered replicas that `node` no longer hosts, and returns their ids. They
+    /// remain on disk if a topic was deleted and the erase did not become durable.
+    ///
+    /// Keeps a partition that the view has never known, because the view is then incomplete.
+    pub(super) fn take_orphans(&mut self, view: &View, node: DiskId) -> Vec<PartitionId> {
+        let is_hosted = |metadata: &Arc<metadata::Partition>| metadata.replicas.contains(&node);
+        let is_orphan = |id: &PartitionId| {
+            view.has_known(*id) && !view.partitions.get(id).is_some_and(is_hosted)
+        };
+        self.recovered.extract_if(.., |id, _| is_orphan(id)).map(|(id, _)| id).collect()
+    }
+
+    /// Buffers a `Match` for a partition that is not open: its leader has seen a newer view.
+    /// Drops all other messages.
+    pub(super) fn buffer_early_message(
+        &mut self,
+        id: PartitionId,
+        from: (DiskId, Boot),
+        message: ReplicaMessage,
+    ) {
+        if matches!(message, ReplicaMessage::Match { .. })
+            && self.early_messages.len() < EARLY_MESSAGES_MAX
+        {
+            self.early_messages.insert(id, (from, message));
+        }
+    }
+
+    pub(super) fn take_early_message(&mut self, id: PartitionId) -> Option<EarlyMessage> {
+        self.early_messages.remove(&id)
+    }
+
+    /// Drops the early messages of deleted partitions.
+    pub(super) fn prune_early_messages(&mut self, view: &View) {
+        self.early_messages
+            .retain(|id, _| !view.has_known(*id) || view.partitions.contains_key(id));
+    }
+
+    /// Returns the time of the earliest partition timer.
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.timers.0.first().map(|&(at, _)| at)
+    }
+
+    /// Removes the timers that are due, and returns their partitions.
+    pub(super) fn take_due(&mut self, now: Time) -> Vec<PartitionId> {
+        self.timers.take_due(now)
+    }
+
+    pub(super) fn touched(&self) -> impl Iterator<Item = &Partition> {
+        self.touched.iter().filter_map(|&id| self.get(id))
+    }
+
+    pub(super) fn mark_touched(&mut self, id: PartitionId) {
+        self.touched.push(id);
+    }
+
+    pub(super) fn clear_touched(&mut self) {
+        self.touched.clear();
+    }
+}
+
+/// The wake-up times of partitions.
+///
+/// Every message postpones or cancels a partition's deadlines, so a timer only ever moves to an
+/// earlier time. A timer that fires too early finds nothing due, and is armed again.
+#[derive(Debug, Default)]
+struct PartitionTimers(BTreeSet<(Time, PartitionId)>);
+
+impl PartitionTimers {
+    /// Ensures that a partition wakes no later than `at`. `armed` is its current timer.
+    fn arm(&mut self, partition: PartitionId, armed: &mut Option<Time>, at: Option<Time>) {
+        let Some(at) = at.filter(|&at| armed.is_none_or(|armed| at < armed)) else { return };
+        self.cancel(partition, armed.replace(at));
+        self.0.insert((at, partition));
+    }
+
+    fn cancel(&mut self, partition: PartitionId, armed: Option<Time>) {
+        if let Some(at) = armed {
+            self.0.remove(&(at, partition));
+        }
+    }
+
+    fn take_due(&mut self, now: Time) -> Vec<PartitionId> {
+        let later = self.0.split_off(&(Time(now.0 + 1), PartitionId(0)));
+        std::mem::replace(&mut self.0, later).into_iter().map(|(_, id)| id).collect()
+    }
+}

@@ -1,0 +1,204 @@
+//! Requests that other nodes forward for their clients, and the lookup of partition leaders.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{InputContext, Shard, check_limit};
+use crate::broker::desk::ReplyTo;
+use crate::broker::routing::errands::{Leader, Trip};
+use crate::broker::routing::{Answer, Ask, Hops, Told};
+use crate::cluster::dht::Route;
+use crate::cluster::metadata::Partition;
+use crate::ids::{Epoch, PartitionId, RequestId, ShardId};
+use crate::machine::{Refused, Request, Response, ShardEffect, Time};
+use crate::node::shard_of;
+
+/// The maximum number of requests from other nodes in progress in one shard.
+const INBOUND_REQUESTS_MAX: usize = 16_384;
+/// The longest time that a shard spends on a request from another node.
+const INBOUND_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The shard or node that serves a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Location {
+    /// This shard.
+    Local,
+    /// Another shard of this node.
+    Sibling(ShardId),
+    /// Another node.
+    Remote(Leader),
+    /// No leader that this node can use. The requester may have a better route shortly.
+    Unknown,
+}
+
+/// The requests from other nodes that have no response yet.
+#[derive(Debug, Default)]
+pub(super) struct InboundRequests {
+    pending: BTreeMap<RequestId, InboundRequest>,
+    /// The hop count of a request that was forwarded more often than it recorded (`HopBound`).
+    miscounted_hops: Option<Hops>,
+}
+
+#[derive(Debug)]
+struct InboundRequest {
+    hops: Hops,
+    /// The time at which the sender stops waiting.
+    deadline: Time,
+    /// The leader epochs by which the sender routed the request.
+    sender_epochs: BTreeMap<PartitionId, Epoch>,
+    /// The newer routes to return with the response.
+    route_hints: BTreeMap<PartitionId, Told>,
+}
+
+impl Shard {
+    pub(super) fn on_peer_request(&mut self, id: RequestId, call: Ask, ctx: &mut InputContext<'_>) {
+        self.resources.counters.asked += 1;
+        let Some(request) = self.inbound_requests.accept(id, call, ctx.now.since_start) else {
+            let error = Refused::Overloaded("16384 requests from other nodes are in progress");
+            let answer = Answer::from(Response::Refused(error));
+            return ctx.effects.push(ShardEffect::Answer { id, answer });
+        };
+        let reply = ReplyTo::Peer(id);
+        match request {
+            Request::Pull { subscription, count_max, .. } => {
+                self.pull(reply, subscription, count_max, Duration::ZERO, ctx);
+            }
+            Request::Await { subscription, lasts } => {
+                self.serve_remote_watch(reply, subscription, lasts.min(INBOUND_WAIT_MAX), ctx);
+            }
+            Request::Fetch { topic, partition, from, count_max, wait } => {
+                let wait = wait.min(INBOUND_WAIT_MAX);
+                self.serve(reply, Request::Fetch { topic, partition, from, count_max, wait }, ctx);
+            }
+            // Nodes never forward this request.
+            Request::Describe => self.reject(reply, Refused::NotReady, ctx),
+            request @ (Request::Publish(_)
+            | Request::PublishBatch(..)
+            | Request::Trim { .. }
+            | Request::Settle { .. }) => self.serve(reply, request, ctx),
+        }
+    }
+
+    /// Returns the peer request that `reply` responds to, directly or as an item of its batch.
+    pub(super) fn peer_request_of(&self, reply: ReplyTo) -> Option<RequestId> {
+        let receiver =
+            if let ReplyTo::Item(batch, _) = reply { self.batches.reply_to(batch)? } else { reply };
+        match receiver {
+            ReplyTo::Peer(id) => Some(id),
+            ReplyTo::Client(_)
+            | ReplyTo::Own(_)
+            | ReplyTo::Grave(_)
+            | ReplyTo::Nobody
+            | ReplyTo::Item(..)
+            | ReplyTo::Shard(..)
+            | ReplyTo::Group(_)
+            | ReplyTo::Errand(_) => None,
+        }
+    }
+
+    /// Returns the location of a partition's leader, or `None` if the partition does not exist.
+    ///
+    /// A peer's request is forwarded again only if this node has a newer route than the peer.
+    pub(super) fn locate(&mut self, id: PartitionId, reply: ReplyTo) -> Option<Location> {
+        let partition = self.view.partitions.get(&id)?;
+        let peer_request = self.peer_request_of(reply);
+        if partition.leader == self.node.0 && peer_request.is_none() {
+            return Some(self.locate_in_node(id));
+        }
+        let partition = partition.clone();
+        let route = self.route_of(&partition);
+        let leader = route.owners.first().copied().unwrap_or(self.node.0);
+        let recency = peer_request.map_or(Ordering::Greater, |request| {
+            self.inbound_requests.compare_route(request, &partition, &route)
+        });
+        Some(if recency.is_lt() {
+            Location::Unknown
+        } else if leader == self.node.0 {
+            self.locate_in_node(id)
+        } else if recency.is_gt() && self.view.nodes.contains_key(&leader) {
+            let epochs = vec![(route.partition, route.epoch)];
+            Location::Remote(Leader { disk: leader, believed: epochs })
+        } else {
+            Location::Unknown
+        })
+    }
+
+    /// Returns the shard that serves a partition that this node leads.
+    fn locate_in_node(&self, id: PartitionId) -> Location {
+        let shard = shard_of(id, self.shard_count);
+        if shard == self.id { Location::Local } else { Location::Sibling(shard) }
+    }
+
+    /// Returns the newest known route to a partition. For a partition that this node leads, only
+    /// the view counts: any newer route will reach this node as a view.
+    fn route_of(&mut self, partition: &Partition) -> Route {
+        let found = (partition.leader != self.node.0)
+            .then(|| self.forwarder.dht.find(&self.view, &partition.topic, partition.number));
+        found.flatten().unwrap_or_else(|| Route {
+            partition: partition.id,
+            epoch: partition.epoch,
+            owners: vec![partition.leader],
+        })
+    }
+}
+
+impl InboundRequests {
+    /// Returns the retry state for forwarding a peer's request again.
+    pub(super) fn retry_state(&self, id: RequestId) -> Option<Trip> {
+        self.pending.get(&id).map(|request| Trip::of(request.hops, request.deadline))
+    }
+
+    /// Removes a request, and returns its response with the route hints for the sender.
+    pub(super) fn finish(&mut self, id: RequestId, response: Response) -> Option<Answer> {
+        let request = self.pending.remove(&id)?;
+        Some(Answer { routes: request.route_hints.into_values().collect(), response })
+    }
+
+    pub(super) fn miscounted_hops(&self) -> Option<Hops> {
+        self.miscounted_hops
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        check_limit("requests from other nodes", self.pending.len(), INBOUND_REQUESTS_MAX)
+    }
+
+    /// Registers a call and returns its request, or `None` if too many are in progress.
+    fn accept(&mut self, id: RequestId, call: Ask, now: Time) -> Option<Request> {
+        let Ask { hops, lasts: timeout, believed: epochs, request } = call;
+        if !hops.hold() {
+            self.miscounted_hops = Some(hops);
+        }
+        if self.pending.len() >= INBOUND_REQUESTS_MAX {
+            return None;
+        }
+        let inbound = InboundRequest {
+            hops,
+            deadline: now + timeout.min(INBOUND_WAIT_MAX),
+            sender_epochs: epochs.into_iter().collect(),
+            route_hints: BTreeMap::new(),
+        };
+        self.pending.insert(id, inbound);
+        Some(Arc::unwrap_or_clone(request))
+    }
+
+    /// Compares this node's route with the sender's; `Greater` means that this node's is newer.
+    /// A newer route is recorded as a hint for the response. A finished request yields `Less`.
+    fn compare_route(&mut self, id: RequestId, partition: &Partition, route: &Route) -> Ordering {
+        let Some(request) = self.pending.get_mut(&id) else { return Ordering::Less };
+        let epochs = &request.sender_epochs;
+        let recency = match epochs.get(&route.partition) {
+            Some(epoch) => route.epoch.cmp(epoch),
+            // The topic was recreated. The node that knows the higher partition id is up to date.
+            None if epochs.keys().any(|other| *other > route.partition) => Ordering::Less,
+            None => Ordering::Greater,
+        };
+        if recency.is_gt() {
+            let (topic, number) = (partition.topic.clone(), partition.number);
+            let hint = Told { topic, number, route: route.clone() };
+            request.route_hints.insert(route.partition, hint);
+        }
+        recency
+    }
+}

@@ -1,0 +1,106 @@
+//! The path of a publish: routing to its partition, admission control, and the append.
+
+use super::peer_request::Location;
+use super::sibling::SiblingPurpose;
+use super::{InputContext, Shard};
+use crate::broker::admission::{Waiting, source};
+use crate::broker::desk::ReplyTo;
+use crate::broker::replica::Submission;
+use crate::broker::routing::target_of;
+use crate::ids::{PartitionId, Source};
+use crate::machine::{DiskSpace, Refused, Request};
+
+impl Shard {
+    /// Routes one message to the leader of its partition.
+    pub(super) fn publish(
+        &mut self,
+        reply: ReplyTo,
+        message: Submission,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let Some(id) = target_of(&self.view, &message) else {
+            return self.await_topic(reply, message, ctx);
+        };
+        match self.locate(id, reply) {
+            Some(Location::Local) => self.admit(id, vec![(reply, message)], ctx),
+            Some(Location::Sibling(shard)) => {
+                let purpose = SiblingPurpose::Whole(reply);
+                self.forward_to_sibling(shard, purpose, Request::Publish(message), ctx);
+            }
+            Some(Location::Remote(leader)) => {
+                self.forward_to_leader(reply, Request::Publish(message), leader, ctx);
+            }
+            Some(Location::Unknown) | None => self.reject(reply, Refused::NotReady, ctx),
+        }
+    }
+
+    /// Appends one request's messages to a local partition, or adds them to the admission queue.
+    ///
+    /// The node's own messages bypass the queue, and a full disk rejects messages immediately.
+    pub(super) fn admit(
+        &mut self,
+        partition: PartitionId,
+        messages: Vec<(ReplyTo, Submission)>,
+        ctx: &mut InputContext<'_>,
+    ) {
+        if self.admission.is_open(self.resources.ledger.in_flight)
+            || self.resources.disk == DiskSpace::Full
+            || source(&messages) == Source::NODE
+            || !self.partitions.contains(partition)
+        {
+            return self.append(partition, messages, ctx);
+        }
+        self.resources.counters.queued += messages.len() as u64;
+        let queued = Waiting { partition, messages };
+        if let Err((queued, error)) = self.admission.wait(queued, ctx.now) {
+            self.shed(queued, &error, ctx);
+        }
+    }
+
+    /// Appends queued publishes in fair-share order while the admission window is open.
+    pub(super) fn drain_admission(&mut self, ctx: &mut InputContext<'_>) {
+        let budget = &self.resources.ledger;
+        self.admission.observe(ctx.now, budget.entered, budget.in_flight);
+        while let Some(Waiting { partition, messages }) =
+            self.admission.next(self.resources.ledger.in_flight)
+        {
+            self.append(partition, messages, ctx);
+        }
+    }
+
+    /// Rejects publishes that have been in the admission queue for too long.
+    pub(super) fn shed_expired(&mut self, ctx: &mut InputContext<'_>) {
+        while let Some((queued, error)) = self.admission.give_up(ctx.now.since_start) {
+            self.shed(queued, &error, ctx);
+        }
+    }
+
+    /// Publishes an event if the load level has changed.
+    pub(super) fn publish_load_event(&mut self, ctx: &mut InputContext<'_>) {
+        if let Some(event) = self.admission.announce(ctx.now) {
+            self.publish(ReplyTo::Nobody, event, ctx);
+        }
+    }
+
+    fn shed(&mut self, queued: Waiting, error: &Refused, ctx: &mut InputContext<'_>) {
+        self.resources.counters.shed += queued.messages.len() as u64;
+        for (reply, _) in queued.messages {
+            self.reject(reply, error.clone(), ctx);
+        }
+    }
+
+    fn append(
+        &mut self,
+        id: PartitionId,
+        messages: Vec<(ReplyTo, Submission)>,
+        ctx: &mut InputContext<'_>,
+    ) {
+        if self.partitions.contains(id) {
+            self.with_partition(id, ctx, |partition, ctx| partition.publish(messages, ctx));
+        } else {
+            for (reply, _) in messages {
+                self.reject(reply, Refused::NotReady, ctx);
+            }
+        }
+    }
+}

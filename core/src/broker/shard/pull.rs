@@ -1,0 +1,288 @@
+//! Serves pulls: polls the sources of a subscription, and watches them when all are empty.
+//!
+//! A subscription's partitions may be spread over several shards and nodes. The entry shard polls
+//! these sources one at a time until the pull is full. Delivered messages are leased, so polling
+//! all at once would lease messages that no client receives. If no source has messages, the shard
+//! watches all of them, and polls the first one that sends a notification. A pull from another
+//! node covers only the partitions that this node leads.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::pull_state::{ActivePull, PullSource, PullStep};
+use super::watchers::WatcherId;
+use super::{InputContext, Shard};
+use crate::broker::desk::ReplyTo;
+use crate::broker::routing::errands::{Leader, Purpose, Trip};
+use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName};
+use crate::machine::{Message, Refused, Report, Request, Response, ShardEffect};
+use crate::node::shard_of;
+use crate::zoo::{Bug, planted};
+
+/// The timeout for polling another node.
+const REMOTE_POLL_WAIT: Duration = Duration::from_secs(5);
+/// The maximum number of matched topics for which a subscription's exact sources are computed.
+const EXACT_SOURCES_TOPICS_MAX: usize = 16;
+
+impl Shard {
+    /// Starts a pull with this shard as its entry shard.
+    pub(super) fn pull(
+        &mut self,
+        reply: ReplyTo,
+        subscription: SubscriptionId,
+        count_max: usize,
+        wait: Duration,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let pull = ActivePull::new(reply, subscription, count_max, ctx.now.since_start + wait);
+        self.start_pull(pull, ctx);
+    }
+
+    /// Starts a pull at the next source in rotation. A watch-only pull starts by watching.
+    pub(super) fn start_pull(&mut self, mut pull: ActivePull, ctx: &mut InputContext<'_>) {
+        if self.pulls.is_full() {
+            let error = Refused::Overloaded("16384 pulls are already waiting in one shard");
+            return self.reject(pull.reply, error, ctx);
+        }
+        let (subscription, is_from_peer) = (&pull.subscription, pull.is_from_peer);
+        if !is_from_peer {
+            self.report_use(subscription, ctx);
+        }
+        if !pull.is_watch_only {
+            pull.sources = self.sources_of(subscription, is_from_peer).into();
+            let count = pull.sources.len();
+            if count > 1 {
+                let first = self.watchers.next_first_source(subscription, is_from_peer, count);
+                pull.sources.rotate_left(first);
+            }
+        }
+        let id = self.request_ids.allocate();
+        self.pulls.insert(id, pull);
+        self.poll_next_source(id, ctx);
+    }
+
+    /// Reports that a subscription is in use, at a limited rate.
+    pub(super) fn report_use(&mut self, id: &SubscriptionId, ctx: &mut InputContext<'_>) {
+        if self.view.subscriptions.contains_key(id)
+            && self.watchers.claim_use_report(id, ctx.now.since_start)
+        {
+            ctx.effects.push(ShardEffect::Report(Report::Used(id.clone())));
+        }
+    }
+
+    pub(super) fn on_poll_response(
+        &mut self,
+        id: RequestId,
+        response: Response,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let step = self.pulls.on_poll_response(id, response, &self.view, ctx.now.since_start);
+        self.run_pull_step(id, step, ctx);
+    }
+
+    pub(super) fn on_source_ready(
+        &mut self,
+        id: RequestId,
+        source: PullSource,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let step = self.pulls.on_source_ready(id, source, &self.view, ctx.now.since_start);
+        self.run_pull_step(id, step, ctx);
+    }
+
+    /// Makes the idle pulls of these topics poll all sources again, because the topics have new
+    /// partitions or leaders.
+    pub(super) fn restart_pulls(
+        &mut self,
+        topics: &BTreeSet<TopicName>,
+        ctx: &mut InputContext<'_>,
+    ) {
+        if self.pulls.is_empty() {
+            return;
+        }
+        let subscribers = topics.iter().filter_map(|topic| self.view.subscribers.get(topic));
+        let affected: BTreeSet<&SubscriptionId> =
+            subscribers.flat_map(|subscriptions| subscriptions.iter()).collect();
+        let idle = self.pulls.idle_ids(|subscription| affected.contains(subscription));
+        for id in idle {
+            let Some(pull) = self.pulls.get_idle(id) else { continue };
+            let sources = self.sources_of(&pull.subscription, pull.is_from_peer);
+            self.pulls.set_sources(id, sources);
+            self.poll_next_source(id, ctx);
+        }
+    }
+
+    /// Rejects the idle pulls of a deleted subscription.
+    pub(super) fn reject_pulls_of(&mut self, deleted: &SubscriptionId, ctx: &mut InputContext<'_>) {
+        for id in self.pulls.idle_ids(|subscription| subscription == deleted) {
+            let response = Response::Refused(Refused::NoSubscription(deleted.clone()));
+            let step = self.pulls.finish(id, response);
+            self.run_pull_step(id, step, ctx);
+        }
+    }
+
+    /// Responds to the idle pulls whose deadline has passed.
+    pub(super) fn expire_pulls(&mut self, ctx: &mut InputContext<'_>) {
+        while let Some((reply, response)) = self.pulls.pop_expired(ctx.now.since_start) {
+            self.respond(reply, response, ctx);
+        }
+    }
+
+    /// Responds with messages from the first partition of this shard that has any.
+    pub(super) fn poll_local(
+        &mut self,
+        reply: ReplyTo,
+        subscription: &SubscriptionId,
+        count_max: usize,
+        ctx: &mut InputContext<'_>,
+    ) {
+        if !self.view.subscriptions.contains_key(subscription) {
+            return self.reject(reply, Refused::NoSubscription(subscription.clone()), ctx);
+        }
+        if planted(Bug::LatestAtFirstPull) {
+            self.init_cursors_late(subscription, ctx);
+        }
+        for id in self.watchers.poll_order(subscription) {
+            let is_served = self.with_partition(id, ctx, |partition, ctx| {
+                partition.pull(reply, subscription, count_max, ctx)
+            });
+            if is_served == Some(true) {
+                return self.watchers.set_last_polled(subscription, id);
+            }
+        }
+        self.respond(reply, Response::Pulled(Vec::new()), ctx);
+    }
+
+    /// Notifies a pull when this shard has messages for it; immediately if it already has some.
+    pub(super) fn watch(
+        &mut self,
+        watcher: WatcherId,
+        subscription: SubscriptionId,
+        duration: Duration,
+        ctx: &mut InputContext<'_>,
+    ) {
+        if let Some(due) = self.watchers.add(subscription, watcher, duration, ctx.now.since_start) {
+            self.notify(due, ctx);
+        }
+    }
+
+    /// Notifies the watchers of subscriptions that have new messages. Returns `false` if there was
+    /// no such subscription.
+    pub(super) fn notify_watchers(&mut self, ctx: &mut InputContext<'_>) -> bool {
+        let ready = self.watchers.take_ready();
+        for subscription in &ready {
+            for watcher in self.watchers.take_watchers(subscription, ctx.now.since_start) {
+                self.notify(watcher, ctx);
+            }
+        }
+        !ready.is_empty()
+    }
+
+    fn notify(&mut self, (to, id): WatcherId, ctx: &mut InputContext<'_>) {
+        if to == self.id {
+            self.on_source_ready(id, PullSource::Shard(to), ctx);
+        } else {
+            ctx.effects.push(ShardEffect::Send { to, message: Message::Ready { id } });
+        }
+    }
+
+    fn poll_next_source(&mut self, id: RequestId, ctx: &mut InputContext<'_>) {
+        let step = self.pulls.advance(id, &self.view, ctx.now.since_start);
+        self.run_pull_step(id, step, ctx);
+    }
+
+    fn run_pull_step(&mut self, id: RequestId, step: Option<PullStep>, ctx: &mut InputContext<'_>) {
+        match step {
+            Some(PullStep::Poll { source, subscription, count_max }) => {
+                self.poll_source(id, source, subscription, count_max, ctx);
+            }
+            Some(PullStep::Watch { subscription, is_from_peer, duration }) => {
+                for source in self.sources_of(&subscription, is_from_peer) {
+                    self.watch_source(id, source, subscription.clone(), duration, ctx);
+                }
+            }
+            Some(PullStep::Respond(reply, response)) => self.respond(reply, response, ctx),
+            None => {}
+        }
+    }
+
+    fn poll_source(
+        &mut self,
+        id: RequestId,
+        source: PullSource,
+        subscription: SubscriptionId,
+        count_max: usize,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let wait = Duration::ZERO;
+        match source {
+            PullSource::Shard(shard) if shard == self.id => {
+                self.poll_local(ReplyTo::Own(id), &subscription, count_max, ctx);
+            }
+            PullSource::Shard(to) => {
+                let request = Request::Pull { subscription, count_max, wait };
+                let message = Message::Forward { id, request };
+                ctx.effects.push(ShardEffect::Send { to, message });
+            }
+            PullSource::Node(disk) => {
+                let request = Request::Pull { subscription, count_max, wait };
+                let leader = Leader { disk, believed: Vec::new() };
+                let retry = Trip::new(ctx.now.since_start + REMOTE_POLL_WAIT);
+                self.start_forward(Purpose::Pull(id), request, leader, retry, ctx);
+            }
+        }
+    }
+
+    fn watch_source(
+        &mut self,
+        id: RequestId,
+        source: PullSource,
+        subscription: SubscriptionId,
+        duration: Duration,
+        ctx: &mut InputContext<'_>,
+    ) {
+        match source {
+            PullSource::Shard(shard) if shard == self.id => {
+                self.watch((shard, id), subscription, duration, ctx);
+            }
+            PullSource::Shard(to) => {
+                let message = Message::Watch { id, subscription, lasts: duration };
+                ctx.effects.push(ShardEffect::Send { to, message });
+            }
+            PullSource::Node(node) => self.watch_node(subscription, node, ctx),
+        }
+    }
+
+    /// Returns the distinct sources of a subscription. For one with many topics, returns all shards
+    /// and live nodes: polling them is cheaper than computing the exact set.
+    fn sources_of(&self, id: &SubscriptionId, is_from_peer: bool) -> Vec<PullSource> {
+        let Some(subscription) = self.view.subscriptions.get(id) else {
+            return Vec::new();
+        };
+        let this_node = self.node.0;
+        let includes_peers = !is_from_peer && self.view.nodes.len() > 1;
+        let is_eligible = |source: &PullSource| match source {
+            PullSource::Shard(_) => true,
+            PullSource::Node(node) => {
+                includes_peers && *node != this_node && self.view.nodes.contains_key(node)
+            }
+        };
+        if subscription.matched.len() > EXACT_SOURCES_TOPICS_MAX {
+            let shards = (0..self.shard_count).map(|index| PullSource::Shard(ShardId(index)));
+            let live = self.view.nodes.iter().filter(|(_, node)| node.down.is_none());
+            let nodes = live.map(|(disk, _)| PullSource::Node(*disk)).filter(is_eligible);
+            return shards.chain(nodes).collect();
+        }
+        let sources = self.view.partitions_of(subscription).map(|partition| {
+            if partition.leader == this_node {
+                PullSource::Shard(shard_of(partition.id, self.shard_count))
+            } else {
+                PullSource::Node(partition.leader)
+            }
+        });
+        let mut sources: Vec<PullSource> = sources.filter(is_eligible).collect();
+        sources.sort();
+        sources.dedup();
+        sources
+    }
+}

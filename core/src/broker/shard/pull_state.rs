@@ -1,0 +1,303 @@
+//! The state machine of the pulls that entered at a shard.
+//!
+//! A pull is filled from several partitions (rule R7). Collected messages are already leased, so
+//! the search for more has a short deadline, after which no further source is polled. A poll in
+//! flight is always awaited: its source may have leased messages, and the client's next pull,
+//! through any node, would overtake them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::{Completion, check_limit};
+use crate::broker::delivery::{DELIVERY_BYTES_MAX, Delivered};
+use crate::broker::desk::ReplyTo;
+use crate::broker::routing::PULLS_MAX;
+use crate::cluster::metadata::View;
+use crate::ids::{DiskId, RequestId, ShardId, SubscriptionId};
+use crate::machine::{Refused, Response, Time};
+
+/// The longest time in which further sources are polled; at most a tenth of the lease.
+const FILL_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// A shard or node that leads partitions of a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PullSource {
+    /// A shard of this node.
+    Shard(ShardId),
+    /// Another node.
+    Node(DiskId),
+}
+
+/// The next action that the shard takes for a pull.
+pub(super) enum PullStep {
+    /// Request up to `count_max` messages from one source.
+    Poll { source: PullSource, subscription: SubscriptionId, count_max: usize },
+    /// Watch all sources, because none has messages.
+    Watch { subscription: SubscriptionId, is_from_peer: bool, duration: Duration },
+    /// Send the final response. The pull has been removed.
+    Respond(ReplyTo, Response),
+}
+
+/// A pull that polls its sources one at a time, and then waits for a notification from one.
+#[derive(Debug)]
+pub(super) struct ActivePull {
+    pub(super) reply: ReplyTo,
+    pub(super) subscription: SubscriptionId,
+    /// Whether another node sent it. It then covers only the partitions that this node leads.
+    pub(super) is_from_peer: bool,
+    /// Whether it only reports that messages are available, and leases none.
+    pub(super) is_watch_only: bool,
+    /// The sources left to poll in this round; empty while it waits for a notification.
+    pub(super) sources: VecDeque<PullSource>,
+    count_max: usize,
+    /// The time of the empty response or, once it has messages, the end of the search for more.
+    deadline: Time,
+    /// Whether a poll is in flight.
+    is_polling: bool,
+    last_source: Option<PullSource>,
+    /// Whether a source has responded that it has no messages.
+    saw_empty: bool,
+    /// Whether a source was not ready or did not respond.
+    saw_not_ready: bool,
+    /// The messages leased so far, and their size.
+    collected: Vec<Delivered>,
+    collected_bytes: usize,
+}
+
+impl ActivePull {
+    pub(super) fn new(
+        reply: ReplyTo,
+        subscription: SubscriptionId,
+        count_max: usize,
+        deadline: Time,
+    ) -> Self {
+        Self {
+            reply,
+            subscription,
+            is_from_peer: matches!(reply, ReplyTo::Peer(_)),
+            is_watch_only: false,
+            sources: VecDeque::new(),
+            count_max,
+            deadline,
+            is_polling: false,
+            last_source: None,
+            saw_empty: false,
+            saw_not_ready: false,
+            collected: Vec::new(),
+            collected_bytes: 0,
+        }
+    }
+
+    /// Creates a pull that responds when messages are available, without leasing any.
+    pub(super) fn watch_only(reply: ReplyTo, subscription: SubscriptionId, deadline: Time) -> Self {
+        Self { is_watch_only: true, ..Self::new(reply, subscription, 0, deadline) }
+    }
+
+    /// Returns the response for a pull that ends without messages.
+    fn empty_response(&self) -> Response {
+        if self.is_watch_only {
+            Response::Available(false)
+        } else if self.saw_not_ready && !self.saw_empty {
+            Response::Refused(Refused::NotReady)
+        } else {
+            Response::Pulled(Vec::new())
+        }
+    }
+
+    /// Keeps a pull that has messages from polling nodes that are down, or past its deadline.
+    fn limit_fill(&mut self, view: &View, now: Time) {
+        if self.collected.is_empty() {
+            return;
+        }
+        let is_late = self.deadline <= now;
+        let is_down =
+            |source: &PullSource| matches!(source, PullSource::Node(node) if !view.is_up(*node));
+        self.sources.retain(|source| !is_late && !is_down(source));
+    }
+}
+
+/// The pulls that entered at this shard and have no response yet.
+#[derive(Debug, Default)]
+pub(super) struct Pulls {
+    active: BTreeMap<RequestId, ActivePull>,
+    deadlines: BTreeSet<(Time, RequestId)>,
+}
+
+impl Pulls {
+    pub(super) fn is_empty(&self) -> bool {
+        self.active.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.active.len() >= PULLS_MAX
+    }
+
+    pub(super) fn insert(&mut self, id: RequestId, pull: ActivePull) {
+        self.deadlines.insert((pull.deadline, id));
+        self.active.insert(id, pull);
+    }
+
+    /// Returns the pulls that did not come from another node, with their subscriptions.
+    pub(super) fn client_pulls(&self) -> impl Iterator<Item = (RequestId, &SubscriptionId)> {
+        let pulls = self.active.iter().filter(|(_, pull)| !pull.is_from_peer);
+        pulls.map(|(&id, pull)| (id, &pull.subscription))
+    }
+
+    /// Returns the pulls of the selected subscriptions that have no poll in flight.
+    pub(super) fn idle_ids(&self, is_selected: impl Fn(&SubscriptionId) -> bool) -> Vec<RequestId> {
+        let idle = self.active.iter().filter(|(_, pull)| !pull.is_polling);
+        idle.filter(|(_, pull)| is_selected(&pull.subscription)).map(|(&id, _)| id).collect()
+    }
+
+    /// Returns a pull if it has no poll in flight.
+    pub(super) fn get_idle(&self, id: RequestId) -> Option<&ActivePull> {
+        self.active.get(&id).filter(|pull| !pull.is_polling)
+    }
+
+    /// Starts a new round of polls. A watch-only pull never polls.
+    pub(super) fn set_sources(&mut self, id: RequestId, sources: Vec<PullSource>) {
+        if let Some(pull) = self.active.get_mut(&id).filter(|pull| !pull.is_watch_only) {
+            pull.sources = sources.into();
+        }
+    }
+
+    /// Polls the next source. If none is left, responds or starts watching.
+    pub(super) fn advance(&mut self, id: RequestId, view: &View, now: Time) -> Option<PullStep> {
+        let pull = self.active.get_mut(&id)?;
+        pull.limit_fill(view, now);
+        if let Some(source) = pull.sources.pop_front() {
+            (pull.is_polling, pull.last_source) = (true, Some(source));
+            let subscription = pull.subscription.clone();
+            let count_max = pull.count_max - pull.collected.len();
+            return Some(PullStep::Poll { source, subscription, count_max });
+        }
+        if !pull.collected.is_empty() {
+            return self.finish_with_collected(id);
+        }
+        pull.is_polling = false;
+        let duration = pull.deadline.since(now);
+        if duration.is_zero() {
+            let response = pull.empty_response();
+            return self.finish(id, response);
+        }
+        let subscription = pull.subscription.clone();
+        Some(PullStep::Watch { subscription, is_from_peer: pull.is_from_peer, duration })
+    }
+
+    /// Handles a source's response to a poll.
+    pub(super) fn on_poll_response(
+        &mut self,
+        id: RequestId,
+        response: Response,
+        view: &View,
+        now: Time,
+    ) -> Option<PullStep> {
+        let pull = self.active.get_mut(&id)?;
+        match response {
+            Response::Pulled(messages) if messages.is_empty() => pull.saw_empty = true,
+            Response::Pulled(messages) => return self.collect(id, messages, view, now),
+            // Leased messages are delivered. A lasting error is reported by a later pull.
+            Response::Refused(_) if !pull.collected.is_empty() => {}
+            // Any messages that the source leased are redelivered when their leases expire.
+            Response::Refused(Refused::NotReady) | Response::Unknown => pull.saw_not_ready = true,
+            response @ (Response::Published { .. }
+            | Response::Batch(_)
+            | Response::Fetched { .. }
+            | Response::Trimmed { .. }
+            | Response::Settled { .. }
+            | Response::Available(_)
+            | Response::Described(_)
+            | Response::Refused(_)) => return self.finish(id, response),
+        }
+        self.advance(id, view, now)
+    }
+
+    /// Handles a notification that a watched source has messages, by queueing a poll of it.
+    pub(super) fn on_source_ready(
+        &mut self,
+        id: RequestId,
+        source: PullSource,
+        view: &View,
+        now: Time,
+    ) -> Option<PullStep> {
+        let pull = self.active.get_mut(&id)?;
+        if pull.is_watch_only {
+            return self.finish(id, Response::Available(true));
+        }
+        if !pull.sources.contains(&source) {
+            pull.sources.push_back(source);
+        }
+        if pull.is_polling { None } else { self.advance(id, view, now) }
+    }
+
+    /// Removes a pull, and returns the step that sends its response.
+    pub(super) fn finish(&mut self, id: RequestId, response: Response) -> Option<PullStep> {
+        let pull = self.active.remove(&id)?;
+        self.deadlines.remove(&(pull.deadline, id));
+        Some(PullStep::Respond(pull.reply, response))
+    }
+
+    /// Removes an idle pull whose deadline has passed, and returns its empty response.
+    pub(super) fn pop_expired(&mut self, now: Time) -> Option<Completion> {
+        while let Some(&(deadline, id)) = self.deadlines.first()
+            && deadline <= now
+        {
+            self.deadlines.pop_first();
+            // A pull with a poll in flight ends on the response, which may carry leased messages.
+            if self.get_idle(id).is_some() {
+                return self.active.remove(&id).map(|pull| (pull.reply, pull.empty_response()));
+            }
+        }
+        None
+    }
+
+    /// Returns the earliest deadline.
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.deadlines.first().map(|&(deadline, _)| deadline)
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        check_limit("pulls", self.active.len(), PULLS_MAX)?;
+        check_limit("pull deadlines", self.deadlines.len(), self.active.len())
+    }
+
+    /// Adds a source's messages to a pull, and polls for more if there is space and time.
+    fn collect(
+        &mut self,
+        id: RequestId,
+        messages: Vec<Delivered>,
+        view: &View,
+        now: Time,
+    ) -> Option<PullStep> {
+        let pull = self.active.get_mut(&id)?;
+        let is_first = pull.collected.is_empty();
+        pull.collected_bytes += messages.iter().map(|message| message.record.len()).sum::<usize>();
+        pull.collected.extend(messages);
+        let has_space =
+            pull.collected.len() < pull.count_max && pull.collected_bytes < DELIVERY_BYTES_MAX;
+        let subscription = view
+            .subscriptions
+            .get(&pull.subscription)
+            .filter(|subscription| has_space && view.partitions_of(subscription).nth(1).is_some());
+        let Some(subscription) = subscription else {
+            return self.finish_with_collected(id);
+        };
+        if is_first {
+            self.deadlines.remove(&(pull.deadline, id));
+            pull.deadline = now + FILL_WAIT_MAX.min(subscription.delivery.ack_wait / 10);
+            self.deadlines.insert((pull.deadline, id));
+        }
+        // A shard responds from one partition, whereas another node has polled all of its shards.
+        if let Some(source @ PullSource::Shard(_)) = pull.last_source
+            && !pull.sources.contains(&source)
+        {
+            pull.sources.push_front(source);
+        }
+        self.advance(id, view, now)
+    }
+
+    fn finish_with_collected(&mut self, id: RequestId) -> Option<PullStep> {
+        let messages = std::mem::take(&mut self.active.get_mut(&id)?.collected);
+        self.finish(id, Response::Pulled(messages))
+    }
+}

@@ -1,0 +1,264 @@
+//! Settle requests: splits ack tokens by partition leader, and merges the responses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::peer_request::Location;
+use super::sibling::SiblingPurpose;
+use super::{Completion, InputContext, Shard, check_limit};
+use crate::broker::delivery::AckToken;
+use crate::broker::desk::ReplyTo;
+use crate::broker::routing::errands::{Leader, Purpose, Trip};
+use crate::broker::routing::{ROUTE_WAIT, VERDICTS_MAX};
+use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, SubscriptionId};
+use crate::machine::{Refused, Request, Response, Verdict};
+
+/// The settle requests of a shard that have no response yet.
+#[derive(Debug, Default)]
+pub(super) struct SettleRequests {
+    pending: BTreeMap<RequestId, PendingSettle>,
+}
+
+#[derive(Debug)]
+struct PendingSettle {
+    reply: ReplyTo,
+    /// The number of shards, nodes and partitions in handover that have yet to respond.
+    outstanding: usize,
+    settled: u32,
+    expired: Vec<AckToken>,
+    /// Whether the outcome of some tokens is unknown.
+    in_doubt: bool,
+    /// The last rejection of a part. It becomes the response if no other part had an effect.
+    error: Option<Refused>,
+}
+
+/// The result of routing tokens: the outcome of the local ones, and the others by destination.
+#[derive(Default)]
+struct RoutedTokens {
+    settled: u32,
+    /// The local partitions in which a token was settled.
+    settled_in: BTreeSet<PartitionId>,
+    expired: Vec<AckToken>,
+    error: Option<Refused>,
+    siblings: BTreeMap<ShardId, Vec<AckToken>>,
+    nodes: BTreeMap<DiskId, RemoteTokens>,
+}
+
+/// The tokens for one other node, and the leader epochs by which they were routed.
+#[derive(Default)]
+struct RemoteTokens {
+    tokens: Vec<AckToken>,
+    epochs: BTreeSet<(PartitionId, Epoch)>,
+}
+
+impl Shard {
+    /// Settles the tokens of this shard's partitions, and forwards the others.
+    pub(super) fn settle(
+        &mut self,
+        reply: ReplyTo,
+        subscription: &SubscriptionId,
+        tokens: Vec<AckToken>,
+        settlement: Verdict,
+        ctx: &mut InputContext<'_>,
+    ) {
+        if self.settle_requests.is_full() {
+            let error = Refused::Overloaded("16384 acknowledgement requests are in progress");
+            return self.reject(reply, error, ctx);
+        }
+        if matches!(reply, ReplyTo::Client(_)) {
+            self.report_use(subscription, ctx);
+        }
+        let id = self.request_ids.allocate();
+        self.settle_requests.insert(id, reply);
+        let retry = self.retry_state(reply, ROUTE_WAIT, ctx.now.since_start);
+        self.route_settlements(id, subscription, tokens, settlement, retry, ctx);
+    }
+
+    /// Routes tokens to the leaders of their partitions, and responds if no part is outstanding.
+    /// Without `retry`, no token is forwarded to another node.
+    pub(super) fn route_settlements(
+        &mut self,
+        id: RequestId,
+        subscription: &SubscriptionId,
+        tokens: Vec<AckToken>,
+        settlement: Verdict,
+        retry: Option<Trip>,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let Some(reply) = self.settle_requests.reply_to(id) else { return };
+        let mut routed = self.settle_local(reply, subscription, tokens, settlement, retry, ctx);
+        self.hold_settlement(id, &routed.settled_in, ctx);
+        let had_unknown_attempt = retry.is_some_and(|retry| retry.doubtful);
+        self.settle_requests.record_routed(id, &mut routed, had_unknown_attempt);
+        let request = |tokens| {
+            let subscription = subscription.clone();
+            Request::Settle { subscription, tokens, verdict: settlement }
+        };
+        for (shard, tokens) in routed.siblings {
+            let purpose = SiblingPurpose::SettlePart(id);
+            if self.forward_to_sibling(shard, purpose, request(tokens), ctx).is_none() {
+                let completion = self.settle_requests.on_part_response(id, Response::Unknown);
+                self.complete(completion, ctx);
+            }
+        }
+        if let Some(retry) = retry {
+            for (disk, RemoteTokens { tokens, epochs }) in routed.nodes {
+                let leader = Leader { disk, believed: epochs.into_iter().collect() };
+                self.start_forward(Purpose::Tokens(id), request(tokens), leader, retry, ctx);
+            }
+        }
+        let completion = self.settle_requests.take_completed(id);
+        self.complete(completion, ctx);
+    }
+
+    /// Settles the tokens of local partitions, and groups the others by destination.
+    fn settle_local(
+        &mut self,
+        reply: ReplyTo,
+        subscription: &SubscriptionId,
+        tokens: Vec<AckToken>,
+        settlement: Verdict,
+        retry: Option<Trip>,
+        ctx: &mut InputContext<'_>,
+    ) -> RoutedTokens {
+        let is_forwarded = retry.is_none_or(|retry| retry.is_peers);
+        let mut routed = RoutedTokens::default();
+        for token in tokens {
+            let location = self.locate(token.partition, reply);
+            match location {
+                Some(Location::Sibling(shard)) => {
+                    routed.siblings.entry(shard).or_default().push(token);
+                }
+                Some(Location::Remote(leader)) if retry.is_some() => {
+                    let part = routed.nodes.entry(leader.disk).or_default();
+                    part.epochs.extend(leader.believed);
+                    part.tokens.push(token);
+                }
+                Some(Location::Remote(_) | Location::Unknown) => {
+                    routed.error = Some(Refused::NotReady);
+                }
+                // The sender knows the partition, so this shard's view is behind.
+                None if is_forwarded && !self.view.has_known(token.partition) => {
+                    routed.error = Some(Refused::NotReady);
+                }
+                Some(Location::Local) | None => {
+                    let result = self.with_partition(token.partition, ctx, |partition, ctx| {
+                        partition.settle(subscription, token, settlement, ctx)
+                    });
+                    match result {
+                        Some(Ok(true)) => {
+                            routed.settled += 1;
+                            routed.settled_in.insert(token.partition);
+                        }
+                        Some(Err(error)) => routed.error = Some(error),
+                        // This node is the leader, but has not opened the partition yet.
+                        None if location.is_some() => routed.error = Some(Refused::NotReady),
+                        Some(Ok(false)) | None => routed.expired.push(token),
+                    }
+                }
+            }
+        }
+        routed
+    }
+}
+
+impl SettleRequests {
+    /// Makes a request wait for one more response.
+    pub(super) fn add_part(&mut self, id: RequestId) {
+        if let Some(request) = self.pending.get_mut(&id) {
+            request.outstanding += 1;
+        }
+    }
+
+    /// Stops waiting for a part whose tokens are about to be routed again.
+    pub(super) fn remove_part(&mut self, id: RequestId) {
+        if let Some(request) = self.pending.get_mut(&id) {
+            request.outstanding -= 1;
+        }
+    }
+
+    /// Merges the response for one part of a request.
+    pub(super) fn on_part_response(
+        &mut self,
+        id: RequestId,
+        response: Response,
+    ) -> Option<Completion> {
+        let request = self.pending.get_mut(&id)?;
+        request.outstanding -= 1;
+        match response {
+            Response::Settled { count, expired } => {
+                request.settled += count;
+                request.expired.extend(expired);
+            }
+            Response::Refused(error) => request.error = Some(error),
+            Response::Published { .. }
+            | Response::Batch(_)
+            | Response::Fetched { .. }
+            | Response::Trimmed { .. }
+            | Response::Pulled(_)
+            | Response::Available(_)
+            | Response::Described(_)
+            | Response::Unknown => request.in_doubt = true,
+        }
+        self.take_completed(id)
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        check_limit("settle requests", self.pending.len(), VERDICTS_MAX)
+    }
+
+    fn is_full(&self) -> bool {
+        self.pending.len() >= VERDICTS_MAX
+    }
+
+    fn insert(&mut self, id: RequestId, reply: ReplyTo) {
+        let request = PendingSettle {
+            reply,
+            outstanding: 0,
+            settled: 0,
+            expired: Vec::new(),
+            in_doubt: false,
+            error: None,
+        };
+        self.pending.insert(id, request);
+    }
+
+    fn reply_to(&self, id: RequestId) -> Option<ReplyTo> {
+        self.pending.get(&id).map(|request| request.reply)
+    }
+
+    /// Moves the local outcomes from `routed` into a request, and counts its forwarded parts.
+    fn record_routed(
+        &mut self,
+        id: RequestId,
+        routed: &mut RoutedTokens,
+        had_unknown_attempt: bool,
+    ) {
+        let Some(request) = self.pending.get_mut(&id) else { return };
+        request.settled += routed.settled;
+        request.expired.append(&mut routed.expired);
+        if let Some(error) = routed.error.take() {
+            // An earlier attempt may have settled the rejected tokens.
+            request.in_doubt |= had_unknown_attempt;
+            request.error = Some(error);
+        }
+        request.outstanding += routed.siblings.len() + routed.nodes.len();
+    }
+
+    /// Removes a request and returns its response, if no part is outstanding.
+    fn take_completed(&mut self, id: RequestId) -> Option<Completion> {
+        if self.pending.get(&id)?.outstanding > 0 {
+            return None;
+        }
+        let PendingSettle { reply, settled, expired, in_doubt, error, .. } =
+            self.pending.remove(&id)?;
+        let response = match error {
+            // A rejection promises that no part had an effect.
+            Some(error) if settled == 0 && expired.is_empty() && !in_doubt => {
+                Response::Refused(error)
+            }
+            None if !in_doubt => Response::Settled { count: settled, expired },
+            Some(_) | None => Response::Unknown,
+        };
+        Some((reply, response))
+    }
+}

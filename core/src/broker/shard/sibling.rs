@@ -1,0 +1,115 @@
+//! Messages between the shards of one node.
+
+use std::collections::BTreeMap;
+
+use super::pull_state::PullSource;
+use super::{InputContext, Shard, check_limit};
+use crate::broker::desk::ReplyTo;
+use crate::broker::routing::FORWARDS_MAX;
+use crate::ids::{RequestId, ShardId};
+use crate::machine::{Message, Refused, Request, Response, ShardEffect};
+
+/// The error beyond [`FORWARDS_MAX`].
+pub(super) const SIBLINGS_OVERLOADED: &str = "16384 requests between shards are in progress";
+
+/// The use of a sibling shard's response.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SiblingPurpose {
+    /// The complete response for this receiver.
+    Whole(ReplyTo),
+    /// One part of the response to this settle request.
+    SettlePart(RequestId),
+    /// The outcomes of some messages of this batch.
+    BatchPart(RequestId),
+}
+
+/// The requests forwarded to sibling shards that have no response yet. Pulls track their own.
+#[derive(Debug, Default)]
+pub(super) struct SiblingRequests {
+    pending: BTreeMap<RequestId, SiblingPurpose>,
+}
+
+impl SiblingRequests {
+    pub(super) fn check(&self) -> Result<(), String> {
+        check_limit("requests to sibling shards", self.pending.len(), FORWARDS_MAX)
+    }
+}
+
+impl Shard {
+    pub(super) fn on_sibling_message(
+        &mut self,
+        from: ShardId,
+        message: Message,
+        ctx: &mut InputContext<'_>,
+    ) {
+        match message {
+            Message::Forward { id, request } => {
+                self.on_sibling_request(ReplyTo::Shard(from, id), request, ctx);
+            }
+            Message::Answer { id, response } => self.on_sibling_response(id, response, ctx),
+            Message::Watch { id, subscription, lasts } => {
+                self.watch((from, id), subscription, lasts, ctx);
+            }
+            Message::Ready { id } => self.on_source_ready(id, PullSource::Shard(from), ctx),
+        }
+    }
+
+    /// Forwards a request to a sibling shard, and returns the id that its response will carry.
+    ///
+    /// Returns `None` if too many requests are in flight. A whole request is then rejected; for a
+    /// part, the caller handles the failure.
+    pub(super) fn forward_to_sibling(
+        &mut self,
+        to: ShardId,
+        purpose: SiblingPurpose,
+        request: Request,
+        ctx: &mut InputContext<'_>,
+    ) -> Option<RequestId> {
+        if self.sibling_requests.pending.len() >= FORWARDS_MAX {
+            if let SiblingPurpose::Whole(reply) = purpose {
+                self.reject(reply, Refused::Overloaded(SIBLINGS_OVERLOADED), ctx);
+            }
+            return None;
+        }
+        let id = self.request_ids.allocate();
+        self.sibling_requests.pending.insert(id, purpose);
+        self.resources.counters.forwarded += 1;
+        ctx.effects.push(ShardEffect::Send { to, message: Message::Forward { id, request } });
+        Some(id)
+    }
+
+    /// Serves a request that a sibling forwarded. A pull polls only this shard.
+    fn on_sibling_request(&mut self, reply: ReplyTo, request: Request, ctx: &mut InputContext<'_>) {
+        match request {
+            Request::Pull { subscription, count_max, .. } => {
+                self.poll_local(reply, &subscription, count_max, ctx);
+            }
+            request @ (Request::Publish(_)
+            | Request::PublishBatch(..)
+            | Request::Fetch { .. }
+            | Request::Trim { .. }
+            | Request::Settle { .. }
+            | Request::Await { .. }
+            | Request::Describe) => self.serve(reply, request, ctx),
+        }
+    }
+
+    fn on_sibling_response(
+        &mut self,
+        id: RequestId,
+        response: Response,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let completion = match self.sibling_requests.pending.remove(&id) {
+            Some(SiblingPurpose::Whole(reply)) => Some((reply, response)),
+            Some(SiblingPurpose::SettlePart(request)) => {
+                self.settle_requests.on_part_response(request, response)
+            }
+            Some(SiblingPurpose::BatchPart(batch)) => {
+                self.batches.on_sibling_response(batch, id, &response)
+            }
+            None => return self.on_poll_response(id, response, ctx),
+        };
+        self.complete(completion, ctx);
+    }
+}

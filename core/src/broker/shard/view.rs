@@ -1,0 +1,189 @@
+//! Applies a new metadata view to the shard's partitions, cursors and pending requests.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::ordmap::DiffItem;
+
+use super::{InputContext, Shard};
+use crate::cluster::metadata::{self, View};
+use crate::cluster::subscription::Subscription;
+use crate::ids::{PartitionId, SubscriptionId, TopicName};
+use crate::machine::ShardEffect;
+use crate::node::shard_of;
+
+/// The leadership differences between two views.
+#[derive(Default)]
+struct LeaderChanges {
+    /// Partitions with a new leader epoch.
+    new_epochs: BTreeSet<PartitionId>,
+    /// Topics with a new partition or leader. Collected only while pulls are pending.
+    moved_topics: BTreeSet<TopicName>,
+}
+
+impl Shard {
+    pub(super) fn on_view(&mut self, view: Arc<View>, ctx: &mut InputContext<'_>) {
+        let old = std::mem::replace(&mut self.view, view.clone());
+        self.resources.view = view.clone();
+        if !self.is_registered_in(&view) {
+            return;
+        }
+        // The first view of this boot is compared with an empty one, so that all of it is new.
+        let old = if self.is_registered_in(&old) { old } else { Arc::default() };
+        let changes = self.apply_partition_changes(&old, &view, ctx);
+        for id in self.partitions_on_changed_nodes(&old) {
+            self.apply_partition(&view.partitions[&id], ctx);
+        }
+        if old.store.is_some() && old.store != view.store {
+            // The new object store needs everything that was uploaded to the previous one.
+            for id in self.partitions.ids() {
+                self.with_partition(id, ctx, |partition, ctx| partition.plan_archiving(ctx));
+            }
+        }
+        for partition in self.partitions.take_orphans(&view, self.node.0) {
+            ctx.effects.push(ShardEffect::Erase { partition });
+        }
+        self.partitions.prune_early_messages(&view);
+        self.apply_subscription_changes(&old, &view, ctx);
+        self.forwarder.reset_breakers(&old, &view);
+        self.retry_stranded(&changes.new_epochs, ctx);
+        self.restart_pulls(&changes.moved_topics, ctx);
+        self.resume_topic_waiters(&old, ctx);
+    }
+
+    /// Returns whether a view contains this node's current boot.
+    pub(super) fn is_registered_in(&self, view: &View) -> bool {
+        let (disk, boot) = self.node;
+        view.nodes.get(&disk).is_some_and(|node| node.boot == boot)
+    }
+
+    /// Creates a subscription's missing cursors in this shard's partitions.
+    pub(super) fn init_cursors(&mut self, id: &SubscriptionId, ctx: &mut InputContext<'_>) {
+        let view = self.view.clone();
+        let Some(subscription) = view.subscriptions.get(id) else { return };
+        for metadata in view.partitions_of(subscription) {
+            self.with_partition(metadata.id, ctx, |partition, ctx| {
+                partition.fix_cursor(subscription, ctx);
+            });
+        }
+    }
+
+    /// Creates the cursors that the planted bug `LatestAtFirstPull` delays until the first pull.
+    pub(super) fn init_cursors_late(&mut self, id: &SubscriptionId, ctx: &mut InputContext<'_>) {
+        let view = self.view.clone();
+        let Some(subscription) = view.subscriptions.get(id) else { return };
+        for metadata in view.partitions_of(subscription) {
+            self.with_partition(metadata.id, ctx, |partition, ctx| {
+                partition.begin_late(subscription, ctx);
+            });
+        }
+    }
+
+    fn apply_partition_changes(
+        &mut self,
+        old: &View,
+        new: &View,
+        ctx: &mut InputContext<'_>,
+    ) -> LeaderChanges {
+        let has_pulls = !self.pulls.is_empty();
+        let mut changes = LeaderChanges::default();
+        for item in old.partitions.diff(&new.partitions) {
+            let (metadata, has_new_leader) = match item {
+                DiffItem::Add(_, metadata) => (metadata, true),
+                DiffItem::Update { old: (_, old), new: (id, new) } => {
+                    if old.epoch != new.epoch {
+                        changes.new_epochs.insert(*id);
+                    }
+                    (new, old.leader != new.leader)
+                }
+                DiffItem::Remove(_, metadata) => {
+                    self.remove_partition(metadata.id, ctx);
+                    continue;
+                }
+            };
+            if has_new_leader && has_pulls {
+                changes.moved_topics.insert(metadata.topic.clone());
+            }
+            self.apply_partition(metadata, ctx);
+        }
+        changes
+    }
+
+    /// Opens, updates or removes the local replica of a partition to match its metadata.
+    fn apply_partition(&mut self, metadata: &Arc<metadata::Partition>, ctx: &mut InputContext<'_>) {
+        let (id, node) = (metadata.id, self.node);
+        if shard_of(id, self.shard_count) != self.id {
+            return;
+        }
+        if !metadata.replicas.contains(&node.0) {
+            return self.remove_partition(id, ctx);
+        }
+        self.partitions.open(metadata, node, self.resources.options.thresholds());
+        let early_message = self.partitions.take_early_message(id);
+        self.with_partition(id, ctx, |partition, ctx| {
+            partition.adopt(metadata.clone(), node, ctx);
+            if let Some((from, message)) = early_message {
+                partition.received(from, message, ctx);
+            }
+        });
+    }
+
+    /// Removes a partition whose topic was deleted, or whose replica was moved to another node.
+    fn remove_partition(&mut self, id: PartitionId, ctx: &mut InputContext<'_>) {
+        self.watchers.remove_partition(id);
+        if let Some(partition) = self.partitions.remove(id) {
+            partition.dissolve(&mut self.resources.desk(ctx.now, ctx.effects));
+        }
+    }
+
+    /// Returns the open partitions with a replica on a node that has joined, left or changed, for
+    /// example by rebooting.
+    fn partitions_on_changed_nodes(&self, old: &View) -> BTreeSet<PartitionId> {
+        let nodes = old.nodes.diff(&self.view.nodes).map(|item| match item {
+            DiffItem::Add(disk, _) | DiffItem::Remove(disk, _) => *disk,
+            DiffItem::Update { new: (disk, _), .. } => *disk,
+        });
+        let hosted = nodes.flat_map(|disk| self.view.held_by(disk));
+        hosted.map(|metadata| metadata.id).filter(|&id| self.partitions.contains(id)).collect()
+    }
+
+    fn apply_subscription_changes(&mut self, old: &View, new: &View, ctx: &mut InputContext<'_>) {
+        for item in old.subscriptions.diff(&new.subscriptions) {
+            match item {
+                DiffItem::Add(id, _) => self.init_cursors(id, ctx),
+                DiffItem::Update { old: (_, old), new: (id, new) } => {
+                    // Newly matched topics get their cursors when their partitions are applied.
+                    if old.created != new.created {
+                        self.remove_subscription(id, old, ctx);
+                        self.init_cursors(id, ctx);
+                    } else if old.delivery != new.delivery {
+                        self.update_subscription(new, ctx);
+                    }
+                }
+                DiffItem::Remove(id, old) => self.remove_subscription(id, old, ctx),
+            }
+        }
+    }
+
+    fn update_subscription(&mut self, new: &Arc<Subscription>, ctx: &mut InputContext<'_>) {
+        for metadata in self.view.clone().partitions_of(new) {
+            self.with_partition(metadata.id, ctx, |partition, _| {
+                partition.update_subscription(new);
+            });
+        }
+    }
+
+    fn remove_subscription(
+        &mut self,
+        id: &SubscriptionId,
+        old: &Subscription,
+        ctx: &mut InputContext<'_>,
+    ) {
+        for metadata in self.view.clone().partitions_of(old) {
+            self.with_partition(metadata.id, ctx, |partition, ctx| partition.drop_cursor(id, ctx));
+        }
+        self.resources.put_off.retain(|(_, other)| other != id);
+        self.watchers.remove_subscription(id);
+        self.reject_pulls_of(id, ctx);
+    }
+}

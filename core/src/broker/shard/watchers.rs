@@ -1,0 +1,157 @@
+//! Per-subscription state of a shard: the partitions with messages, and the pulls waiting for any.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+use super::check_limit;
+use crate::broker::routing::PULLS_MAX;
+use crate::ids::{PartitionId, RequestId, ShardId, SubscriptionId};
+use crate::machine::Time;
+
+/// The maximum number of watchers of one subscription in one shard. Beyond it, the watcher that
+/// expires first is evicted with a spurious notification. The limit exceeds the number of pulls,
+/// because a live pull would watch again and evict the next one, endlessly.
+const WATCHERS_MAX: usize = 2 * PULLS_MAX;
+/// The minimum interval between two reports that a subscription is in use.
+const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A waiting pull: its entry shard, and its id there.
+pub(super) type WatcherId = (ShardId, RequestId);
+
+/// The watch state of all subscriptions in a shard.
+#[derive(Debug, Default)]
+pub(super) struct Watchers {
+    by_subscription: BTreeMap<SubscriptionId, SubscriptionWatch>,
+    /// Watched subscriptions that have received messages since the last notification round.
+    ready: Vec<SubscriptionId>,
+}
+
+#[derive(Debug, Default)]
+struct SubscriptionWatch {
+    /// The partitions that have deliverable messages.
+    available: BTreeSet<PartitionId>,
+    /// The partition that served the last poll. The next poll starts after it, so that no partition
+    /// starves behind a busy one, or behind one whose next message is corrupt.
+    last_polled: PartitionId,
+    /// The index of the first source of the last client pull, and of the last peer pull. With one
+    /// shared counter, two alternating pullers would each always start at the same source.
+    first_sources: [usize; 2],
+    /// The pulls to notify, and the expiry of each watch.
+    watchers: BTreeMap<WatcherId, Time>,
+    /// The number of watchers at which expired ones are next removed.
+    sweep_at: usize,
+    /// The time of the last report that the subscription is in use.
+    use_reported_at: Option<Time>,
+}
+
+impl Watchers {
+    /// Records whether a partition has deliverable messages for a subscription.
+    pub(super) fn set_available(
+        &mut self,
+        id: SubscriptionId,
+        partition: PartitionId,
+        is_available: bool,
+    ) {
+        let watch = self.by_subscription.entry(id.clone()).or_default();
+        if is_available {
+            watch.available.insert(partition);
+            if !watch.watchers.is_empty() {
+                self.ready.push(id);
+            }
+        } else {
+            watch.available.remove(&partition);
+        }
+    }
+
+    pub(super) fn remove_partition(&mut self, partition: PartitionId) {
+        for watch in self.by_subscription.values_mut() {
+            watch.available.remove(&partition);
+        }
+    }
+
+    pub(super) fn remove_subscription(&mut self, id: &SubscriptionId) {
+        self.by_subscription.remove(id);
+    }
+
+    /// Returns the index, among `count` sources, at which a new pull starts (round-robin).
+    pub(super) fn next_first_source(
+        &mut self,
+        id: &SubscriptionId,
+        is_from_peer: bool,
+        count: usize,
+    ) -> usize {
+        let watch = self.by_subscription.entry(id.clone()).or_default();
+        let first = &mut watch.first_sources[usize::from(is_from_peer)];
+        *first = (*first + 1) % count;
+        *first
+    }
+
+    /// Returns the partitions with deliverable messages, starting after the last one polled.
+    pub(super) fn poll_order(&self, id: &SubscriptionId) -> Vec<PartitionId> {
+        let Some(watch) = self.by_subscription.get(id) else { return Vec::new() };
+        let after = watch.available.range((Bound::Excluded(watch.last_polled), Bound::Unbounded));
+        after.chain(watch.available.range(..=watch.last_polled)).copied().collect()
+    }
+
+    pub(super) fn set_last_polled(&mut self, id: &SubscriptionId, partition: PartitionId) {
+        if let Some(watch) = self.by_subscription.get_mut(id) {
+            watch.last_polled = partition;
+        }
+    }
+
+    /// Returns whether a use report is due. If so, records it as sent.
+    pub(super) fn claim_use_report(&mut self, id: &SubscriptionId, now: Time) -> bool {
+        let watch = self.by_subscription.entry(id.clone()).or_default();
+        let is_due = watch.use_reported_at.is_none_or(|at| now.since(at) >= USE_REPORT_INTERVAL);
+        if is_due {
+            watch.use_reported_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Registers a watcher for `duration`. Returns a watcher to notify immediately: this one if
+    /// messages are already available, or one evicted by [`WATCHERS_MAX`].
+    pub(super) fn add(
+        &mut self,
+        id: SubscriptionId,
+        watcher: WatcherId,
+        duration: Duration,
+        now: Time,
+    ) -> Option<WatcherId> {
+        let watch = self.by_subscription.entry(id).or_default();
+        if !watch.available.is_empty() {
+            return Some(watcher);
+        }
+        let watchers = &mut watch.watchers;
+        if watchers.len() >= watch.sweep_at {
+            watchers.retain(|_, expiry| *expiry > now);
+            watch.sweep_at = (2 * watchers.len()).min(WATCHERS_MAX);
+        }
+        watchers.insert(watcher, now + duration);
+        if watchers.len() <= WATCHERS_MAX {
+            return None;
+        }
+        let (&evicted, _) = watchers.iter().min_by_key(|(_, expiry)| **expiry)?;
+        watchers.remove(&evicted);
+        Some(evicted)
+    }
+
+    /// Takes the subscriptions whose watchers must be notified.
+    pub(super) fn take_ready(&mut self) -> Vec<SubscriptionId> {
+        std::mem::take(&mut self.ready)
+    }
+
+    /// Removes all watchers of a subscription, and returns those that have not expired.
+    pub(super) fn take_watchers(&mut self, id: &SubscriptionId, now: Time) -> Vec<WatcherId> {
+        let Some(watch) = self.by_subscription.get_mut(id) else { return Vec::new() };
+        watch.sweep_at = 0;
+        let watchers = std::mem::take(&mut watch.watchers).into_iter();
+        watchers.filter(|&(_, expiry)| expiry > now).map(|(watcher, _)| watcher).collect()
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        let most = self.by_subscription.values().map(|watch| watch.watchers.len()).max();
+        check_limit("watchers", most.unwrap_or(0), WATCHERS_MAX)
+    }
+}
