@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,14 +14,12 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-use crate::guests::Guest;
 use crate::quiet::Quiet;
-use crate::serve::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
+use crate::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
 use crate::stall::Stalling;
-use crate::stop::Stop;
 
 /// How many requests one connection of HTTP/2 may have under way.
 #[cfg(not(madsim))]
@@ -34,30 +31,21 @@ const PING_PAUSE: Duration = Duration::from_secs(20);
 #[cfg(not(madsim))]
 const PING_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The place of a connection among those that are served at once. Each request bears it, so that
-/// what outlives the connection's HTTP can hold it.
-#[derive(Clone, Debug)]
-pub(crate) struct Place {
-    _slot: Arc<OwnedSemaphorePermit>,
-    pub(crate) guest: Arc<Guest>,
-}
+/// Per-connection state that is attached to each request as an extension.
+pub(crate) trait Extension: Clone + Send + Sync + 'static {}
 
-impl Place {
-    pub(crate) fn new(slot: OwnedSemaphorePermit, guest: Arc<Guest>) -> Self {
-        Self { _slot: Arc::new(slot), guest }
-    }
-}
+impl<T: Clone + Send + Sync + 'static> Extension for T {}
 
 /// What a connection is served with.
 #[derive(Clone, Debug)]
 pub(crate) struct Terms {
     pub(crate) router: Router,
     pub(crate) limits: Limits,
-    pub(crate) stopping: Stop,
+    pub(crate) stopping: CancellationToken,
 }
 
 /// Serves one connection to its end.
-pub(crate) async fn converse(stream: TcpStream, place: Place, terms: Terms) {
+pub(crate) async fn converse(stream: TcpStream, place: impl Extension, terms: Terms) {
     let stream = Quiet::new(Stalling::new(stream, terms.limits.write_wait_max));
     if let Err(error) = speak(stream, place, &terms).await {
         tracing::debug!(%error, "a connection ended early");
@@ -69,7 +57,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 #[cfg(madsim)]
 async fn speak(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: Place,
+    place: impl Extension,
     terms: &Terms,
 ) -> Result<(), Failure> {
     http1(stream, place, terms).await
@@ -78,14 +66,14 @@ async fn speak(
 #[cfg(not(madsim))]
 async fn speak(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: Place,
+    place: impl Extension,
     terms: &Terms,
 ) -> Result<(), Failure> {
     use crate::preface::{Spoken, open};
     let opened = tokio::select! {
         biased;
         opened = open(stream, terms.limits.head_wait_max) => opened,
-        () = terms.stopping.given() => return Ok(()),
+        () = terms.stopping.cancelled() => return Ok(()),
     };
     match opened? {
         (Spoken::Http1, stream) => http1(stream, place, terms).await,
@@ -95,7 +83,7 @@ async fn speak(
 
 async fn http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: Place,
+    place: impl Extension,
     terms: &Terms,
 ) -> Result<(), Failure> {
     let router = terms.router.clone();
@@ -115,7 +103,7 @@ async fn http1(
 #[cfg(not(madsim))]
 async fn http2(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: Place,
+    place: impl Extension,
     terms: &Terms,
 ) -> Result<(), Failure> {
     use crate::streams::{Streams, in_pieces};
@@ -140,13 +128,13 @@ async fn http2(
 /// Serves a connection to its end, which it is asked to come to when the node stops.
 async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<&mut C>,
-    stopping: &Stop,
+    stopping: &CancellationToken,
     finish: impl FnOnce(Pin<&mut C>),
 ) -> Result<(), Failure> {
     tokio::select! {
         biased;
         ended = connection.as_mut() => return Ok(ended?),
-        () = stopping.given() => {}
+        () = stopping.cancelled() => {}
     }
     finish(connection.as_mut());
     Ok(connection.await?)
@@ -155,7 +143,7 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
 async fn answer(
     router: Router,
     mut request: hyper::Request<Incoming>,
-    place: Place,
+    place: impl Extension,
 ) -> Result<Response, Infallible> {
     request.extensions_mut().insert(place);
     router.oneshot(request.map(Body::new)).await

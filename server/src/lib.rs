@@ -5,14 +5,13 @@
 //! the host exist in the real world only.
 
 pub mod api;
+mod compat;
 #[cfg(not(madsim))]
 mod compress;
 #[cfg(not(madsim))]
 pub mod config;
 mod connection;
 pub mod duration;
-mod gate;
-mod guests;
 pub mod host;
 pub mod message;
 pub mod origins;
@@ -21,9 +20,10 @@ mod preface;
 pub mod problem;
 pub mod quiet;
 pub mod serve;
+mod service;
+pub mod settings;
 pub mod size;
 mod stall;
-mod stop;
 #[cfg(not(madsim))]
 mod streams;
 pub mod text;

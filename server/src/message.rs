@@ -15,6 +15,10 @@ use utoipa::ToSchema;
 
 use crate::duration;
 
+/// Starts the message of a decoding error for a value that fits the schema but cannot be used.
+/// Such a request gets 422 instead of 400.
+pub(crate) const IMPOSSIBLE_VALUE: &str = "impossible value: ";
+
 /// A message, as every read gives it.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Message {
@@ -174,7 +178,7 @@ impl<'de> Deserialize<'de> for TextOrInteger {
                 }
                 // JSON Schema counts 1.0 as an integer, but its text could be "1" or "1.0".
                 let why = "the text of this number is ambiguous; put it in double quotes";
-                Err(E::custom(format!("{}{why}", crate::problem::IMPOSSIBLE_VALUE)))
+                Err(E::custom(format!("{IMPOSSIBLE_VALUE}{why}")))
             }
         }
         deserializer.deserialize_any(AsText).map(Self)

@@ -7,11 +7,10 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use sprawl_core::machine::Refused;
+use sprawl_io::archive::Unread;
 use utoipa::ToSchema;
 
-/// Starts the message of a decoding error for a value that fits the schema but cannot be used.
-/// Such a request gets 422 instead of 400.
-pub(crate) const IMPOSSIBLE_VALUE: &str = "impossible value: ";
+use crate::service::{ErrorKind, ServiceError};
 
 /// The media type of problem documents.
 pub const MEDIA_TYPE: &str = "application/problem+json";
@@ -171,9 +170,7 @@ impl Problem {
     /// The answer to a request whose fate is not known.
     #[must_use]
     pub fn outcome_unknown() -> Self {
-        let detail = "the outcome is not known in time: send the same request again, and a publish \
-                      under the same id, to find out";
-        Self::new(Kind::OutcomeUnknown, detail)
+        ServiceError::timed_out().into()
     }
 
     /// Says what became of the message of a publish, and which one it was.
@@ -238,40 +235,39 @@ fn cut(mut detail: String) -> String {
     detail
 }
 
-impl From<Refused> for Problem {
-    fn from(refused: Refused) -> Self {
-        let kind = match &refused {
-            Refused::NoTopic(_)
-            | Refused::AutoCreateDisabled(_)
-            | Refused::NoPartition(..)
-            | Refused::NoSubscription(_)
-            | Refused::NoNode(_)
-            | Refused::NoMessage(_) => Kind::Absent,
-            Refused::SubscriptionDiffers(..)
-            | Refused::PartitionsFixed(..)
-            | Refused::TopicExists(_)
-            | Refused::TooManyTopics(_)
-            | Refused::TooManySubscriptions(_)
-            | Refused::LastNode
-            | Refused::FeatureLevel { .. }
-            | Refused::Changed(_)
-            | Refused::OffsetMoved { .. }
-            | Refused::NumberPassed { .. } => Kind::Conflict,
-            Refused::PayloadTooLarge(..) | Refused::TooLargeToForward => Kind::TooLarge,
-            Refused::ExpiresBeforeDue | Refused::Settings(_) => Kind::Impossible,
-            Refused::MinInSyncAboveReplication { .. } => Kind::Impossible,
-            Refused::OverShare { .. } => Kind::OverShare,
-            Refused::Overloaded(_) | Refused::Busy { .. } => Kind::Overloaded,
-            Refused::NotReady | Refused::Frozen | Refused::Unread(_) => Kind::NotReady,
-            Refused::DiskFull => Kind::DiskFull,
-            Refused::Damaged(_) => Kind::Damaged,
+/// The only mapping from the service's errors to HTTP.
+impl From<ServiceError> for Problem {
+    fn from(error: ServiceError) -> Self {
+        let kind = match error.kind() {
+            ErrorKind::Invalid => Kind::Impossible,
+            ErrorKind::NotFound => Kind::Absent,
+            ErrorKind::Conflict => Kind::Conflict,
+            ErrorKind::TooLarge => Kind::TooLarge,
+            ErrorKind::OverQuota => Kind::OverShare,
+            ErrorKind::Overloaded => Kind::Overloaded,
+            ErrorKind::Unavailable => Kind::NotReady,
+            ErrorKind::DiskFull => Kind::DiskFull,
+            ErrorKind::Corrupt => Kind::Damaged,
+            ErrorKind::OutcomeUnknown => Kind::OutcomeUnknown,
         };
-        let mut problem = Self::new(kind, refused.to_string());
-        if let Refused::OverShare { retry_after } | Refused::Busy { retry_after } = refused {
+        let mut problem = Self::new(kind, error.to_string());
+        if let Some(retry_after) = error.retry_after() {
             // Whole seconds: later rather than too early.
             problem.retry_after = Some(retry_after.as_secs() as u32 + 1);
         }
         problem
+    }
+}
+
+impl From<Refused> for Problem {
+    fn from(refused: Refused) -> Self {
+        ServiceError::from(refused).into()
+    }
+}
+
+impl From<Unread> for Problem {
+    fn from(error: Unread) -> Self {
+        ServiceError::from(error).into()
     }
 }
 

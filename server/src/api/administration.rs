@@ -5,16 +5,14 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
-use sprawl_core::cluster::metadata::{Leaving, View};
-use sprawl_core::cluster::placement;
-use sprawl_core::ids::{DiskId, SubscriptionId};
-use sprawl_core::machine::ControlRequest;
 use utoipa::ToSchema;
 
 use super::nodes::{self, NodeShown};
 use super::query::{Named, Query};
-use super::{Face, forms, json};
-use crate::problem::{Kind, Problem, ProblemDocument};
+use super::{forms, json};
+use crate::problem::{Problem, ProblemDocument};
+use crate::service::cluster::DecommissionOutcome;
+use crate::service::{Caller, Service};
 
 /// What was agreed.
 #[derive(Serialize, ToSchema)]
@@ -50,9 +48,12 @@ pub(super) struct Balance {
         (status = 504, description = "Not known; try again", body = ProblemDocument),
     )
 )]
-pub(super) async fn leave(State(face): State<Face>, query: Query) -> Result<Response, Problem> {
-    let how = how(query, Leaving::AtOnce)?;
-    decide(&face, face.0.node.identity().disk, how).await
+pub(super) async fn leave(
+    State(service): State<Service>,
+    caller: Caller,
+    query: Query,
+) -> Result<Response, Problem> {
+    Ok(leaves(service.leave_cluster(&caller, at_once(query)?).await?))
 }
 
 /// Has a node leave the cluster for good, as soon as it holds no partition any more.
@@ -73,13 +74,12 @@ pub(super) async fn leave(State(face): State<Face>, query: Query) -> Result<Resp
     )
 )]
 pub(super) async fn decommission(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     node: Named,
     query: Query,
 ) -> Result<Response, Problem> {
-    let how = how(query, Leaving::GivenUp)?;
-    let disk = find(&face.0.node.view(), &node)?;
-    decide(&face, disk, how).await
+    Ok(leaves(service.decommission(&caller, &node.0, at_once(query)?).await?))
 }
 
 /// Has copies of partitions, and then their lead, moved to nodes that have fewer, without waiting
@@ -93,39 +93,23 @@ pub(super) async fn decommission(
         (status = 504, description = "Not known; try again", body = ProblemDocument),
     )
 )]
-pub(super) async fn rebalance(State(face): State<Face>, query: Query) -> Result<Response, Problem> {
+pub(super) async fn rebalance(
+    State(service): State<Service>,
+    caller: Caller,
+    query: Query,
+) -> Result<Response, Problem> {
     query.end("")?;
-    face.change(ControlRequest::Rebalance).await?;
-    let view = face.0.node.view();
-    let status = if placement::is_even(&view) { "balanced" } else { "balancing" };
-    let nodes = nodes::all(&face, &view, &face.group().await);
-    Ok(json(StatusCode::OK, &Balance { status, nodes }))
+    let outcome = service.rebalance(&caller).await?;
+    let status = if outcome.is_balanced { "balanced" } else { "balancing" };
+    Ok(json(StatusCode::OK, &Balance { status, nodes: nodes::all(&outcome.cluster) }))
 }
 
-fn how(mut query: Query, at_once: Leaving) -> Result<Leaving, Problem> {
-    let how = if query.boolean("at_once")? { at_once } else { Leaving::Empty };
+fn at_once(mut query: Query) -> Result<bool, Problem> {
+    let at_once = query.boolean("at_once")?;
     query.end("at_once")?;
-    Ok(how)
+    Ok(at_once)
 }
 
-/// The node of a name or an identity.
-fn find(view: &View, node: &Named) -> Result<DiskId, Problem> {
-    let Named(id) = node;
-    let by_disk = || view.nodes.keys().find(|disk| disk.to_string() == *id).copied();
-    if let Some(disk) = view.named(id).or_else(by_disk) {
-        return Ok(disk);
-    }
-    // A node is called by its address unless somebody says otherwise.
-    let plain = id.replace([':', '[', ']'], "-");
-    Named(plain).parse::<SubscriptionId>()?;
-    let detail = format!("there is no node '{id}'; /cluster/status lists them");
-    Err(Problem::new(Kind::Absent, detail))
-}
-
-async fn decide(face: &Face, disk: DiskId, how: Leaving) -> Result<Response, Problem> {
-    let node_id = nodes::name(&face.0.node.view(), disk);
-    face.change(ControlRequest::Decommission { disk, how }).await?;
-    let view = face.0.node.view();
-    let waits = view.nodes.get(&disk).is_some_and(|node| node.leaving != Some(Leaving::GivenUp));
-    Ok(json(StatusCode::OK, &Leaves { status: "leaving", node_id, waits }))
+fn leaves(DecommissionOutcome { node_name, waits }: DecommissionOutcome) -> Response {
+    json(StatusCode::OK, &Leaves { status: "leaving", node_id: node_name, waits })
 }

@@ -5,16 +5,16 @@ use axum::http::HeaderValue;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
-use sprawl_core::broker::replica::Submission;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
-use sprawl_core::ids::{MessageId, TopicName};
 
-use super::body::Held;
+use super::body::{self, Held};
+use super::decode;
 use super::publish::{Published, outcome};
 use super::query::Query;
 use super::submission::{self, Publish};
-use super::{Face, decode};
 use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::service::admission::Permit;
+use crate::service::{Caller, Service};
 
 /// About how long one answer is.
 const ANSWER_BYTES: usize = 192;
@@ -37,33 +37,41 @@ type Outcome = Result<Published, Problem>;
     )
 )]
 pub(super) async fn publish_batch(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     query: Result<Query, Problem>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let whole = |problem: Problem| problem.of_publish(None, Stored::No);
     query.and_then(|query| query.end("")).map_err(whole)?;
-    let held = face.read_body(request).await.map_err(whole)?;
-    let _pass = face.pass(&held).await.map_err(whole)?;
+    let held = body::read(&service, request).await.map_err(whole)?;
+    let permit = service.admit(&caller, held.bytes.len()).await;
+    let permit = permit.map_err(Problem::from).map_err(whole)?;
     let parts = decode::split_batch(&held.bytes, BATCH_ITEMS_MAX).map_err(whole)?;
-    let outcomes = store(&face, &held, &parts).await;
+    let outcomes = store(&service, &caller, &permit, &held, &parts).await.map_err(whole)?;
     Ok(answer(&outcomes))
 }
 
 /// Stores what can be read; what cannot, has its problem at once.
-async fn store(face: &Face, held: &Held, parts: &[&[u8]]) -> Vec<Outcome> {
+async fn store(
+    service: &Service,
+    caller: &Caller,
+    permit: &Permit,
+    held: &Held,
+    parts: &[&[u8]],
+) -> Result<Vec<Outcome>, Problem> {
     let mut outcomes: Vec<Option<Outcome>> = Vec::with_capacity(parts.len());
-    let mut asked: Vec<(usize, MessageId, TopicName)> = Vec::with_capacity(parts.len());
-    let mut items: Vec<Submission> = Vec::with_capacity(parts.len());
+    let mut asked: Vec<usize> = Vec::with_capacity(parts.len());
+    let mut items = Vec::with_capacity(parts.len());
     for (at, json) in parts.iter().enumerate() {
-        match submission::read(held.source(), &held.bytes, json, face) {
+        match submission::read(service, caller, &held.bytes, json) {
             Ok(item) => {
-                asked.push((at, item.draft.envelope.id.clone(), item.topic.clone()));
+                asked.push(at);
                 items.push(item);
                 outcomes.push(None);
             }
             Err(problem) => {
-                let id = submission::id_of(json, face);
+                let id = submission::id_of(json, service);
                 let problem = match problem.kind() {
                     Kind::Malformed => problem.about(&format!("message {}", at + 1)),
                     _ => problem,
@@ -72,11 +80,11 @@ async fn store(face: &Face, held: &Held, parts: &[&[u8]]) -> Vec<Outcome> {
             }
         }
     }
-    let responses = face.publish_batch(items).await;
-    for ((at, id, topic), response) in asked.into_iter().zip(responses) {
-        outcomes[at] = Some(outcome(id, topic, response));
+    let responses = service.publish_batch(permit, items).await?;
+    for (at, response) in asked.into_iter().zip(responses) {
+        outcomes[at] = Some(outcome(response));
     }
-    outcomes.into_iter().map(|one| one.expect("each message was read or refused")).collect()
+    Ok(outcomes.into_iter().map(|one| one.expect("each message was read or refused")).collect())
 }
 
 /// All answers in one document, written without a tree between.

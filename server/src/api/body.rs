@@ -7,13 +7,12 @@ use axum::extract::Request;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use sprawl_core::ids::Source;
 
-use super::Face;
+use super::connection;
 pub(super) use super::decode::parse;
-use crate::connection::Place;
-use crate::guests::{Guest, Share};
 use crate::problem::{Kind, Problem};
+use crate::service::quota::{ClientQuota, Reservation};
+use crate::service::{Service, ServiceError};
 
 /// How many bytes of a body that is too large are read and dropped, so that the client, which
 /// still writes, gets to read the answer.
@@ -22,88 +21,78 @@ const DISCARDED_BYTES_MAX: usize = 64 << 20;
 /// A body, and its share of the budget for as long as it is held.
 pub(super) struct Held {
     pub(super) bytes: Bytes,
-    share: Share,
+    _share: Reservation,
 }
 
-impl Held {
-    /// Who sent it.
-    pub(super) fn source(&self) -> Source {
-        self.share.source()
-    }
+/// Reads a whole body.
+///
+/// # Errors
+///
+/// 413 above the limit, 415 when it is compressed, 408 when it takes too long, 429 when the
+/// client has its share of all bodies, 400 when it breaks off.
+pub(super) async fn read(service: &Service, request: Request) -> Result<Held, Problem> {
+    let wait = service.limits().body_wait_max;
+    let seconds = wait.as_secs();
+    tokio::time::timeout(wait, gather(service, request)).await.unwrap_or_else(|_| {
+        let detail = format!("the body did not arrive within {seconds} s");
+        Err(Problem::new(Kind::TooSlow, detail))
+    })
 }
 
-impl Face {
-    /// Reads a whole body.
-    ///
-    /// # Errors
-    ///
-    /// 413 above the limit, 415 when it is compressed, 408 when it takes too long, 429 when the
-    /// client has its share of all bodies, 400 when it breaks off.
-    pub(super) async fn read_body(&self, request: Request) -> Result<Held, Problem> {
-        let wait = self.0.limits.body_wait_max;
-        let seconds = wait.as_secs();
-        tokio::time::timeout(wait, self.gather(request)).await.unwrap_or_else(|_| {
-            let detail = format!("the body did not arrive within {seconds} s");
-            Err(Problem::new(Kind::TooSlow, detail))
-        })
+async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
+    let limit = service.limits().body_bytes_max;
+    let quota = connection(request.extensions()).quota.clone();
+    let waits_for_leave = request.headers().contains_key(EXPECT);
+    let announced = request.headers().get(CONTENT_LENGTH);
+    let announced = announced.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let encoding = request.headers().get(CONTENT_ENCODING);
+    let encoding = encoding.filter(|one| !one.as_bytes().eq_ignore_ascii_case(b"identity"));
+    let encoding = encoding.map(|one| String::from_utf8_lossy(one.as_bytes()).into_owned());
+    let mut body = request.into_body();
+    if announced.is_some_and(|length| length > limit) {
+        if !waits_for_leave {
+            discard(&mut body).await;
+        }
+        return Err(too_large(limit));
     }
-
-    async fn gather(&self, request: Request) -> Result<Held, Problem> {
-        let limit = self.0.limits.body_bytes_max;
-        let place = request.extensions().get::<Place>();
-        let guest = place.expect("each request bears the place of its connection").guest.clone();
-        let waits_for_leave = request.headers().contains_key(EXPECT);
-        let announced = request.headers().get(CONTENT_LENGTH);
-        let announced = announced.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-        let encoding = request.headers().get(CONTENT_ENCODING);
-        let encoding = encoding.filter(|one| !one.as_bytes().eq_ignore_ascii_case(b"identity"));
-        let encoding = encoding.map(|one| String::from_utf8_lossy(one.as_bytes()).into_owned());
-        let mut body = request.into_body();
-        if announced.is_some_and(|length| length > limit) {
-            if !waits_for_leave {
-                discard(&mut body).await;
-            }
+    if let Some(encoding) = encoding {
+        if !waits_for_leave {
+            discard(&mut body).await;
+        }
+        let detail = format!(
+            "the body is encoded by '{encoding}'; send it as it is, or as a payload in base64"
+        );
+        return Err(Problem::new(Kind::Encoded, detail));
+    }
+    let mut share = quota.reserve(0)?;
+    let mut first = Bytes::new();
+    let mut all = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame
+            .map_err(|_| Problem::new(Kind::Malformed, "the body broke off before its end"))?;
+        let Ok(part) = frame.into_data() else { continue };
+        if first.len() + all.len() + part.len() > limit {
+            discard(&mut body).await;
             return Err(too_large(limit));
         }
-        if let Some(encoding) = encoding {
-            if !waits_for_leave {
-                discard(&mut body).await;
-            }
-            let detail = format!(
-                "the body is encoded by '{encoding}'; send it as it is, or as a payload in base64"
-            );
-            return Err(Problem::new(Kind::Encoded, detail));
+        if !share.grow(part.len()) {
+            discard(&mut body).await;
+            return Err(ServiceError::OverQuota.into());
         }
-        let mut share = hold(&guest, 0)?;
-        let mut first = Bytes::new();
-        let mut all = BytesMut::new();
-        while let Some(frame) = body.frame().await {
-            let frame = frame
-                .map_err(|_| Problem::new(Kind::Malformed, "the body broke off before its end"))?;
-            let Ok(part) = frame.into_data() else { continue };
-            if first.len() + all.len() + part.len() > limit {
-                discard(&mut body).await;
-                return Err(too_large(limit));
-            }
-            if !share.grow(part.len()) {
-                discard(&mut body).await;
-                return Err(over_share());
-            }
-            // A body of one part, as small ones are, is not copied.
-            if first.is_empty() && all.is_empty() {
-                first = part;
-                continue;
-            }
-            if all.is_empty() {
-                all.reserve(announced.unwrap_or(2 * (first.len() + part.len())));
-                all.extend_from_slice(&first);
-                first = Bytes::new();
-            }
-            all.extend_from_slice(&part);
+        // A body of one part, as small ones are, is not copied.
+        if first.is_empty() && all.is_empty() {
+            first = part;
+            continue;
         }
-        let bytes = if all.is_empty() { first } else { all.freeze() };
-        Ok(Held { bytes, share })
+        if all.is_empty() {
+            all.reserve(announced.unwrap_or(2 * (first.len() + part.len())));
+            all.extend_from_slice(&first);
+            first = Bytes::new();
+        }
+        all.extend_from_slice(&part);
     }
+    let bytes = if all.is_empty() { first } else { all.freeze() };
+    Ok(Held { bytes, _share: share })
 }
 
 /// Holds a body that is there already.
@@ -111,23 +100,9 @@ impl Face {
 /// # Errors
 ///
 /// 429 when the client has its share of all bodies.
-pub(super) fn hold_body(guest: &Arc<Guest>, bytes: Bytes) -> Result<Held, Problem> {
-    let share = hold(guest, bytes.len())?;
-    Ok(Held { bytes, share })
-}
-
-/// A share of the budget.
-///
-/// # Errors
-///
-/// 429 when the client has its share of all bodies.
-pub(super) fn hold(guest: &Arc<Guest>, bytes: usize) -> Result<Share, Problem> {
-    guest.hold(bytes).ok_or_else(over_share)
-}
-
-fn over_share() -> Problem {
-    let detail = "the node is overloaded, and this client has its share of requests waiting";
-    Problem::new(Kind::OverShare, detail)
+pub(super) fn hold_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<Held, Problem> {
+    let share = quota.reserve(bytes.len())?;
+    Ok(Held { bytes, _share: share })
 }
 
 fn too_large(limit: usize) -> Problem {

@@ -11,7 +11,7 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::forms;
 use super::whole::Whole;
-use crate::problem::IMPOSSIBLE_VALUE;
+use crate::message::IMPOSSIBLE_VALUE;
 
 /// A size in bytes.
 struct ByteSize(u64);

@@ -7,14 +7,15 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::cluster::metadata::{Partition, View};
-use sprawl_core::machine::{ControlRequest, ControlResponse, ControlStatus};
 use utoipa::ToSchema;
 
+use super::json;
 use super::nodes::{self, NodeShown};
 use super::query::NoQuery;
-use super::{ANSWER_WAIT_MAX, Face, json};
 use crate::duration;
 use crate::problem::{Problem, ProblemDocument};
+use crate::service::cluster::{ClusterStatus, node_name};
+use crate::service::{Caller, Service};
 
 /// How many partitions a list names at most.
 const NAMED_MAX: usize = 100;
@@ -88,48 +89,34 @@ struct PartitionsShown {
         (status = 504, description = "Try again", body = ProblemDocument),
     )
 )]
-pub(super) async fn status(State(face): State<Face>, _: NoQuery) -> Result<Response, Problem> {
-    let control = control_status(&face).await?;
-    let view = face.0.node.view();
+pub(super) async fn status(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let ClusterStatus { cluster, control } = service.cluster_status(&caller).await?;
+    let view = &cluster.view;
     let leader = control.raft.leader.and_then(|id| view.disk_of(id));
     let sessions = control.sessions.iter().map(|session| SessionShown {
-        node_id: nodes::name(&view, session.disk),
+        node_id: node_name(view, session.disk),
         silent: session.silent.as_secs_f64(),
         metadata_version: session.applied.0,
     });
     let shown = ClusterShown {
-        node_id: face.node_id().to_owned(),
+        node_id: service.node_id().to_owned(),
         cluster_id: view.cluster.map(|cluster| cluster.to_string()),
-        leader: leader.map(|disk| nodes::name(&view, disk)),
+        leader: leader.map(|disk| node_name(view, disk)),
         term: control.raft.term,
         acts: control.acts,
         registered: control.is_registered,
         time: duration::rfc3339(control.time),
         clock_off: control.clock_off.map(|off| off.as_secs_f64()),
         metadata_version: view.version.0,
-        nodes: nodes::all(&face, &view, &control.raft),
+        nodes: nodes::all(&cluster),
         sessions: sessions.collect(),
-        partitions: PartitionsShown::of(&view),
+        partitions: PartitionsShown::of(view),
     };
     Ok(json(StatusCode::OK, &shown))
-}
-
-/// How the control plane stands.
-///
-/// # Errors
-///
-/// 503 or 504 when it does not say.
-pub(super) async fn control_status(face: &Face) -> Result<ControlStatus, Problem> {
-    let asked = face.0.node.control(ControlRequest::Status);
-    let answered = tokio::time::timeout(ANSWER_WAIT_MAX, asked).await;
-    match answered.unwrap_or(ControlResponse::Unknown) {
-        ControlResponse::Status(status) => Ok(status),
-        ControlResponse::Refused(refused) => Err(refused.into()),
-        ControlResponse::Unknown => Err(Problem::outcome_unknown()),
-        ControlResponse::Done | ControlResponse::Subscribed { .. } => {
-            panic!("a question was answered as a change")
-        }
-    }
 }
 
 impl PartitionsShown {

@@ -1,36 +1,23 @@
 //! How a topic is kept: PUT, PATCH and DELETE /topics/{topic}, and DELETE of its messages.
 
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Deserializer, Serialize};
-use sprawl_core::broker::replica::PAYLOAD_BYTES_MAX;
-use sprawl_core::cluster::metadata::View;
-use sprawl_core::cluster::placement::OWNERS_MAX;
-use sprawl_core::cluster::topic::{
-    ConfigPatch, DEAD_LETTERS, Durability, PARTITIONS_MAX, Tier, TopicConfig,
-};
-use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
-use sprawl_core::machine::{ControlRequest, Refused, Request};
+use sprawl_core::cluster::topic::{Tier, TopicConfig};
+use sprawl_core::ids::TopicName;
 use utoipa::ToSchema;
 
 use super::query::{Named, NoQuery, Query};
 use super::subscriptions::Deleted;
-use super::{Face, answer, body, byte_size, forms, json, whole};
+use super::{body, byte_size, forms, json, whole};
 use crate::duration::Span;
 use crate::problem::{Kind, Problem, ProblemDocument};
-
-/// How many nodes may hold a partition.
-const REPLICATION: RangeInclusive<u32> = 1..=OWNERS_MAX as u32;
-/// How long messages may be retained, and live.
-const LIFE: RangeInclusive<Duration> =
-    Duration::from_secs(1)..=Duration::from_secs(100 * 365 * 24 * 3_600);
-/// How much a partition may retain, in bytes.
-pub(super) const RETENTION_BYTES: RangeInclusive<u64> = 1 << 20..=NUMBER_MAX;
+use crate::service::topic_settings::TopicSettings;
+use crate::service::topics::{ConfigureMode, ConfigureOutcome};
+use crate::service::{Caller, Service};
 
 /// How a topic is to be kept; what is not named stays as it is, or is the default.
 #[derive(Deserialize, ToSchema)]
@@ -142,89 +129,27 @@ impl Config {
     }
 }
 
-impl Wishes {
-    fn patch(self) -> Result<ConfigPatch, Problem> {
-        let partitions = 1..=PARTITIONS_MAX;
-        if self.partitions.is_some_and(|count| !partitions.contains(&count)) {
-            return Err(impossible("partitions", &format!("it is from 1 to {PARTITIONS_MAX}")));
+impl From<Wishes> for TopicSettings {
+    fn from(body: Wishes) -> Self {
+        Self {
+            partitions: body.partitions,
+            replication: body.replication,
+            min_in_sync: body.min_in_sync,
+            durability: body.durability,
+            retention: nullable_duration(body.retention),
+            retention_bytes: body.retention_bytes,
+            ttl: nullable_duration(body.ttl),
+            max_message_bytes: body.max_message_bytes,
+            dead_letter_topic: body.dead_letter_topic,
+            compaction: body.compaction,
+            tier: body.tier,
         }
-        if self.replication.is_some_and(|count| !REPLICATION.contains(&count)) {
-            let (least, most) = (REPLICATION.start(), REPLICATION.end());
-            return Err(impossible("replication", &format!("it is from {least} to {most}")));
-        }
-        if matches!(self.min_in_sync, Some(Some(count)) if !REPLICATION.contains(&count)) {
-            let (least, most) = (REPLICATION.start(), REPLICATION.end());
-            let why = format!("it is from {least} to {most}, or null");
-            return Err(impossible("min_in_sync", &why));
-        }
-        if matches!(self.retention_bytes, Some(Some(bytes)) if !RETENTION_BYTES.contains(&bytes)) {
-            let (least, most) = (RETENTION_BYTES.start(), RETENTION_BYTES.end());
-            let why = format!("it is from {least} to {most}, or null");
-            return Err(impossible("retention_bytes", &why));
-        }
-        let largest = u32::try_from(PAYLOAD_BYTES_MAX).unwrap_or(u32::MAX);
-        if matches!(self.max_message_bytes, Some(Some(bytes)) if bytes > largest) {
-            return Err(impossible("max_message_bytes", &format!("it is at most {largest}")));
-        }
-        let dead_letter_topic = self.dead_letter_topic.map(|name| name.map(dead_letters));
-        Ok(ConfigPatch {
-            partitions: self.partitions,
-            replication: self.replication,
-            min_in_sync: self.min_in_sync,
-            durability: self.durability.as_deref().map(durability).transpose()?,
-            retention: life("retention", self.retention)?,
-            retention_bytes: self.retention_bytes,
-            ttl: life("ttl", self.ttl)?,
-            message_bytes_max: self.max_message_bytes,
-            dead_letter_topic: dead_letter_topic.map(Option::transpose).transpose()?,
-            compaction: self.compaction,
-            pinned: self.tier.map(|name| name.as_deref().map(tier).transpose()).transpose()?,
-        })
     }
 }
 
-fn durability(name: &str) -> Result<Durability, Problem> {
-    let known = Durability::ALL.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    let why = || impossible("durability", &"it is fsync, replicated or leader");
-    known.map(|(_, level)| *level).ok_or_else(why)
-}
-
-/// The tier of this name.
-pub(super) fn tier(name: &str) -> Result<Tier, Problem> {
-    let known = Tier::ALL.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    known.map(|(_, tier)| *tier).ok_or_else(|| impossible("tier", &"it is memory, disk or cloud"))
-}
-
-/// A span that messages may live.
-pub(super) fn life(
-    field: &str,
-    given: Option<Option<Span>>,
-) -> Result<Option<Option<Duration>>, Problem> {
-    match given {
-        Some(Some(Span(span))) if !LIFE.contains(&span) => {
-            let (least, most) = (LIFE.start().as_secs(), LIFE.end().as_secs());
-            Err(impossible(field, &format!("it is from {least} s to {most} s, or null")))
-        }
-        given => Ok(given.map(|span| span.map(|Span(span)| span))),
-    }
-}
-
-fn dead_letters(name: String) -> Result<TopicName, Problem> {
-    let topic: TopicName = name.parse().map_err(|error| impossible("dead_letter_topic", &error))?;
-    if topic.is_system() && !is_dead_letters(&topic) {
-        let why = format!("of the system's own names, only those of '{DEAD_LETTERS}' may be used");
-        return Err(impossible("dead_letter_topic", &why));
-    }
-    Ok(topic)
-}
-
-/// Whether a topic is the system's own for dead letters.
-pub(super) fn is_dead_letters(topic: &TopicName) -> bool {
-    topic.as_str().split('.').next() == Some(DEAD_LETTERS)
-}
-
-fn impossible(field: &str, why: &dyn std::fmt::Display) -> Problem {
-    Problem::new(Kind::Impossible, format!("{field}: {why}"))
+/// Unwraps a duration field that may be omitted or `null`.
+pub(super) fn nullable_duration(field: Option<Option<Span>>) -> Option<Option<Duration>> {
+    field.map(|value| value.map(|span| span.0))
 }
 
 /// Makes a topic, or keeps it as is said and by default in all else.
@@ -240,17 +165,13 @@ fn impossible(field: &str, why: &dyn std::fmt::Display) -> Problem {
     )
 )]
 pub(super) async fn put(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     topic: Named,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let topic: TopicName = topic.parse()?;
-    let known = face.0.node.view().topics.contains_key(&topic);
-    if topic.is_system() && !known && !is_dead_letters(&topic) {
-        return Err(impossible("topic", &"names that begin with '_' are the system's own"));
-    }
-    configure(&face, topic, request, true).await
+    configure(&service, &caller, topic.parse()?, request, ConfigureMode::Replace).await
 }
 
 /// Keeps a topic in another way; what is not named stays as it is.
@@ -266,76 +187,28 @@ pub(super) async fn put(
     )
 )]
 pub(super) async fn patch(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     topic: Named,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let topic: TopicName = topic.parse()?;
-    if !face.0.node.view().topics.contains_key(&topic) {
-        return Err(Refused::NoTopic(topic).into());
-    }
-    configure(&face, topic, request, false).await
+    configure(&service, &caller, topic.parse()?, request, ConfigureMode::Update).await
 }
 
 async fn configure(
-    face: &Face,
+    service: &Service,
+    caller: &Caller,
     topic: TopicName,
     request: HttpRequest,
-    reset: bool,
+    mode: ConfigureMode,
 ) -> Result<Response, Problem> {
-    let held = face.read_body(request).await?;
-    let patch = body::parse::<Wishes>(&held.bytes)?.patch()?;
-    if patch.compaction == Some(true) || patch.pinned == Some(Some(Tier::Cloud)) {
-        face.archivist()?;
-    }
-    if let Some(Some(target)) = &patch.dead_letter_topic {
-        if is_dead_letters(&topic) {
-            let why = format!("'{topic}' holds dead letters, which are never dead-lettered again");
-            return Err(impossible("dead_letter_topic", &why));
-        }
-        check_end(&face.0.node.view(), &topic, target)?;
-    }
-    let name = topic.clone();
-    face.change(ControlRequest::ConfigureTopic { name, patch, reset }).await?;
-    let view = face.0.node.view();
-    let held = view.topics.get(&topic).ok_or(Refused::NoTopic(topic))?;
-    let warnings = warnings(&view, &held.config, face.0.limits.body_bytes_max);
-    Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&held.config) }))
-}
-
-/// Describes the settings that the present cluster limits. They are stored all the same, because
-/// nodes may be added or restarted with other options.
-fn warnings(view: &View, config: &TopicConfig, body_bytes_max: usize) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let in_effect = view.min_in_sync_wanted(config);
-    if let Some(wanted) = config.min_in_sync.filter(|wanted| *wanted > in_effect) {
-        warnings.push(format!(
-            "min_in_sync is {wanted}, but only {in_effect} is in effect: a partition has no more \
-             replicas than `replication`, and than the cluster has nodes"
-        ));
-    }
-    if let Some(wanted) = config.message_bytes_max.filter(|max| *max as usize > body_bytes_max) {
-        warnings.push(format!(
-            "max_message_bytes is {wanted}, but this node takes requests of at most \
-             {body_bytes_max} bytes; raise --body-max-size"
-        ));
-    }
-    warnings
-}
-
-/// Checks that a topic's dead letters do not come back to it, from topic to topic: they would go
-/// round for ever, and be more each time.
-fn check_end(view: &View, topic: &TopicName, target: &TopicName) -> Result<(), Problem> {
-    let (mut next, mut passed) = (Some(target), BTreeSet::new());
-    while let Some(at) = next.filter(|at| passed.insert(*at)) {
-        if at == topic {
-            let why = format!("what is undeliverable in '{topic}' would come back to it");
-            return Err(impossible("dead_letter_topic", &why));
-        }
-        next = view.topics.get(at).and_then(|held| held.config.dead_letter_topic.as_ref());
-    }
-    Ok(())
+    let target = service.prepare_configure(caller, topic, mode)?;
+    let held = body::read(service, request).await?;
+    let settings = body::parse::<Wishes>(&held.bytes)?.into();
+    let ConfigureOutcome { topic, warnings } =
+        service.configure_topic(caller, target, settings).await?;
+    Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&topic.config) }))
 }
 
 /// Removes a topic and all that it holds.
@@ -351,12 +224,13 @@ fn check_end(view: &View, topic: &TopicName, target: &TopicName) -> Result<(), P
     )
 )]
 pub(super) async fn delete(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     topic: Named,
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.parse()?;
-    face.change(ControlRequest::DeleteTopic { name: name.clone() }).await?;
+    service.delete_topic(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name)))
 }
 
@@ -397,7 +271,8 @@ struct Left {
     )
 )]
 pub(super) async fn purge(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     topic: Named,
     mut query: Query,
     request: HttpRequest,
@@ -405,35 +280,30 @@ pub(super) async fn purge(
     let topic: TopicName = topic.parse()?;
     let (partition, before) = (query.optional("partition")?, query.position("before")?);
     query.end("partition, before")?;
-    if !face.read_body(request).await?.bytes.iter().all(u8::is_ascii_whitespace) {
+    if !body::read(&service, request).await?.bytes.iter().all(u8::is_ascii_whitespace) {
         // Whoever says there what to remove would lose everything.
         let detail = "the body is not read here: the query string says which messages to remove";
         return Err(Problem::new(Kind::Malformed, detail));
     }
-    if before.is_some() && partition.is_none() {
-        let detail = "before: offsets are a partition's own; say which partition";
-        return Err(Problem::new(Kind::Impossible, detail));
-    }
-    let view = face.0.node.view();
-    let count = view.topics.get(&topic).map_or(1, |topic| topic.partitions.len() as u32);
-    let mut partitions = Vec::new();
-    for partition in partition.map_or(0..=count.saturating_sub(1), |one: u32| one..=one) {
-        let below = before.unwrap_or(Offset(NUMBER_MAX));
-        let request = Request::Trim { topic: topic.clone(), partition, below };
-        let start = answer::trimmed(face.ask(request, Duration::ZERO).await)?;
-        partitions.push(Left { partition, start_offset: start.0 });
-    }
+    let purged = service.purge_topic(&caller, &topic, partition, before).await?;
+    let partitions = purged
+        .iter()
+        .map(|one| Left { partition: one.partition, start_offset: one.start.0 })
+        .collect();
     let topic = topic.to_string();
     Ok(json(StatusCode::OK, &Purged { status: "purged", topic, partitions }))
 }
 
 #[cfg(test)]
 mod tests {
+    use sprawl_core::cluster::topic::ConfigPatch;
+
     use super::*;
 
     fn read(text: &str) -> Result<ConfigPatch, Kind> {
         let wishes = body::parse::<Wishes>(text.as_bytes());
-        wishes.and_then(Wishes::patch).map_err(|problem| problem.kind())
+        let patch = wishes.and_then(|body| Ok(TopicSettings::from(body).validate()?));
+        patch.map_err(|problem| problem.kind())
     }
 
     #[test]

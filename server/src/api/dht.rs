@@ -10,10 +10,12 @@ use sprawl_core::cluster::dht::{Route, topic_map};
 use sprawl_core::cluster::metadata::View;
 use utoipa::ToSchema;
 
+use super::json;
 use super::nodes::{self, NodeShown};
 use super::query::Query;
-use super::{Face, json};
 use crate::problem::{Problem, ProblemDocument};
+use crate::service::cluster::node_name;
+use crate::service::{Caller, Service};
 
 /// Where the topics are.
 #[derive(Serialize, ToSchema)]
@@ -55,13 +57,18 @@ struct Owned {
         (status = 422, description = "`detailed` is no truth value", body = ProblemDocument),
     )
 )]
-pub(super) async fn dht(State(face): State<Face>, mut query: Query) -> Result<Response, Problem> {
+pub(super) async fn dht(
+    State(service): State<Service>,
+    caller: Caller,
+    mut query: Query,
+) -> Result<Response, Problem> {
     let detailed = query.boolean("detailed")?;
     query.end("detailed")?;
-    let view = face.0.node.view();
-    let nodes = match detailed {
-        true => Some(nodes::all(&face, &view, &face.group().await)),
-        false => None,
+    let (nodes, view) = if detailed {
+        let cluster = service.cluster_snapshot(&caller).await;
+        (Some(nodes::all(&cluster)), cluster.view)
+    } else {
+        (None, service.metadata(&caller))
     };
     let topics = topic_map(&view).map(|(key, topic, routes)| {
         let routes = routes.into_iter().enumerate();
@@ -70,7 +77,7 @@ pub(super) async fn dht(State(face): State<Face>, mut query: Query) -> Result<Re
         (key.to_string(), owned.collect())
     });
     let shown = Dht {
-        node_id: face.node_id().to_owned(),
+        node_id: service.node_id().to_owned(),
         version: view.version.0,
         node_count: view.nodes.len(),
         topic_count: view.topics.len(),
@@ -86,7 +93,7 @@ impl Owned {
             topic: topic.to_owned(),
             partition,
             epoch: route.epoch.0,
-            owners: route.owners.iter().map(|disk| nodes::name(view, *disk)).collect(),
+            owners: route.owners.iter().map(|disk| node_name(view, *disk)).collect(),
         }
     }
 }

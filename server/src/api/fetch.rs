@@ -1,20 +1,20 @@
 //! GET /topics/{topic}/messages: reading without a subscription.
 
-use std::time::Duration;
-
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::ids::{MessageId, Offset, TopicName};
-use sprawl_core::machine::{self, FetchFrom, Refused, Request};
+use sprawl_core::machine::FetchFrom;
 use utoipa::ToSchema;
 
 use super::query::{Named, Query};
-use super::{Face, answer, forms, json, start_position};
+use super::{forms, json};
 use crate::duration::{self, BadMoment};
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::service::fetch::{FetchRequest, Page};
+use crate::service::{Caller, Service, ServiceError};
 
 /// Messages of one partition, ascending.
 #[derive(Serialize, ToSchema)]
@@ -62,7 +62,8 @@ pub(super) struct Messages {
     )
 )]
 pub(super) async fn fetch(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     topic: Named,
     mut query: Query,
 ) -> Result<Response, Problem> {
@@ -70,7 +71,9 @@ pub(super) async fn fetch(
     if let Some(id) = query.take("id") {
         let partition = query.optional("partition")?;
         query.alone("id", "id, partition")?;
-        return find(&face, topic, id, partition).await;
+        let id: MessageId =
+            id.parse().map_err(|error| Problem::new(Kind::Impossible, format!("id: {error}")))?;
+        return page(&topic, &service.find_message(&caller, &topic, &id, partition).await?);
     }
     let partition = query.number("partition", 0)?;
     let from = match (query.take("at"), query.position("offset")?) {
@@ -89,86 +92,12 @@ pub(super) async fn fetch(
     let partition_id: Option<u64> = query.optional("partition_id")?;
     let (count_max, wait) = (query.max()?, query.wait()?);
     query.end("partition, offset, at, id, max, wait, partition_id")?;
-    if let FetchFrom::Time(at) = from
-        && !wait.is_zero()
-    {
-        // The read would wait for the next message, which is older than a future time.
-        start_position::check_time(&face, "at", at).await?;
-    }
-    let known = face.0.node.view().partition_number(&topic, partition).map(|known| known.id.0);
-    // The leader's response decides, but a reader that is probably refused does not wait for it.
-    let wait = if partition_id.is_some() && partition_id != known { Duration::ZERO } else { wait };
-    let request = |wait| {
-        let (topic, from) = (topic.clone(), from.clone());
-        Request::Fetch { topic, partition, from, count_max, wait }
-    };
-    let stopping = face.0.stopping.clone();
-    let response = tokio::select! {
-        biased;
-        response = face.ask(request(wait), wait) => response,
-        // A node that stops does not wait for what may not come: it says what there is.
-        () = stopping.given() => face.ask(request(Duration::ZERO), Duration::ZERO).await,
-    };
-    let mut found = answer::fetched(response)?;
-    check_position(&topic, &from, partition_id, &found)?;
-    // An offset that is assigned but not committed is valid, but a failover may assign it again.
-    found.next = found.next.min(found.end);
-    page(&topic, &found)
+    let request =
+        FetchRequest { topic: topic.clone(), partition, from, partition_id, count_max, wait };
+    page(&topic, &service.fetch(&caller, request).await?)
 }
 
-/// Refuses a position that belongs to another log, such as that of a deleted topic.
-fn check_position(
-    topic: &TopicName,
-    from: &FetchFrom,
-    partition_id: Option<u64>,
-    page: &answer::Page,
-) -> Result<(), Problem> {
-    let answer::Page { partition, start, end, .. } = page;
-    let current = page.partition_id.0;
-    if let Some(given) = partition_id.filter(|given| *given != current) {
-        let detail = format!(
-            "partition {partition} of topic '{topic}' has partition_id {current}, not {given}: the \
-             topic was created again; read from offset {start} with the new partition_id"
-        );
-        return Err(Problem::new(Kind::Conflict, detail));
-    }
-    if let FetchFrom::Offset(offset) = from
-        && page.next < *offset
-    {
-        let detail = format!(
-            "offset {offset} is beyond the end of partition {partition} of topic '{topic}', whose \
-             start_offset is {start} and end_offset is {end}; the topic may have been created again"
-        );
-        return Err(Problem::new(Kind::Conflict, detail));
-    }
-    Ok(())
-}
-
-/// Looks a message up by its id, in one partition or in all of them.
-async fn find(
-    face: &Face,
-    topic: TopicName,
-    id: String,
-    partition: Option<u32>,
-) -> Result<Response, Problem> {
-    let id: MessageId =
-        id.parse().map_err(|error| Problem::new(Kind::Impossible, format!("id: {error}")))?;
-    let view = face.0.node.view();
-    let count = view.topics.get(&topic).map_or(1, |topic| topic.partitions.len() as u32);
-    let mut response = machine::Response::Refused(Refused::NoMessage(id.clone()));
-    for partition in partition.map_or(0..count, |one| one..one.saturating_add(1)) {
-        let (topic, from) = (topic.clone(), FetchFrom::Id(id.clone()));
-        let (count_max, wait) = (1, Duration::ZERO);
-        let request = Request::Fetch { topic, partition, from, count_max, wait };
-        response = face.ask(request, wait).await;
-        if !matches!(response, machine::Response::Refused(Refused::NoMessage(_))) {
-            break;
-        }
-    }
-    page(&topic, &answer::fetched(response)?)
-}
-
-fn page(topic: &TopicName, page: &answer::Page) -> Result<Response, Problem> {
+fn page(topic: &TopicName, page: &Page) -> Result<Response, Problem> {
     let messages = page.records.iter().map(|record| Message::of(topic, page.partition, record));
     let messages = messages.collect::<Result<_, _>>().map_err(damaged)?;
     let (next_offset, end_offset, start_offset) = (page.next.0, page.end.0, page.start.0);
@@ -180,5 +109,5 @@ fn page(topic: &TopicName, page: &answer::Page) -> Result<Response, Problem> {
 
 /// What to say about an entry whose checksum holds and which still spells no message.
 pub(super) fn damaged(error: sprawl_core::broker::replica::BadEntry) -> Problem {
-    Problem::new(Kind::Damaged, format!("stored data is damaged: {error}"))
+    ServiceError::from(error).into()
 }

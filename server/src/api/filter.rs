@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use sprawl_core::cluster::subscription::{self, FILTER_BYTES_MAX, FILTER_TEXTS_MAX};
+use sprawl_core::cluster::subscription::{self, FILTER_TEXTS_MAX};
 use utoipa::ToSchema;
 
 use super::bounded_list;
@@ -89,7 +89,7 @@ impl<'de> Visitor<'de> for TestVisitor {
     }
 }
 
-/// Reads one test more than a filter may have, and skips the rest: [`Filter::checked`] refuses it.
+/// Reads one test more than a filter may have, and skips the rest: the service refuses it.
 fn header_tests<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Test>, D::Error> {
     from.deserialize_map(HeadersVisitor)
 }
@@ -121,33 +121,18 @@ impl<'de> Visitor<'de> for HeadersVisitor {
 }
 
 impl Filter {
-    /// The filter, if its bounds hold.
-    ///
-    /// # Errors
-    ///
-    /// Why they do not.
-    pub(super) fn checked(self) -> Result<subscription::Filter, String> {
-        let headers = self.headers.into_iter().map(|(name, test)| (name, test.into()));
-        let filter =
-            subscription::Filter { key: self.key.map(Into::into), headers: headers.collect() };
-        if filter.texts().count() > FILTER_TEXTS_MAX {
-            return Err(format!("it has more than {FILTER_TEXTS_MAX} names and texts"));
-        }
-        if filter.texts().map(String::len).sum::<usize>() > FILTER_BYTES_MAX {
-            return Err(format!("its names and texts have more than {FILTER_BYTES_MAX} bytes"));
-        }
-        let mut tests = filter.headers.iter().map(|(_, test)| test).chain(&filter.key);
-        if tests.any(|test| *test == subscription::Test::OneOf(Vec::new())) {
-            return Err("an empty list matches no message, so all would be dropped".to_owned());
-        }
-        Ok(filter)
-    }
-
     /// The filter as clients write it; none where everything passes.
     pub(super) fn of(filter: &subscription::Filter) -> Option<Self> {
         let headers = filter.headers.iter().map(|(name, test)| (name.clone(), test.into()));
         let shown = Self { key: filter.key.as_ref().map(Into::into), headers: headers.collect() };
         (!filter.is_open()).then_some(shown)
+    }
+}
+
+impl From<Filter> for subscription::Filter {
+    fn from(filter: Filter) -> Self {
+        let headers = filter.headers.into_iter().map(|(name, test)| (name, test.into()));
+        Self { key: filter.key.map(Into::into), headers: headers.collect() }
     }
 }
 
@@ -178,6 +163,13 @@ impl From<&subscription::Test> for Test {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::delivery_settings::check_filter;
+
+    impl Filter {
+        fn checked(self) -> Result<subscription::Filter, String> {
+            check_filter(self.into())
+        }
+    }
 
     #[test]
     fn a_filter_comes_back_as_it_was_written() {

@@ -7,8 +7,8 @@ use utoipa::{PartialSchema, ToSchema};
 
 use sprawl_core::ids::{MESSAGE_ID_BYTES_MAX, NAME_BYTES_MAX, NUMBER_MAX};
 
-use super::configuration::RETENTION_BYTES;
 use crate::duration;
+use crate::service::topic_settings::RETENTION_BYTES;
 
 /// What a topic or a subscription is called.
 pub(super) enum Name {}

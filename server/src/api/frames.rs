@@ -9,11 +9,12 @@ use sprawl_core::broker::delivery::{Delivered, TokenScope};
 use tokio_tungstenite::tungstenite::protocol::Message as Frame;
 
 use super::publish::Published;
-use super::verdicts::{Acknowledge, Extend, GiveBack, Judged, Settled};
+use super::verdicts::{Acknowledge, Extend, GiveBack, Settled};
 use super::whole::Whole;
 use super::{body, decode, fetch};
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::service::settle::SettleRequest;
 
 /// The longest `ref`, in bytes.
 const REF_BYTES_MAX: usize = 256;
@@ -26,7 +27,7 @@ pub(super) enum Up {
     /// It takes so many more messages.
     Credit(usize),
     /// It says what is to become of messages.
-    Settle(Judged),
+    Settle(SettleRequest),
     /// It publishes; these are the bytes of what would be the body of POST /publish.
     Publish(Bytes),
 }

@@ -8,10 +8,11 @@ use sprawl_core::cluster::gossip::{Member, MemberEvent, MemberEventKind, Transit
 use sprawl_core::machine::WallTime;
 use utoipa::ToSchema;
 
+use super::json;
 use super::nodes::{busy, incarnation, state};
 use super::query::NoQuery;
-use super::{Face, json};
 use crate::duration;
+use crate::service::{Caller, Service};
 
 /// Who lives.
 #[derive(Serialize, ToSchema)]
@@ -94,8 +95,12 @@ struct EventShown {
     get, path = "/health/membership", tag = "health",
     responses((status = 200, description = "The members", body = MembershipShown))
 )]
-pub(super) async fn membership(State(face): State<Face>, _: NoQuery) -> Response {
-    let known = face.0.node.membership();
+pub(super) async fn membership(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+) -> Response {
+    let known = service.membership(&caller);
     let members = &known.members;
     let count =
         |wanted: &str| members.all.iter().filter(|member| state(member.state()) == wanted).count();
@@ -104,7 +109,7 @@ pub(super) async fn membership(State(face): State<Face>, _: NoQuery) -> Response
         EventShown::of(*at, event, found)
     });
     let shown = MembershipShown {
-        node_id: face.node_id().to_owned(),
+        node_id: service.node_id().to_owned(),
         cluster_id: members.cluster.map(|cluster| cluster.to_string()),
         healthy: count("healthy"),
         suspect: count("suspect"),

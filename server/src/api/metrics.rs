@@ -4,6 +4,7 @@ mod cluster;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
@@ -21,10 +22,12 @@ use sprawl_io::archive::Requests;
 use utoipa::ToSchema;
 
 use super::query::Query;
-use super::{Face, json};
+use super::{ApiState, json};
 use crate::VERSION;
 use crate::host::Reading;
 use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::service::Caller;
+use crate::service::status::NodeStats;
 use crate::traffic::{Figures, Scrape};
 
 /// The media type of what the encoder writes.
@@ -209,7 +212,8 @@ impl From<Requests> for ObjectStore {
     )
 )]
 pub(super) async fn metrics(
-    State(face): State<Face>,
+    State(state): State<Arc<ApiState>>,
+    caller: Caller,
     headers: HeaderMap,
     mut query: Query,
 ) -> Result<Response, Problem> {
@@ -224,13 +228,13 @@ pub(super) async fn metrics(
         }
     };
     query.end("format")?;
-    let shards = face.describe().await?;
-    let metrics = gather(&face, &shards);
-    let group = face.group().await;
+    let stats = state.service.node_stats(&caller).await?;
+    let metrics = gather(&state, stats);
+    let group = state.service.raft_status().await;
     if as_json {
         return Ok(json(StatusCode::OK, &metrics));
     }
-    let text = render(metrics, group, face).map_err(|error| {
+    let text = render(Sample { metrics, group, state, caller }).map_err(|error| {
         Problem::new(Kind::NotReady, format!("the figures could not be written: {error}"))
     })?;
     let mut response = text.into_response();
@@ -238,10 +242,10 @@ pub(super) async fn metrics(
     Ok(response)
 }
 
-fn gather(face: &Face, shards: &[ShardStatus]) -> Metrics {
-    let view = face.0.node.view();
-    let mut router = Router { http_answers: face.0.traffic.classes(), ..Router::default() };
-    let mut storage = Storage { storage_type: face.storage_type(), ..Storage::default() };
+fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
+    let (shards, view) = (&stats.shards, &stats.view);
+    let mut router = Router { http_answers: state.traffic.classes(), ..Router::default() };
+    let mut storage = Storage { storage_type: stats.storage_type, ..Storage::default() };
     let mut pending = BTreeMap::new();
     for backlog in shards.iter().flat_map(|shard| &shard.partitions).flat_map(|one| &one.backlogs) {
         *pending.entry(backlog.subscription.to_string()).or_default() += backlog.pending;
@@ -251,11 +255,11 @@ fn gather(face: &Face, shards: &[ShardStatus]) -> Metrics {
         router.look(shard.lookups);
         storage.add(shard);
     }
-    if face.0.node.archive().is_none() {
+    if stats.object_store.is_none() {
         storage.archive_waiting_bytes = 0;
     }
     Metrics {
-        node_id: face.node_id().to_owned(),
+        node_id: state.service.node_id().to_owned(),
         cluster: Cluster {
             nodes: view.nodes.len(),
             topics: view.topics.len(),
@@ -264,9 +268,9 @@ fn gather(face: &Face, shards: &[ShardStatus]) -> Metrics {
             metadata_version: view.version.0,
         },
         router,
-        system: face.0.host.as_ref().map(|host| host.read()),
+        system: stats.host,
         storage,
-        object_store: face.0.node.archive().map(|archivist| archivist.requests().into()),
+        object_store: stats.object_store.map(Into::into),
         pending,
     }
 }
@@ -339,12 +343,13 @@ impl Storage {
 struct Sample {
     metrics: Metrics,
     group: RaftStatus,
-    face: Face,
+    state: Arc<ApiState>,
+    caller: Caller,
 }
 
-fn render(metrics: Metrics, group: RaftStatus, face: Face) -> Result<String, fmt::Error> {
+fn render(sample: Sample) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Scrape(Sample { metrics, group, face })));
+    registry.register_collector(Box::new(Scrape(sample)));
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry)?;
     Ok(text)
@@ -366,11 +371,12 @@ impl Figures for Sample {
             ConstGauge::new(*count).encode(family.encode_family(&labels)?)?;
         }
         let mut out = Writer(encoder);
-        out.seconds("sprawl_uptime_seconds", "Time since start", self.face.uptime_seconds())?;
+        let service = &self.state.service;
+        out.seconds("sprawl_uptime_seconds", "Time since start", service.uptime().as_secs_f64())?;
         out.gauge("sprawl_cluster_nodes", "Nodes of the cluster", cluster.nodes as u64)?;
         out.gauge("sprawl_topics", "Topics", cluster.topics as u64)?;
         out.gauge("sprawl_subscriptions", "Subscriptions", cluster.subscriptions as u64)?;
-        out.between_nodes(&self.face.0.node, &self.group)?;
+        out.between_nodes(service, &self.caller, &self.group)?;
         out.router(router)?;
         out.storage(storage)?;
         if let Some(asked) = object_store {
@@ -379,7 +385,7 @@ impl Figures for Sample {
         if let Some(reading) = system {
             out.system(reading)?;
         }
-        self.face.0.traffic.encode(encoder)
+        self.state.traffic.encode(encoder)
     }
 }
 

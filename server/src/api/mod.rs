@@ -1,34 +1,26 @@
 //! The endpoints, one room each, and what they share.
 
+use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{MatchedPath, Request as HttpRequest, State};
+use axum::extract::{FromRef, FromRequestParts, MatchedPath, Request as HttpRequest, State};
 use axum::http::header::{ALLOW, CONTENT_TYPE};
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::request::Parts;
+use axum::http::{Extensions, HeaderValue, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use serde::Serialize;
-use sprawl_core::broker::PUBLISH_ANSWER_MAX;
-use sprawl_core::broker::replica::Submission;
-use sprawl_core::cluster::consensus::RaftStatus;
-use sprawl_core::ids::PartitionId;
-use sprawl_core::machine::{self, ControlRequest, ControlResponse, ShardStatus};
-use sprawl_io::handle::NodeHandle;
 use tokio::time::Instant;
 
-use crate::gate::{Gate, Pass};
-use crate::host::Host;
 use crate::origins::AllowedOrigins;
 use crate::problem::{Kind, Problem};
-use crate::serve::{Limits, Settings};
-use crate::stop::Stop;
+use crate::service::quota::ConnectionPermit;
+use crate::service::{Caller, Protocol, Service};
 use crate::traffic::Traffic;
 
 mod administration;
-mod answer;
 mod archives;
 mod batch;
 mod body;
@@ -47,10 +39,8 @@ mod forms;
 mod frames;
 mod health;
 mod index;
-mod keepalive;
 mod membership;
 mod metrics;
-mod mint;
 mod nodes;
 mod openapi;
 mod pages;
@@ -71,151 +61,45 @@ mod verdicts;
 mod whole;
 mod wire;
 
-pub use health::SHARDS_WAIT_MAX;
-pub use query::{MESSAGES_MAX, WAIT_MAX};
+pub use crate::compat::moved_from_api::*;
 
-/// How long the machines may take beyond the wait that a request asked for. It is longer than any
-/// deadline of theirs, so that only a machine that hangs is given up on.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(35);
-const _: () = assert!(ANSWER_WAIT_MAX.as_secs() > PUBLISH_ANSWER_MAX.as_secs());
-
-/// How long a publish waits for its turn.
-const GATE_WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// What every handler is given: the node, and what the face itself keeps.
-#[derive(Clone, Debug)]
-pub(crate) struct Face(Arc<Inner>);
-
+/// The state of the HTTP front end. Most handlers extract only the [`Service`].
 #[derive(Debug)]
-struct Inner {
-    node: NodeHandle,
-    address: String,
+pub(crate) struct ApiState {
+    service: Service,
     http_port: u16,
-    started: Instant,
-    host: Option<Arc<dyn Host>>,
-    limits: Limits,
-    in_memory: bool,
-    mint: mint::Mint,
-    gate: Gate,
     sessions: sessions::Sessions,
     traffic: Traffic,
-    stopping: Stop,
 }
 
-impl Face {
-    pub(crate) fn new(
-        node: NodeHandle,
-        settings: Settings,
-        http_port: u16,
-        stopping: Stop,
-    ) -> Self {
-        let Settings { address, entropy, host, limits, in_memory } = settings;
-        Self(Arc::new(Inner {
-            node,
-            address,
-            http_port,
-            started: Instant::now(),
-            host,
-            limits,
-            in_memory,
-            mint: mint::Mint::new(entropy),
-            gate: Gate::new(limits.bodies_bytes_max / 4),
-            sessions: sessions::Sessions::default(),
-            traffic: Traffic::default(),
-            stopping,
-        }))
-    }
-
-    /// Waits for the turn of a publish.
-    ///
-    /// # Errors
-    ///
-    /// 503 when it has not come in time; nothing was stored.
-    async fn pass(&self, held: &body::Held) -> Result<Pass, Problem> {
-        let entering = self.0.gate.enter(held.source(), held.bytes.len());
-        tokio::time::timeout(GATE_WAIT_MAX, entering).await.map_err(|_| {
-            let detail = "the node is overloaded: the publish waited too long for its turn";
-            Problem::new(Kind::Overloaded, detail)
-        })
-    }
-
-    /// Asks the data plane; a machine that hangs leaves the request unknown.
-    async fn ask(&self, request: machine::Request, wait: Duration) -> machine::Response {
-        let answered = tokio::time::timeout(wait + ANSWER_WAIT_MAX, self.0.node.request(request));
-        answered.await.unwrap_or(machine::Response::Unknown)
-    }
-
-    /// Stores a batch; gives what became of each message.
-    async fn publish_batch(&self, items: Vec<Submission>) -> Vec<machine::Response> {
-        let count = items.len();
-        let answered =
-            tokio::time::timeout(ANSWER_WAIT_MAX, self.0.node.publish_batch(items)).await;
-        answered.unwrap_or_else(|_| vec![machine::Response::Unknown; count])
-    }
-
-    /// Has a change of the metadata agreed on.
-    ///
-    /// # Errors
-    ///
-    /// Why it was refused; 504 when its fate is not known in time.
-    async fn change(&self, request: ControlRequest) -> Result<(), Problem> {
-        let answered = tokio::time::timeout(ANSWER_WAIT_MAX, self.0.node.control(request)).await;
-        match answered.unwrap_or(ControlResponse::Unknown) {
-            ControlResponse::Done | ControlResponse::Subscribed { .. } => Ok(()),
-            ControlResponse::Status(_) => panic!("a change was answered in another kind"),
-            ControlResponse::Refused(refused) => Err(refused.into()),
-            ControlResponse::Unknown => Err(Problem::outcome_unknown()),
-        }
-    }
-
-    /// What the shards hold.
-    ///
-    /// # Errors
-    ///
-    /// 503 when one of them does not answer in time.
-    async fn describe(&self) -> Result<Vec<ShardStatus>, Problem> {
-        said_by_shards(self.0.node.describe()).await
-    }
-
-    /// What partitions hold, as far as anybody says within a moment.
-    async fn figures(&self, of: Vec<PartitionId>) -> Result<topics::Held, Problem> {
-        said_by_shards(self.0.node.figures(of)).await
-    }
-
-    /// How the group stands that agrees on the metadata: led by nobody, where control does not say.
-    async fn group(&self) -> RaftStatus {
-        let asked = tokio::time::timeout(SHARDS_WAIT_MAX, cluster::control_status(self)).await;
-        match asked {
-            Ok(Ok(status)) => status.raft,
-            Ok(Err(_)) | Err(_) => RaftStatus { leader: None, ..self.0.node.group() },
-        }
-    }
-
-    /// What was configured: `disk`, `memory`, or what the object store is.
-    fn storage_type(&self) -> &'static str {
-        let local = if self.0.in_memory { "memory" } else { "disk" };
-        self.0.node.archive().map_or(local, |archivist| archivist.kind())
-    }
-
-    fn node_id(&self) -> &str {
-        &self.0.node.identity().name
-    }
-
-    fn uptime_seconds(&self) -> f64 {
-        self.0.started.elapsed().as_secs_f64()
+impl ApiState {
+    pub(crate) fn new(service: Service, http_port: u16) -> Arc<Self> {
+        let (sessions, traffic) = (sessions::Sessions::default(), Traffic::default());
+        Arc::new(Self { service, http_port, sessions, traffic })
     }
 }
 
-/// What all shards say, where none of them hangs.
-async fn said_by_shards<T>(asked: impl Future<Output = Option<T>>) -> Result<T, Problem> {
-    let said = tokio::time::timeout(SHARDS_WAIT_MAX, asked).await;
-    said.ok().flatten().ok_or_else(|| {
-        Problem::new(Kind::NotReady, "a shard does not answer: it hangs, or the node has ended")
-    })
+impl FromRef<Arc<ApiState>> for Service {
+    fn from_ref(state: &Arc<ApiState>) -> Self {
+        state.service.clone()
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Caller {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(connection(&parts.extensions).caller(Protocol::Http))
+    }
+}
+
+/// Returns the connection on which a request arrived.
+fn connection(extensions: &Extensions) -> &ConnectionPermit {
+    extensions.get().expect("every request carries the permit of its connection")
 }
 
 /// All endpoints. `openapi::Api` lists the same ones.
-pub(crate) fn router(face: Face, origins: AllowedOrigins) -> Router {
+pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     let router = health_pages()
         .route("/", get(index::index))
         .route("/publish", post(publish::publish))
@@ -264,15 +148,15 @@ pub(crate) fn router(face: Face, origins: AllowedOrigins) -> Router {
     // No simulated client asks for it.
     #[cfg(not(madsim))]
     let router = router.layer(middleware::from_fn(crate::compress::compress));
-    answering(router, face, origins)
+    answering(router, state, origins)
 }
 
 /// The health pages alone, for a port of their own.
-pub(crate) fn health_router(face: Face, origins: AllowedOrigins) -> Router {
-    answering(health_pages().fallback(no_health_page), face, origins)
+pub(crate) fn health_router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
+    answering(health_pages().fallback(no_health_page), state, origins)
 }
 
-fn health_pages() -> Router<Face> {
+fn health_pages() -> Router<Arc<ApiState>> {
     Router::new()
         .route("/health", get(health::health))
         .route("/healthz", get(health::healthz))
@@ -281,10 +165,14 @@ fn health_pages() -> Router<Face> {
         .route("/health/membership", get(membership::membership))
 }
 
-fn answering(router: Router<Face>, face: Face, origins: AllowedOrigins) -> Router {
+fn answering(
+    router: Router<Arc<ApiState>>,
+    state: Arc<ApiState>,
+    origins: AllowedOrigins,
+) -> Router {
     let router = router.method_not_allowed_fallback(no_method);
     let router = router.layer(middleware::from_fn_with_state(origins, cors::apply));
-    router.layer(middleware::from_fn_with_state(face.clone(), count)).with_state(face)
+    router.layer(middleware::from_fn_with_state(state.clone(), count)).with_state(state)
 }
 
 async fn no_endpoint(request: HttpRequest) -> Problem {
@@ -313,7 +201,7 @@ async fn no_head(request: HttpRequest) -> Response {
 
 /// Counts, times and logs each answer; never what it says.
 async fn count(
-    State(face): State<Face>,
+    State(state): State<Arc<ApiState>>,
     route: Option<MatchedPath>,
     request: HttpRequest,
     next: Next,
@@ -323,7 +211,7 @@ async fn count(
     let response = next.run(request).await;
     let route = route.as_ref().map_or("none", MatchedPath::as_str);
     let (status, took) = (response.status().as_u16(), began.elapsed());
-    face.0.traffic.count(route, status, took);
+    state.traffic.count(route, status, took);
     tracing::debug!(%method, route, status, micros = took.as_micros() as u64, "answered");
     response
 }

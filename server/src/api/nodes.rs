@@ -9,8 +9,8 @@ use sprawl_core::cluster::metadata::{Leaving, Node, View};
 use sprawl_core::ids::DiskId;
 use utoipa::ToSchema;
 
-use super::Face;
 use crate::duration;
+use crate::service::cluster::ClusterSnapshot;
 
 /// A node of the cluster.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -70,11 +70,6 @@ pub(super) fn incarnation(Incarnation { boot, counter }: Incarnation) -> String 
     format!("{}.{counter}", boot.0)
 }
 
-/// What people call the node of a disk; the disk itself where it is not registered.
-pub(super) fn name(view: &View, disk: DiskId) -> String {
-    view.nodes.get(&disk).map_or_else(|| disk.to_string(), |node| node.name.clone())
-}
-
 fn role(group: &RaftStatus, node: &Node) -> &'static str {
     if group.leader == Some(node.id) {
         "leader"
@@ -99,8 +94,8 @@ fn leaving(how: Leaving) -> &'static str {
 }
 
 /// All nodes, ascending by identity.
-pub(super) fn all(face: &Face, view: &View, group: &RaftStatus) -> Vec<NodeShown> {
-    let membership = face.0.node.membership();
+pub(super) fn all(cluster: &ClusterSnapshot) -> Vec<NodeShown> {
+    let ClusterSnapshot { view, raft: group, membership } = cluster;
     let mut led: BTreeMap<DiskId, usize> = BTreeMap::new();
     for partition in view.partitions.values() {
         *led.entry(partition.leader).or_default() += 1;

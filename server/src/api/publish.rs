@@ -8,17 +8,17 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use serde::Serialize;
-use sprawl_core::broker::replica::{Draft, Envelope, Submission, Terms};
-use sprawl_core::ids::{MessageId, Offset, Priority, TopicName};
-use sprawl_core::machine::{self, Request};
+use sprawl_core::ids::{MessageId, Offset, TopicName};
 use utoipa::ToSchema;
 
-use super::body::Held;
+use super::body::{self, Held};
 use super::query::{Named, Query};
 use super::submission::{self, Publish};
-use super::{Face, answer, forms, json};
+use super::{forms, json};
 use crate::duration;
 use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::service::publish::{NewMessage, PublishOutcome, parse_priority, parse_sequence};
+use crate::service::{Caller, Service};
 
 /// A message is stored.
 #[derive(Serialize, ToSchema)]
@@ -53,13 +53,14 @@ pub(super) struct Published {
     )
 )]
 pub(super) async fn publish(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     query: Result<Query, Problem>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     query.and_then(|query| query.end("")).map_err(not_stored)?;
-    let held = face.read_body(request).await.map_err(not_stored)?;
-    Ok(json(StatusCode::OK, &store(&face, &held).await?))
+    let held = body::read(&service, request).await.map_err(not_stored)?;
+    Ok(json(StatusCode::OK, &store(&service, &caller, &held).await?))
 }
 
 /// What to say of a publish that could not be read.
@@ -68,41 +69,36 @@ fn not_stored(problem: Problem) -> Problem {
 }
 
 /// Stores the message that this body spells, by whichever way it came.
-pub(super) async fn store(face: &Face, held: &Held) -> Result<Published, Problem> {
-    store_after(face, held, async {}).await
+pub(super) async fn store(
+    service: &Service,
+    caller: &Caller,
+    held: &Held,
+) -> Result<Published, Problem> {
+    store_after(service, caller, held, async {}).await
 }
 
 /// Like [`store`], but enqueues the message only in the poll in which `turn` completes.
 pub(super) async fn store_after(
-    face: &Face,
+    service: &Service,
+    caller: &Caller,
     held: &Held,
     turn: impl Future<Output = ()>,
 ) -> Result<Published, Problem> {
     let body = &held.bytes;
-    let pass = face.pass(held).await;
+    let permit = service.admit(caller, body.len()).await;
     turn.await;
-    let _pass =
-        pass.map_err(|problem| problem.of_publish(submission::id_of(body, face), Stored::No))?;
-    let submission = submission::read(held.source(), body, body, face)
-        .map_err(|problem| problem.of_publish(submission::id_of(body, face), Stored::No))?;
-    store_submission(face, submission).await
-}
-
-async fn store_submission(face: &Face, submission: Submission) -> Result<Published, Problem> {
-    let (id, topic) = (submission.draft.envelope.id.clone(), submission.topic.clone());
-    let response = face.ask(Request::Publish(submission), Duration::ZERO).await;
-    outcome(id, topic, response)
+    let refused =
+        |problem: Problem| problem.of_publish(submission::id_of(body, service), Stored::No);
+    let permit = permit.map_err(Problem::from).map_err(refused)?;
+    let message = submission::read(service, caller, body, body).map_err(refused)?;
+    outcome(service.publish(&permit, message).await)
 }
 
 /// What became of a message.
 pub(super) fn outcome(
-    id: MessageId,
-    topic: TopicName,
-    response: machine::Response,
+    PublishOutcome { id, topic, result }: PublishOutcome,
 ) -> Result<Published, Problem> {
-    let passed =
-        matches!(response, machine::Response::Refused(machine::Refused::NumberPassed { .. }));
-    match answer::published(response) {
+    match result {
         Ok(place) => Ok(Published {
             status: "published",
             id,
@@ -112,10 +108,9 @@ pub(super) fn outcome(
             duplicate: place.duplicate,
             stored: Stored::Yes,
         }),
-        Err(problem) => {
-            let unknown = passed || problem.kind() == Kind::OutcomeUnknown;
-            let stored = if unknown { Stored::Unknown } else { Stored::No };
-            Err(problem.of_publish(Some(id.to_string()), stored))
+        Err(error) => {
+            let stored = if error.may_be_stored() { Stored::Unknown } else { Stored::No };
+            Err(Problem::from(error).of_publish(Some(id.to_string()), stored))
         }
     }
 }
@@ -149,7 +144,8 @@ pub(super) fn outcome(
     )
 )]
 pub(super) async fn publish_raw(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     topic: Result<Named, Problem>,
     query: Result<Query, Problem>,
     request: HttpRequest,
@@ -159,15 +155,14 @@ pub(super) async fn publish_raw(
     let refused = |problem: Problem| problem.of_publish(given.clone(), Stored::No);
     let topic = topic.map_err(refused)?;
     query.and_then(|query| query.end("")).map_err(refused)?;
-    let held = face.read_body(request).await.map_err(refused)?;
-    let _pass = face.pass(&held).await.map_err(refused)?;
-    let read = || {
-        let (envelope, terms) = described(&headers, given.clone(), &face)?;
-        let draft = Draft { envelope, payload: held.bytes.clone() };
-        submission::submission(held.source(), submission::topic(&topic.0)?, draft, terms)
-    };
-    let submission = read().map_err(refused)?;
-    Ok(json(StatusCode::OK, &store_submission(&face, submission).await?))
+    let held = body::read(&service, request).await.map_err(refused)?;
+    let permit = service.admit(&caller, held.bytes.len()).await;
+    let permit = permit.map_err(Problem::from).map_err(refused)?;
+    let message = described(&headers).map_err(refused)?;
+    let (topic, id, payload) = (topic.0, given.clone(), held.bytes.clone());
+    let message = service.prepare(&caller, NewMessage { topic, id, payload, ..message });
+    let message = message.map_err(Problem::from).map_err(refused)?;
+    Ok(json(StatusCode::OK, &outcome(service.publish(&permit, message).await)?))
 }
 
 /// The text of a header.
@@ -187,28 +182,22 @@ fn text_of(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
 
 /// What the `Sprawl-*` headers say of a message. Other headers than those known are the message's
 /// own when they begin with `Sprawl-Header-`, and a mistake when they begin with `Sprawl-`.
-fn described(
-    headers: &HeaderMap,
-    id: Option<String>,
-    face: &Face,
-) -> Result<(Envelope, Terms), Problem> {
-    let mut terms = Terms::default();
-    let (mut key, mut own) = (None, Vec::new());
-    let (mut producer, mut sequence) = (None, None);
+fn described(headers: &HeaderMap) -> Result<NewMessage, Problem> {
+    let mut message = NewMessage::default();
     for name in headers.keys() {
         let Some(field) = name.as_str().strip_prefix("sprawl-") else { continue };
         let value = text_of(headers, name.as_str())?.unwrap_or_default();
         match field {
             "id" => {}
-            "key" => key = Some(value),
-            "ttl" => terms.ttl = Some(span(name, &value)?),
-            "delay" => terms.delay = span(name, &value)?,
-            "priority" => terms.priority = priority(name, &value)?,
-            "producer" => producer = Some(value),
-            "sequence" => sequence = Some(number(name, &value)?),
-            "expected-offset" => terms.expected = Some(expected(name, &value)?),
+            "key" => message.key = Some(value),
+            "ttl" => message.ttl = Some(span(name, &value)?),
+            "delay" => message.delay = span(name, &value)?,
+            "priority" => message.priority = Some(priority(name, &value)?),
+            "producer" => message.producer = Some(value),
+            "sequence" => message.sequence = Some(number(name, &value)?),
+            "expected-offset" => message.expected_offset = Some(expected(name, &value)?.0),
             other => match other.strip_prefix("header-").filter(|name| !name.is_empty()) {
-                Some(name) => own.push((name.to_owned(), value)),
+                Some(name) => message.headers.push((name.to_owned(), value)),
                 None => {
                     let detail = format!("this version does not have the header '{name}'");
                     return Err(Problem::new(Kind::Malformed, detail));
@@ -216,11 +205,10 @@ fn described(
             },
         }
     }
-    let content_type = text_of(headers, CONTENT_TYPE.as_str())?;
-    let sequence = submission::sequence(producer.as_deref(), sequence)?;
-    let envelope =
-        Envelope { id: submission::id(id, face)?, key, sequence, content_type, headers: own };
-    Ok((envelope, terms))
+    message.content_type = text_of(headers, CONTENT_TYPE.as_str())?;
+    // Errors in these headers are reported before an invalid id.
+    parse_sequence(message.producer.as_deref(), message.sequence)?;
+    Ok(message)
 }
 
 fn span(name: &HeaderName, value: &str) -> Result<Duration, Problem> {
@@ -240,6 +228,6 @@ fn expected(name: &HeaderName, value: &str) -> Result<Offset, Problem> {
     offset.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
 }
 
-fn priority(name: &HeaderName, value: &str) -> Result<Priority, Problem> {
-    submission::priority(number(name, value)?)
+fn priority(name: &HeaderName, value: &str) -> Result<u64, Problem> {
+    Ok(parse_priority(number(name, value)?)?.number().into())
 }

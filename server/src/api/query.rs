@@ -5,16 +5,12 @@ use std::time::Duration;
 
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
-
 use sprawl_core::ids::Offset;
 
 use crate::problem::{Kind, Problem};
+use crate::service::fetch::{WAIT_MAX, check_count};
 use crate::{duration, text};
 
-/// The most messages that one read gives.
-pub const MESSAGES_MAX: usize = 1_000;
-/// The longest that a read waits for its first message.
-pub const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How many messages a read gives when it does not say.
 pub(super) const MESSAGES_DEFAULT: usize = 100;
 /// The most parameters in a query string; far more than any endpoint has.
@@ -145,14 +141,11 @@ impl Query {
         Ok(self.optional(name)?.unwrap_or(default))
     }
 
-    /// `max`: how many messages, from 1 to [`MESSAGES_MAX`].
+    /// `max`: how many messages, from 1 to [`MESSAGES_MAX`](super::MESSAGES_MAX).
     pub(super) fn max(&mut self) -> Result<usize, Problem> {
         let max = self.number("max", MESSAGES_DEFAULT)?;
-        if (1..=MESSAGES_MAX).contains(&max) {
-            return Ok(max);
-        }
-        let detail = format!("max: {max} is not from 1 to {MESSAGES_MAX}");
-        Err(Problem::new(Kind::Impossible, detail))
+        check_count(max)?;
+        Ok(max)
     }
 
     /// `wait`: how long to wait for the first message, up to [`WAIT_MAX`]; not at all by default.

@@ -17,9 +17,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use sprawl_core::broker::delivery::Delivered;
 use sprawl_core::ids::SubscriptionId;
-use sprawl_core::machine::{Refused, Request};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -27,17 +25,14 @@ use tokio_tungstenite::tungstenite::protocol::Message as Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use super::frames::{self, Heard, Up};
-use super::keepalive::Keepalive;
 use super::query::{Named, Query};
-use super::stream::{PULL_MAX, PULL_WAIT_MAX, REFUSED_PAUSE};
 use super::wire::{News, Parcel, Wire};
-use super::{Face, answer, body, forms, publish, submission, verdicts};
-use crate::connection::Place;
-use crate::guests::Guest;
+use super::{ApiState, body, connection, forms, publish, submission, verdicts};
 use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::service::consumer::{Consumer, Deliveries, PULL_MAX, PULL_WAIT_MAX};
+use crate::service::quota::ClientQuota;
+use crate::service::{Caller, ErrorKind, Protocol, ServiceError};
 
-/// How many messages a client may have asked for and not got.
-const CREDIT_MAX: usize = 10_000;
 /// How many publishes and acknowledgements of a socket may be under way; the next one waits.
 const UNDER_WAY_MAX: usize = 64;
 /// How many frames may wait for a slow reader before nothing more is read of it.
@@ -63,7 +58,8 @@ const FINISH_WAIT_MAX: Duration = Duration::from_secs(5);
     )
 )]
 pub(super) async fn socket(
-    State(face): State<Face>,
+    State(state): State<Arc<ApiState>>,
+    caller: Caller,
     id: Named,
     query: Query,
     mut request: HttpRequest,
@@ -71,20 +67,19 @@ pub(super) async fn socket(
     let subscription: SubscriptionId = id.parse()?;
     query.end("")?;
     let accept = shake_hands(request.version(), request.headers())?;
-    if !face.0.node.view().subscriptions.contains_key(&subscription) {
-        return Err(Refused::NoSubscription(subscription).into());
-    }
+    state.service.subscription(&caller, &subscription)?;
     // The socket keeps the place of the connection that it was.
-    let place = request.extensions().get::<Place>();
-    let place = place.expect("each request bears the place of its connection").clone();
-    let share = body::hold(&place.guest, 0)?;
+    let place = connection(request.extensions()).clone();
+    let share = place.quota.reserve(0)?;
     let upgraded = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         match upgraded.await {
             Ok(stream) => {
-                let _keepalive = Keepalive::start(&face, &subscription);
-                let wire = Wire::new(stream, share, face.0.limits.body_bytes_max).await;
-                Conversation::new(face, subscription, place.guest.clone()).hold(wire).await;
+                let caller = place.caller(Protocol::WebSocket);
+                let consumer = state.service.consume(&caller, subscription.clone());
+                let wire = Wire::new(stream, share, state.service.limits().body_bytes_max).await;
+                let quota = place.quota.clone();
+                Conversation::new(state, caller, subscription, quota, consumer).hold(wire).await;
             }
             Err(error) => tracing::debug!(%error, "a connection did not become a WebSocket"),
         }
@@ -131,19 +126,15 @@ type End = (Option<CloseCode>, &'static str);
 
 /// One client at its socket.
 struct Conversation {
-    face: Face,
+    state: Arc<ApiState>,
+    caller: Caller,
     subscription: SubscriptionId,
-    guest: Arc<Guest>,
-    /// How many messages the client takes.
-    credit: usize,
+    quota: Arc<ClientQuota>,
     /// Publishes and acknowledgements, each with the frame that answers it.
     under_way: FuturesUnordered<Task<Frame>>,
     /// Closes when the newest publish has been enqueued or rejected.
     last_publish: Option<oneshot::Receiver<()>>,
-    /// The pull that is under way; at most one.
-    pull: Option<Task<Result<Vec<Delivered>, Problem>>>,
-    /// Whether the last pull was refused.
-    refused: bool,
+    consumer: Consumer,
     /// When the client was heard last.
     heard: Instant,
     /// When it was asked last whether it is there.
@@ -151,17 +142,22 @@ struct Conversation {
 }
 
 impl Conversation {
-    fn new(face: Face, subscription: SubscriptionId, guest: Arc<Guest>) -> Self {
+    fn new(
+        state: Arc<ApiState>,
+        caller: Caller,
+        subscription: SubscriptionId,
+        quota: Arc<ClientQuota>,
+        consumer: Consumer,
+    ) -> Self {
         let now = Instant::now();
         Self {
-            face,
+            state,
+            caller,
             subscription,
-            guest,
-            credit: 0,
+            quota,
             under_way: FuturesUnordered::new(),
             last_publish: None,
-            pull: None,
-            refused: false,
+            consumer,
             heard: now,
             asked: now,
         }
@@ -185,16 +181,16 @@ impl Conversation {
     }
 
     async fn talk(&mut self, wire: &mut Wire) -> End {
-        let stopping = self.face.0.stopping.clone();
+        let service = self.state.service.clone();
         loop {
             self.pull_on_credit(wire);
             let reads = self.under_way.len() < UNDER_WAY_MAX && wire.waiting() < WAITING_MAX;
             let until = (self.asked + PING_PAUSE).min(self.heard + SILENCE_MAX);
             tokio::select! {
                 biased;
-                () = stopping.given() => return (Some(CloseCode::Away), "the node stops"),
+                () = service.shutting_down() => return (Some(CloseCode::Away), "the node stops"),
                 Some(frame) = self.under_way.next() => wire.push(Parcel::Frame(frame)),
-                pulled = finished(&mut self.pull) => {
+                pulled = self.consumer.next_batch() => {
                     if let Some(end) = self.pulled(pulled, wire) {
                         return end;
                     }
@@ -223,34 +219,21 @@ impl Conversation {
     /// Begins a pull when the client takes messages and its socket has taken what there was: a
     /// slow reader leases nothing that it does not read.
     fn pull_on_credit(&mut self, wire: &Wire) {
-        if self.credit == 0 || self.pull.is_some() || !wire.is_idle() {
-            return;
+        if wire.is_idle() {
+            self.consumer.start_pull(PULL_WAIT_MAX);
         }
-        let (face, subscription) = (self.face.clone(), self.subscription.clone());
-        let count_max = self.credit.min(PULL_MAX);
-        let refused = std::mem::take(&mut self.refused);
-        self.pull = Some(Box::pin(async move {
-            if refused {
-                tokio::time::sleep(REFUSED_PAUSE).await;
-            }
-            let request = Request::Pull { subscription, count_max, wait: PULL_WAIT_MAX };
-            answer::pulled(face.ask(request, PULL_WAIT_MAX).await)
-        }));
     }
 
     /// A pull has ended; returns how the conversation ends, if it does.
-    fn pulled(&mut self, pulled: Result<Vec<Delivered>, Problem>, wire: &mut Wire) -> Option<End> {
+    fn pulled(&mut self, pulled: Result<Deliveries, ServiceError>, wire: &mut Wire) -> Option<End> {
         match pulled {
-            Ok(messages) => {
-                self.credit = self.credit.saturating_sub(messages.len());
-                let scope = verdicts::scope(&self.face, &self.subscription);
+            Ok(Deliveries { messages, scope }) => {
                 messages.into_iter().for_each(|one| wire.push(Parcel::Message(one, scope)));
                 None
             }
-            Err(problem) => {
-                self.refused = true;
-                wire.push(Parcel::Frame(frames::problem(None, &problem)));
-                let gone = problem.kind() == Kind::Absent;
+            Err(error) => {
+                let gone = error.kind() == ErrorKind::NotFound;
+                wire.push(Parcel::Frame(frames::problem(None, &error.into())));
                 gone.then_some((Some(CloseCode::Normal), "the subscription is gone"))
             }
         }
@@ -285,14 +268,12 @@ impl Conversation {
 
     /// Does what the client says. What it may say stands in [`frames::read`].
     fn obey(&mut self, Heard { reference, said }: Heard, wire: &mut Wire) {
-        let (face, subscription) = (self.face.clone(), self.subscription.clone());
-        let guest = self.guest.clone();
+        let (state, subscription) = (self.state.clone(), self.subscription.clone());
+        let (caller, quota) = (self.caller.clone(), self.quota.clone());
         match said {
-            Ok(Up::Credit(messages)) => {
-                self.credit = self.credit.saturating_add(messages).min(CREDIT_MAX);
-            }
+            Ok(Up::Credit(messages)) => self.consumer.add_credit(messages),
             Ok(Up::Settle(judged)) => self.under_way.push(Box::pin(async move {
-                let acked = verdicts::settled(&face, &subscription, judged).await;
+                let acked = verdicts::settled(&state, &caller, &subscription, judged).await;
                 let reference = reference.as_deref();
                 match acked {
                     Ok(acked) => frames::acked(reference, acked),
@@ -303,15 +284,15 @@ impl Conversation {
                 let turn = self.next_turn();
                 self.under_way.push(Box::pin(async move {
                     let reference = reference.as_deref();
-                    let held = match body::hold_body(&guest, body.clone()) {
+                    let held = match body::hold_body(&quota, body.clone()) {
                         Ok(held) => held,
                         Err(problem) => {
                             turn.await;
-                            let id = submission::id_of(&body, &face);
+                            let id = submission::id_of(&body, &state.service);
                             return frames::problem(reference, &problem.of_publish(id, Stored::No));
                         }
                     };
-                    match publish::store_after(&face, &held, turn).await {
+                    match publish::store_after(&state.service, &caller, &held, turn).await {
                         Ok(published) => frames::published(reference, published),
                         Err(problem) => frames::problem(reference, &problem),
                     }
@@ -322,14 +303,6 @@ impl Conversation {
             }
         }
     }
-}
-
-/// Returns when the task there is has ended, and takes it away; never when there is none.
-async fn finished<T>(task: &mut Option<Task<T>>) -> T {
-    let Some(running) = task.as_mut() else { return std::future::pending().await };
-    let ended = running.await;
-    *task = None;
-    ended
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! GET /status: the node and the cluster that it is part of.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -8,9 +10,11 @@ use utoipa::ToSchema;
 
 use super::nodes::{self, NodeShown};
 use super::query::NoQuery;
-use super::{Face, json};
+use super::{ApiState, json};
 use crate::VERSION;
 use crate::problem::{Problem, ProblemDocument};
+use crate::service::Caller;
+use crate::service::status::NodeStatus;
 
 /// The node and its cluster.
 #[derive(Serialize, ToSchema)]
@@ -68,28 +72,32 @@ struct Partitions {
         (status = 503, description = "Try again", body = ProblemDocument),
     )
 )]
-pub(super) async fn status(State(face): State<Face>, _: NoQuery) -> Result<Response, Problem> {
-    let view = face.0.node.view();
-    let shards = face.describe().await?;
+pub(super) async fn status(
+    State(state): State<Arc<ApiState>>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let service = &state.service;
+    let NodeStatus { shards, cluster } = service.node_status(&caller).await?;
     let mut partitions = Partitions::default();
     for partition in shards.iter().flat_map(|shard| &shard.partitions) {
         partitions.held += 1;
         partitions.serving += usize::from(partition.serving);
         partitions.damaged += usize::from(partition.damaged.is_some());
     }
-    let identity = face.0.node.identity();
-    let group = face.group().await;
+    let identity = service.identity();
+    let (view, group) = (&cluster.view, &cluster.raft);
     let leader = view.nodes.iter().find(|(_, node)| Some(node.id) == group.leader);
     let status = Status {
-        node_id: face.node_id(),
+        node_id: service.node_id(),
         disk_id: identity.disk.to_string(),
         boot: identity.boot.0,
         version: VERSION,
-        address: &face.0.address,
-        http_port: face.0.http_port,
-        uptime: face.uptime_seconds(),
+        address: service.address(),
+        http_port: state.http_port,
+        uptime: service.uptime().as_secs_f64(),
         cluster_id: view.cluster.map(|cluster| cluster.to_string()),
-        cluster_members: nodes::all(&face, &view, &group),
+        cluster_members: nodes::all(&cluster),
         leader: leader.map(|(_, node)| node.name.clone()),
         is_leader: leader.is_some_and(|(disk, _)| *disk == identity.disk),
         metadata_version: view.version.0,

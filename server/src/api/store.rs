@@ -12,10 +12,11 @@ use sprawl_core::machine::{ArchiveStatus, Held, PartitionStatus};
 use sprawl_io::reclaim::Reclaimed;
 use utoipa::ToSchema;
 
+use super::json;
 use super::query::NoQuery;
-use super::{Face, json};
 use crate::duration;
 use crate::problem::{Problem, ProblemDocument};
+use crate::service::{Caller, Service};
 
 /// How many reasons are shown at most why something is not archived.
 const PROBLEMS_MAX: usize = 8;
@@ -140,22 +141,26 @@ impl From<Reclaimed> for Compaction {
         (status = 503, description = "Try again", body = ProblemDocument),
     )
 )]
-pub(super) async fn store(State(face): State<Face>, _: NoQuery) -> Result<Response, Problem> {
-    let shards = face.describe().await?;
-    let partitions = || shards.iter().flat_map(|shard| &shard.partitions);
+pub(super) async fn store(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let stats = service.node_stats(&caller).await?;
+    let partitions = || stats.shards.iter().flat_map(|shard| &shard.partitions);
     let mut disk = Tier::of(partitions(), |partition| partition.disk);
     // Files hold more than messages, and compress them.
-    disk.used_bytes = face.0.host.as_ref().map_or(disk.used_bytes, |host| host.read().data_bytes);
-    let archives = face.0.node.archive();
+    disk.used_bytes = stats.host.as_ref().map_or(disk.used_bytes, |host| host.data_bytes);
+    let archives = stats.object_store.as_ref();
     let cloud = Tier::of(partitions(), |partition| partition.archive.held);
     let shown = Store {
-        node_id: face.node_id().to_owned(),
-        storage_type: face.storage_type(),
+        node_id: service.node_id().to_owned(),
+        storage_type: stats.storage_type,
         memory: Tier::of(partitions(), |partition| partition.memory),
         disk,
         cloud: Tier { enabled: archives.is_some(), ..cloud },
         archive: archives.map_or_else(Archive::default, |_| Archive::of(partitions())),
-        compaction: face.0.node.reclaimed().into(),
+        compaction: stats.compaction.into(),
     };
     Ok(json(StatusCode::OK, &shown))
 }
@@ -166,7 +171,11 @@ pub(super) async fn store(State(face): State<Face>, _: NoQuery) -> Result<Respon
     post, path = "/store/compact", tag = "store",
     responses((status = 202, description = "It is under way, or will be", body = Compacting))
 )]
-pub(super) async fn compact(State(face): State<Face>, _: NoQuery) -> Response {
-    let (node_id, request) = (face.node_id().to_owned(), face.0.node.compact());
+pub(super) async fn compact(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+) -> Response {
+    let (node_id, request) = (service.node_id().to_owned(), service.compact_disk(&caller));
     json(StatusCode::ACCEPTED, &Compacting { node_id, request })
 }

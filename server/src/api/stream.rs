@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -16,14 +17,15 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use sprawl_core::broker::delivery::{Delivered, TokenScope};
 use sprawl_core::ids::SubscriptionId;
-use sprawl_core::machine::{Refused, Request, Verdict};
 use tokio::time::Instant;
 
-use super::keepalive::Keepalive;
 use super::query::{Named, Query};
-use super::{Face, answer, fetch, forms, verdicts};
+use super::{ApiState, fetch, forms, verdicts};
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::service::consumer::{Consumer, Deliveries, PULL_WAIT_MAX};
+use crate::service::settle::SettleRequest;
+use crate::service::{Caller, ErrorKind, ServiceError};
 
 /// After how many events a stream ends.
 const EVENTS_MAX: usize = 1_000;
@@ -34,12 +36,6 @@ const EVENTS_BYTES_MAX: usize = 16 << 20;
 const ACK_WAIT_PART: u32 = 3;
 /// How long a stream may be silent.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// How many messages one pull takes.
-pub(super) const PULL_MAX: usize = 100;
-/// How long one pull waits: a client that has left is noticed then at the latest.
-pub(super) const PULL_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long a stream rests after a pull that was refused.
-pub(super) const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// What a stream begins with: how many milliseconds a client waits before it comes back.
 const GREETING: &[u8] = b"retry: 100\n\n";
 
@@ -65,7 +61,8 @@ const GREETING: &[u8] = b"retry: 100\n\n";
     )
 )]
 pub(super) async fn stream(
-    State(face): State<Face>,
+    State(state): State<Arc<ApiState>>,
+    caller: Caller,
     id: Named,
     mut query: Query,
     request: HttpRequest,
@@ -73,20 +70,19 @@ pub(super) async fn stream(
     let subscription: SubscriptionId = id.parse()?;
     let last_in_query = query.take("lastEventId");
     query.end("lastEventId")?;
-    let view = face.0.node.view();
-    let Some(known) = view.subscriptions.get(&subscription) else {
-        return Err(Refused::NoSubscription(subscription).into());
-    };
+    let known = state.service.subscription(&caller, &subscription)?;
     let patience = known.delivery.ack_wait / ACK_WAIT_PART;
     let last = request.headers().get("last-event-id").and_then(|last| last.to_str().ok());
     // A browser that reconnects repeats its first URL, and sends the newer id as the header.
     let last = last.filter(|last| !last.is_empty()).or(last_in_query.as_deref());
-    resume(&face, &subscription, last).await;
-    let session = Session::open(&face, &subscription)?;
+    resume(&state, &caller, &subscription, last).await;
+    let session = Session::open(&state, &subscription)?;
+    let mut consumer = state.service.consume(&caller, subscription.clone());
+    consumer.add_credit(EVENTS_MAX);
     let stream = Stream {
-        _keepalive: Keepalive::start(&face, &subscription),
+        consumer,
         scope: None,
-        face,
+        state,
         subscription,
         session,
         patience,
@@ -94,7 +90,6 @@ pub(super) async fn stream(
         events: 0,
         bytes: 0,
         spoke: None,
-        refused: false,
     };
     let events = futures_util::stream::unfold(stream, Stream::next);
     let mut response = Body::from_stream(events).into_response();
@@ -108,15 +103,21 @@ pub(super) async fn stream(
 
 /// Acknowledges what the client says that it has. What cannot be is left to its lease: it comes
 /// again, and a stream that is refused for it would never be resumed.
-async fn resume(face: &Face, subscription: &SubscriptionId, last: Option<&str>) {
+async fn resume(
+    state: &ApiState,
+    caller: &Caller,
+    subscription: &SubscriptionId,
+    last: Option<&str>,
+) {
     let Some((session, number)) = last.and_then(|last| last.rsplit_once('-')) else { return };
     let Ok(number) = number.parse() else { return };
-    if !Session::is_current(session, face, subscription) {
+    if !Session::is_current(session, state, subscription) {
         return;
     }
-    let tokens = face.0.sessions.up_to(session, subscription, number, Instant::now());
+    let tokens = state.sessions.up_to(session, subscription, number, Instant::now());
     if !tokens.is_empty() {
-        let settled = verdicts::settle(face, subscription, tokens, Verdict::Ack).await;
+        let request = SettleRequest::ack_tracked(tokens);
+        let settled = verdicts::settled(state, caller, subscription, request).await;
         tracing::debug!(%subscription, refused = settled.is_err(), "a stream was resumed");
     }
 }
@@ -124,37 +125,37 @@ async fn resume(face: &Face, subscription: &SubscriptionId, last: Option<&str>) 
 /// A session for as long as its connection lives.
 struct Session {
     id: String,
-    face: Face,
+    state: Arc<ApiState>,
 }
 
 impl Session {
-    fn open(face: &Face, subscription: &SubscriptionId) -> Result<Self, Problem> {
-        let scope = TokenScope::of(&face.0.node.view(), subscription);
-        let id = format!("{}{scope}", face.0.mint.id());
-        if face.0.sessions.open(&id, subscription, Instant::now()) {
-            return Ok(Self { id, face: face.clone() });
+    fn open(state: &Arc<ApiState>, subscription: &SubscriptionId) -> Result<Self, Problem> {
+        let scope = state.service.token_scope(subscription);
+        let id = format!("{}{scope}", state.service.generate_id());
+        if state.sessions.open(&id, subscription, Instant::now()) {
+            return Ok(Self { id, state: state.clone() });
         }
         let detail = "the node is overloaded: too many event streams are open";
         Err(Problem::new(Kind::Overloaded, detail))
     }
 
     /// Whether a session belongs to the subscription as it is now, and not to a deleted one.
-    fn is_current(id: &str, face: &Face, subscription: &SubscriptionId) -> bool {
-        id.ends_with(&TokenScope::of(&face.0.node.view(), subscription).to_string())
+    fn is_current(id: &str, state: &ApiState, subscription: &SubscriptionId) -> bool {
+        id.ends_with(&state.service.token_scope(subscription).to_string())
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.face.0.sessions.end(&self.id, Instant::now());
+        self.state.sessions.end(&self.id, Instant::now());
     }
 }
 
 struct Stream {
-    face: Face,
+    state: Arc<ApiState>,
     subscription: SubscriptionId,
     session: Session,
-    _keepalive: Keepalive,
+    consumer: Consumer,
     /// The scope of the tokens in `batch`.
     scope: Option<TokenScope>,
     /// How old the first unacknowledged event may be.
@@ -165,8 +166,6 @@ struct Stream {
     bytes: usize,
     /// When something was sent last; nothing was before the greeting.
     spoke: Option<Instant>,
-    /// Whether the last pull was refused.
-    refused: bool,
 }
 
 impl Stream {
@@ -190,12 +189,14 @@ impl Stream {
                 return Some(Bytes::from_static(b":\n\n"));
             }
             match self.pull(PULL_WAIT_MAX.min(silence).min(left)).await? {
-                Ok(batch) => {
-                    self.batch = batch.into();
-                    self.scope = verdicts::scope(&self.face, &self.subscription);
+                Ok(Deliveries { messages, scope }) => {
+                    self.batch = messages.into();
+                    self.scope = scope;
                 }
-                Err(problem) if problem.kind() == Kind::Absent => return None,
-                Err(problem) => return Some(event("problem", None, &problem.document())),
+                Err(error) if error.kind() == ErrorKind::NotFound => return None,
+                Err(error) => {
+                    return Some(event("problem", None, &Problem::from(error).document()));
+                }
             }
         }
     }
@@ -204,11 +205,11 @@ impl Stream {
     fn left(&self) -> Option<Duration> {
         if self.events >= EVENTS_MAX
             || self.bytes >= EVENTS_BYTES_MAX
-            || !Session::is_current(&self.session.id, &self.face, &self.subscription)
+            || !Session::is_current(&self.session.id, &self.state, &self.subscription)
         {
             return None;
         }
-        let Some(since) = self.face.0.sessions.waits_since(&self.session.id) else {
+        let Some(since) = self.state.sessions.waits_since(&self.session.id) else {
             return Some(Duration::MAX);
         };
         let left = self.patience.saturating_sub(since.elapsed());
@@ -216,31 +217,19 @@ impl Stream {
     }
 
     /// Takes messages; none when the node stops.
-    async fn pull(&mut self, wait: Duration) -> Option<Result<Vec<Delivered>, Problem>> {
-        let count_max = PULL_MAX.min(EVENTS_MAX - self.events);
-        let request = Request::Pull { subscription: self.subscription.clone(), count_max, wait };
-        let refused = std::mem::take(&mut self.refused);
-        let face = &self.face;
-        let pulled = async {
-            if refused {
-                tokio::time::sleep(REFUSED_PAUSE).await;
-            }
-            face.ask(request, wait).await
-        };
-        let response = tokio::select! {
+    async fn pull(&mut self, wait: Duration) -> Option<Result<Deliveries, ServiceError>> {
+        self.consumer.start_pull(wait);
+        tokio::select! {
             biased;
-            () = face.0.stopping.given() => return None,
-            response = pulled => response,
-        };
-        let pulled = answer::pulled(response);
-        self.refused = pulled.is_err();
-        Some(pulled)
+            () = self.state.service.shutting_down() => None,
+            pulled = self.consumer.next_batch() => Some(pulled),
+        }
     }
 
     fn event(&mut self, delivered: &Delivered) -> Bytes {
         let part = match Message::delivered_in(delivered, self.scope).map_err(fetch::damaged) {
             Ok(message) => {
-                let sessions = &self.face.0.sessions;
+                let sessions = &self.state.sessions;
                 let number = sessions.sent(&self.session.id, delivered.token, Instant::now());
                 event("message", Some((&self.session.id, number)), &message)
             }

@@ -7,25 +7,15 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_S
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
-use sprawl_core::broker::replica::{Draft, Envelope, Submission, Terms};
-use sprawl_core::ids::{
-    MESSAGE_ID_BYTES_MAX, MessageId, NUMBER_MAX, Offset, Priority, Sequence, Source, TopicName,
-};
+use sprawl_core::ids::MESSAGE_ID_BYTES_MAX;
 use utoipa::ToSchema;
 
-use super::{Face, decode, forms, whole};
+use super::{decode, forms, whole};
 use crate::duration::Span;
 use crate::message::{Headers, TextOrInteger};
 use crate::problem::{Kind, Problem};
-
-/// The longest key, in bytes.
-const KEY_BYTES_MAX: usize = 4_096;
-/// The most headers of a message.
-const HEADERS_MAX: usize = 100;
-/// The longest names and values of all headers of a message, in bytes.
-const HEADERS_BYTES_MAX: usize = 32 << 10;
-/// The longest content type, in bytes.
-const CONTENT_TYPE_BYTES_MAX: usize = 256;
+use crate::service::publish::{NewMessage, PreparedMessage};
+use crate::service::{Caller, Service};
 
 /// A message to publish.
 #[derive(Deserialize, ToSchema)]
@@ -97,11 +87,11 @@ fn impossible(field: &str, why: &dyn Display) -> Problem {
 /// Reads a message. What needs no unescaping of its payload is a slice of `body`, of which `json`
 /// is a part.
 pub(super) fn read(
-    source: Source,
+    service: &Service,
+    caller: &Caller,
     body: &Bytes,
     json: &[u8],
-    face: &Face,
-) -> Result<Submission, Problem> {
+) -> Result<PreparedMessage, Problem> {
     let publish: Publish<'_> = decode::parse_with_raw_fields(json, &["payload", "payload_base64"])?;
     let payload = match (publish.payload, publish.payload_base64) {
         (Some(value), None) => text(body, value)?,
@@ -117,93 +107,21 @@ pub(super) fn read(
             return Err(Problem::new(Kind::Impossible, detail));
         }
     };
-    let envelope = Envelope {
-        id: id(publish.id.map(|id| id.0), face)?,
+    let message = NewMessage {
+        topic: publish.topic,
+        payload,
+        id: publish.id.map(|id| id.0),
         key: publish.key.map(|key| key.0),
-        sequence: sequence(publish.producer.as_deref(), publish.sequence)?,
         content_type: publish.content_type,
         headers: publish.headers.unwrap_or_default().0,
-    };
-    let terms = Terms {
         ttl: publish.ttl.map(|span| span.0),
         delay: publish.delay.map(|span| span.0).unwrap_or_default(),
-        priority: publish.priority.map_or(Ok(Priority::NORMAL), priority)?,
-        expected: publish
-            .expected_offset
-            .map(Offset::try_from)
-            .transpose()
-            .map_err(|error| impossible("expected_offset", &error))?,
+        priority: publish.priority,
+        producer: publish.producer,
+        sequence: publish.sequence,
+        expected_offset: publish.expected_offset,
     };
-    submission(source, topic(&publish.topic)?, Draft { envelope, payload }, terms)
-}
-
-/// The name of a topic that clients may publish to.
-pub(super) fn topic(name: &str) -> Result<TopicName, Problem> {
-    let topic: TopicName = name.parse().map_err(|error| impossible("topic", &error))?;
-    if topic.is_system() {
-        return Err(impossible("topic", &"names that begin with '_' are the system's own"));
-    }
-    Ok(topic)
-}
-
-/// The id that a client gave, or a new one.
-pub(super) fn id(given: Option<String>, face: &Face) -> Result<MessageId, Problem> {
-    let text = given.unwrap_or_else(|| face.0.mint.id());
-    text.parse().map_err(|error| impossible("id", &error))
-}
-
-/// A message's number, which has a producer, and the other way round.
-pub(super) fn sequence(
-    producer: Option<&str>,
-    number: Option<u64>,
-) -> Result<Option<Sequence>, Problem> {
-    match (producer, number) {
-        (None, None) => Ok(None),
-        (Some(producer), Some(number)) => {
-            if number > NUMBER_MAX {
-                return Err(impossible("sequence", &format!("{number} is above {NUMBER_MAX}")));
-            }
-            let producer = producer.parse().map_err(|error| impossible("producer", &error))?;
-            Ok(Some(Sequence { producer, number }))
-        }
-        (Some(_), None) | (None, Some(_)) => {
-            let detail = "producer and sequence go together: both or neither are given";
-            Err(Problem::new(Kind::Impossible, detail))
-        }
-    }
-}
-
-pub(super) fn priority(number: u64) -> Result<Priority, Problem> {
-    let priority = u8::try_from(number).ok().and_then(Priority::new);
-    priority.ok_or_else(|| impossible("priority", &format!("{number} is not from 0 to 9")))
-}
-
-/// Checks the bounds that hold however a message came.
-pub(super) fn submission(
-    source: Source,
-    topic: TopicName,
-    draft: Draft,
-    terms: Terms,
-) -> Result<Submission, Problem> {
-    let envelope = &draft.envelope;
-    if terms.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
-        return Err(impossible("ttl", &"it is at least 1 ms; leave it out for the topic's own"));
-    }
-    let too_long = |field: &str, max: usize| impossible(field, &format!("longer than {max} bytes"));
-    if envelope.key.as_ref().is_some_and(|key| key.len() > KEY_BYTES_MAX) {
-        return Err(too_long("key", KEY_BYTES_MAX));
-    }
-    if envelope.content_type.as_ref().is_some_and(|kind| kind.len() > CONTENT_TYPE_BYTES_MAX) {
-        return Err(too_long("content_type", CONTENT_TYPE_BYTES_MAX));
-    }
-    if envelope.headers.len() > HEADERS_MAX {
-        return Err(impossible("headers", &format!("more than {HEADERS_MAX}")));
-    }
-    let bytes: usize = envelope.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-    if bytes > HEADERS_BYTES_MAX {
-        return Err(too_long("headers", HEADERS_BYTES_MAX));
-    }
-    Ok(Submission { source, topic, draft, terms })
+    Ok(service.prepare(caller, message)?)
 }
 
 /// The bytes of a payload given as JSON: what a string says, or the text of any other value. What
@@ -247,10 +165,10 @@ fn decoded(value: &RawValue) -> Result<Bytes, Problem> {
 
 /// The id of a message that was refused: the client's where one can be read, a new one where the
 /// text is an object without one, none where it says nothing.
-pub(super) fn id_of(json: &[u8], face: &Face) -> Option<String> {
+pub(super) fn id_of(json: &[u8], service: &Service) -> Option<String> {
     let (id, is_object) = decode::message_id(json);
     let id = id.filter(|id| id.len() <= MESSAGE_ID_BYTES_MAX);
-    id.or_else(|| is_object.then(|| face.0.mint.id()))
+    id.or_else(|| is_object.then(|| service.generate_id()))
 }
 
 #[cfg(test)]

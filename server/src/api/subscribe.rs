@@ -4,23 +4,19 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use sprawl_core::cluster::metadata::View;
-use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{SUBSCRIPTION_TOPICS_MAX, StartFrom};
-use sprawl_core::cluster::topic::DEAD_LETTERS;
-use sprawl_core::ids::SubscriptionId;
-use sprawl_core::machine::{ControlRequest, ControlResponse};
 use utoipa::ToSchema;
 
 use super::bounded_list::BoundedList;
 use super::configuration::given;
-use super::delivery_settings::{Backoff, SubscriptionPatch, impossible};
+use super::delivery_settings::{Backoff, SubscriptionPatch};
 use super::filter::Filter;
 use super::query::NoQuery;
-use super::start_position::{self, StartText};
-use super::{ANSWER_WAIT_MAX, Face, body, forms, json, whole};
+use super::start_position::StartText;
+use super::{body, forms, json, whole};
 use crate::duration::Span;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Problem, ProblemDocument};
+use crate::service::{Caller, Service};
 
 /// A subscription to make.
 #[derive(Deserialize, ToSchema)]
@@ -88,18 +84,14 @@ pub(super) struct Subscribed {
     )
 )]
 pub(super) async fn subscribe(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let held = face.read_body(request).await?;
+    let held = body::read(&service, request).await?;
     let asked: Subscribe = body::parse(&held.bytes)?;
-    let id: SubscriptionId = asked
-        .id
-        .unwrap_or_else(|| face.0.mint.id())
-        .parse()
-        .map_err(|error| impossible("id", &error))?;
-    let topics = topics(&face, &asked.topics.0)?;
+    let subscription = service.prepare_subscription(&caller, asked.id, &asked.topics.0)?;
     let from = asked.from.map_or(Ok(StartFrom::Latest), StartText::parse)?;
     // Here `null` is the same as omitting a field, except for `expires`.
     let settings = SubscriptionPatch {
@@ -109,64 +101,12 @@ pub(super) async fn subscribe(
         filter: asked.filter.map(Some),
         expires: asked.expires,
     };
-    let delivery = settings.checked()?;
-    if !face.0.node.view().subscriptions.contains_key(&id) {
-        start_position::check(&face, from, &topics).await?;
-    }
-    let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
-    let answered = tokio::time::timeout(ANSWER_WAIT_MAX, face.0.node.control(request)).await;
-    match answered.unwrap_or(ControlResponse::Unknown) {
-        ControlResponse::Subscribed { topics } => {
-            let subscribed = Subscribed {
-                status: "subscribed",
-                id: id.into(),
-                node_id: face.node_id().to_owned(),
-                topics: topics.into_iter().map(String::from).collect(),
-            };
-            Ok(json(StatusCode::OK, &subscribed))
-        }
-        ControlResponse::Done | ControlResponse::Status(_) => {
-            panic!("a subscription was answered in another kind")
-        }
-        ControlResponse::Refused(refused) => Err(refused.into()),
-        ControlResponse::Unknown => Err(not_started(&face.0.node.view(), &id)),
-    }
-}
-
-/// The error for a timeout. It names the partition if one without a leader is the cause.
-fn not_started(view: &View, id: &SubscriptionId) -> Problem {
-    let mut partitions =
-        view.subscriptions.get(id).into_iter().flat_map(|one| view.partitions_of(one));
-    let Some(down) = partitions.find(|partition| view.is_leaderless(partition)) else {
-        return Problem::outcome_unknown();
+    let outcome = service.subscribe(&caller, subscription, from, settings.into()).await?;
+    let subscribed = Subscribed {
+        status: "subscribed",
+        id: outcome.id.into(),
+        node_id: service.node_id().to_owned(),
+        topics: outcome.topics.into_iter().map(String::from).collect(),
     };
-    let detail = format!(
-        "subscription '{id}' exists and can be pulled from, but its start in partition {} of topic \
-         '{}' is not fixed until that partition has a leader; subscribe again under the same id",
-        down.number, down.topic
-    );
-    Problem::new(Kind::OutcomeUnknown, detail)
-}
-
-fn topics(face: &Face, names: &[String]) -> Result<Vec<TopicPattern>, Problem> {
-    if !(1..=SUBSCRIPTION_TOPICS_MAX).contains(&names.len()) {
-        let why = format!("a subscription names 1 to {SUBSCRIPTION_TOPICS_MAX} of them");
-        return Err(impossible("topics", &why));
-    }
-    let view = face.0.node.view();
-    let pattern = |name: &String| {
-        let pattern: TopicPattern =
-            name.parse().map_err(|error| impossible("topics", &format!("'{name}': {error}")))?;
-        // Nobody but the system makes its topics; those for dead letters may be awaited.
-        let others = pattern.plain().is_some_and(|topic| {
-            let awaited = topic.as_str().split('.').next() == Some(DEAD_LETTERS);
-            topic.is_system() && !awaited && !view.topics.contains_key(&topic)
-        });
-        if others {
-            let why = format!("'{name}': names that begin with '_' are the system's own");
-            return Err(impossible("topics", &why));
-        }
-        Ok(pattern)
-    };
-    names.iter().map(pattern).collect()
+    Ok(json(StatusCode::OK, &subscribed))
 }

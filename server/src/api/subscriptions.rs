@@ -1,26 +1,25 @@
 //! The registry of subscriptions, and pulling from one.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
-use sprawl_core::cluster::metadata::{Partition, View};
-use sprawl_core::cluster::subscription::{self, StartFrom};
-use sprawl_core::ids::{PartitionId, SubscriptionId};
-use sprawl_core::machine::{Backlog, ControlRequest, Refused, Request};
+use sprawl_core::cluster::subscription::StartFrom;
+use sprawl_core::ids::SubscriptionId;
 use utoipa::ToSchema;
 
 use super::delivery_settings::SubscriptionPatch;
 use super::filter::Filter;
 use super::query::{Named, NoQuery, Query};
-use super::topics::Held;
-use super::{Face, answer, body, fetch, forms, json};
+use super::{body, fetch, forms, json};
 use crate::duration;
 use crate::message::Message;
 use crate::problem::{Problem, ProblemDocument};
+use crate::service::consumer::Deliveries;
+use crate::service::subscriptions::SubscriptionInfo;
+use crate::service::{Caller, Service};
 
 /// A durable subscription.
 #[derive(Serialize, ToSchema)]
@@ -53,17 +52,9 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    fn of(view: &View, held: &Held, subscription: &subscription::Subscription) -> Self {
+    fn of(info: &SubscriptionInfo) -> Self {
+        let subscription = &info.subscription;
         let delivery = &subscription.delivery;
-        let backlog = |partition: &Partition| {
-            let leader = held.get(&partition.id).filter(|figures| figures.serving)?;
-            // They are sorted by id.
-            let at = leader.backlogs.binary_search_by(|one| one.subscription.cmp(&subscription.id));
-            leader.backlogs.get(at.ok()?)
-        };
-        let sum = |part: fn(&Backlog) -> u64| {
-            view.partitions_of(subscription).map(|one| backlog(one).map(part)).sum()
-        };
         Self {
             id: subscription.id.to_string(),
             topics: subscription.topics.iter().map(ToString::to_string).collect(),
@@ -79,8 +70,8 @@ impl Subscription {
             filter: Filter::of(&delivery.filter),
             expires: delivery.lifetime().map(|lifetime| lifetime.as_secs_f64()),
             matched: subscription.matched.iter().map(ToString::to_string).collect(),
-            pending: sum(|one| one.pending),
-            in_flight: sum(|one| one.in_flight),
+            pending: info.pending,
+            in_flight: info.in_flight,
         }
     }
 }
@@ -102,14 +93,14 @@ pub(super) struct Subscriptions {
         (status = 503, description = "Try again", body = ProblemDocument),
     )
 )]
-pub(super) async fn list(State(face): State<Face>, query: Query) -> Result<Response, Problem> {
+pub(super) async fn list(
+    State(service): State<Service>,
+    caller: Caller,
+    query: Query,
+) -> Result<Response, Problem> {
     query.end("")?;
-    let view = face.0.node.view();
-    let all = || view.subscriptions.values();
-    let partitions = all().flat_map(|one| view.partitions_of(one)).map(|partition| partition.id);
-    let partitions: BTreeSet<PartitionId> = partitions.collect();
-    let held = face.figures(partitions.into_iter().collect()).await?;
-    let subscriptions: Vec<_> = all().map(|one| Subscription::of(&view, &held, one)).collect();
+    let all = service.list_subscriptions(&caller).await?;
+    let subscriptions: Vec<_> = all.iter().map(Subscription::of).collect();
     let count = subscriptions.len();
     Ok(json(StatusCode::OK, &Subscriptions { count, subscriptions }))
 }
@@ -125,19 +116,13 @@ pub(super) async fn list(State(face): State<Face>, query: Query) -> Result<Respo
     )
 )]
 pub(super) async fn one(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     id: Named,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    describe(&face, id.parse()?).await
-}
-
-async fn describe(face: &Face, id: SubscriptionId) -> Result<Response, Problem> {
-    let view = face.0.node.view();
-    let subscription = view.subscriptions.get(&id).ok_or(Refused::NoSubscription(id))?;
-    let partitions = view.partitions_of(subscription).map(|partition| partition.id);
-    let held = face.figures(partitions.collect()).await?;
-    Ok(json(StatusCode::OK, &Subscription::of(&view, &held, subscription)))
+    let info = service.describe_subscription(&caller, &id.parse()?).await?;
+    Ok(json(StatusCode::OK, &Subscription::of(&info)))
 }
 
 /// Changes the delivery settings of a subscription, which keeps its position.
@@ -156,19 +141,19 @@ async fn describe(face: &Face, id: SubscriptionId) -> Result<Response, Problem> 
     )
 )]
 pub(super) async fn update(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     id: Named,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
-    if !face.0.node.view().subscriptions.contains_key(&id) {
-        return Err(Refused::NoSubscription(id).into());
-    }
-    let held = face.read_body(request).await?;
-    let patch = body::parse::<SubscriptionPatch>(&held.bytes)?.checked()?;
-    face.change(ControlRequest::UpdateSubscription { id: id.clone(), patch }).await?;
-    describe(&face, id).await
+    // An unknown id is reported before an error in the body.
+    service.subscription(&caller, &id)?;
+    let held = body::read(&service, request).await?;
+    let patch: SubscriptionPatch = body::parse(&held.bytes)?;
+    let info = service.update_subscription(&caller, &id, patch.into()).await?;
+    Ok(json(StatusCode::OK, &Subscription::of(&info)))
 }
 
 /// Something is gone.
@@ -199,12 +184,13 @@ impl Deleted {
     )
 )]
 pub(super) async fn delete(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     id: Named,
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
-    face.change(ControlRequest::Unsubscribe { id: id.clone() }).await?;
+    service.delete_subscription(&caller, &id).await?;
     Ok(json(StatusCode::OK, &Deleted::named(id)))
 }
 
@@ -234,23 +220,15 @@ pub(super) struct Pulled {
     )
 )]
 pub(super) async fn pull(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     id: Named,
     mut query: Query,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
     let (count_max, wait) = (query.max()?, query.wait()?);
     query.end("max, wait")?;
-    let request = |wait| Request::Pull { subscription: id.clone(), count_max, wait };
-    // A node that stops leases nothing that it might not deliver any more.
-    let wait = if face.0.stopping.is_given() { Duration::ZERO } else { wait };
-    let stopping = face.0.stopping.clone();
-    let messages = tokio::select! {
-        biased;
-        response = face.ask(request(wait), wait) => answer::pulled(response)?,
-        () = stopping.given(), if !wait.is_zero() => Vec::new(),
-    };
-    let scope = super::verdicts::scope(&face, &id);
+    let Deliveries { messages, scope } = service.pull(&caller, &id, count_max, wait).await?;
     let messages = messages.iter().map(|one| Message::delivered_in(one, scope));
     let messages = messages.collect::<Result<_, _>>().map_err(fetch::damaged)?;
     Ok(json(StatusCode::OK, &Pulled { messages }))

@@ -4,15 +4,15 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use sprawl_core::cluster::topic::{ConfigPatch, Tier};
+use sprawl_core::cluster::topic::Tier;
 use sprawl_core::ids::TopicName;
-use sprawl_core::machine::{ControlRequest, Refused};
 use utoipa::ToSchema;
 
-use super::configuration::tier;
 use super::query::{Named, NoQuery};
-use super::{Face, body, forms, json};
+use super::{body, forms, json};
 use crate::problem::{Problem, ProblemDocument};
+use crate::service::topic_settings::parse_tier;
+use crate::service::{Caller, Service};
 
 /// By which rules messages go from tier to tier.
 #[derive(Serialize, ToSchema)]
@@ -62,16 +62,13 @@ pub(super) struct Pin {
     get, path = "/store/tiers", tag = "store",
     responses((status = 200, description = "The rules", body = Tiers))
 )]
-pub(super) async fn tiers(State(face): State<Face>, _: NoQuery) -> Response {
-    let policy = face.0.node.archive().map(|archivist| {
-        let options = archivist.options();
-        Policy {
-            segment_size: options.segment_bytes,
-            segment_age: options.segment_age.as_secs_f64(),
-            disk_to_cloud_age: options.keep.as_secs_f64(),
-        }
+pub(super) async fn tiers(State(service): State<Service>, caller: Caller, _: NoQuery) -> Response {
+    let policy = service.tiering_policy(&caller).map(|options| Policy {
+        segment_size: options.segment_bytes,
+        segment_age: options.segment_age.as_secs_f64(),
+        disk_to_cloud_age: options.keep.as_secs_f64(),
     });
-    let view = face.0.node.view();
+    let view = service.metadata(&caller);
     let pinned = view.topics.values().filter_map(|topic| {
         let tier = Some(topic.config.pinned?.name());
         Some(Pinned { topic: topic.name.to_string(), tier })
@@ -93,22 +90,16 @@ pub(super) async fn tiers(State(face): State<Face>, _: NoQuery) -> Response {
     )
 )]
 pub(super) async fn pin(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let held = face.read_body(request).await?;
+    let held = body::read(&service, request).await?;
     let Pin { topic, tier: wanted } = body::parse(&held.bytes)?;
     let name: TopicName = Named(topic).parse()?;
-    let pinned = wanted.as_deref().map(tier).transpose()?;
-    if !face.0.node.view().topics.contains_key(&name) {
-        return Err(Refused::NoTopic(name).into());
-    }
-    if pinned == Some(Tier::Cloud) {
-        face.archivist()?;
-    }
-    let patch = ConfigPatch { pinned: Some(pinned), ..ConfigPatch::default() };
+    let pinned = wanted.as_deref().map(parse_tier).transpose()?;
+    service.pin_topic(&caller, &name, pinned).await?;
     let shown = Pinned { topic: name.to_string(), tier: pinned.map(Tier::name) };
-    face.change(ControlRequest::ConfigureTopic { name, patch, reset: false }).await?;
     Ok(json(StatusCode::OK, &shown))
 }

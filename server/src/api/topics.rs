@@ -1,23 +1,20 @@
 //! The topics: how they are configured, what they hold, who reads them.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::cluster::metadata::{self, Standing, View};
-use sprawl_core::cluster::topic;
-use sprawl_core::ids::{DiskId, PartitionId, TopicName};
-use sprawl_core::machine::Refused;
-use sprawl_io::census::Figures;
+use sprawl_core::ids::{DiskId, TopicName};
 use utoipa::ToSchema;
 
 use super::configuration::Config;
 use super::query::{Named, NoQuery, Query};
-use super::{Face, forms, json};
+use super::{forms, json};
 use crate::problem::{Problem, ProblemDocument};
+use crate::service::cluster::node_name;
+use crate::service::topics::{PartitionInfo, TopicInfo};
+use crate::service::{Caller, Service};
 
 /// All topics.
 #[derive(Serialize, ToSchema)]
@@ -119,11 +116,13 @@ struct Partition {
         (status = 503, description = "Try again", body = ProblemDocument),
     )
 )]
-pub(super) async fn list(State(face): State<Face>, query: Query) -> Result<Response, Problem> {
+pub(super) async fn list(
+    State(service): State<Service>,
+    caller: Caller,
+    query: Query,
+) -> Result<Response, Problem> {
     query.end("")?;
-    let view = face.0.node.view();
-    let held = face.figures(view.partitions.keys().copied().collect()).await?;
-    let topics: Vec<Summary> = view.topics.values().map(|t| summary(&view, &held, t)).collect();
+    let topics: Vec<Summary> = service.list_topics(&caller).await?.iter().map(summary).collect();
     Ok(json(StatusCode::OK, &Topics { count: topics.len(), topics }))
 }
 
@@ -138,74 +137,40 @@ pub(super) async fn list(State(face): State<Face>, query: Query) -> Result<Respo
     )
 )]
 pub(super) async fn one(
-    State(face): State<Face>,
+    State(service): State<Service>,
+    caller: Caller,
     topic: Named,
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.parse()?;
-    let view = face.0.node.view();
-    let Some(topic) = view.topics.get(&name) else {
-        return Err(Refused::NoTopic(name).into());
-    };
-    let parts = partitions_of(&view, topic);
-    let held = face.figures(parts.iter().map(|part| part.id).collect()).await?;
-    let shown: Vec<Partition> =
-        parts.iter().map(|part| partition(&view, part, held.get(&part.id))).collect();
+    let info = service.describe_topic(&caller, &name).await?;
     let shown = Topic {
         name: name.to_string(),
-        config: Config::of(&topic.config),
-        replication_in_effect: parts.iter().map(|part| part.in_sync.len()).min().unwrap_or(0),
-        message_count: messages(&parts, &held),
-        subscribers: subscribers(&view, &name),
-        storage_tier: tier(parts.iter().filter_map(|part| held.get(&part.id))),
-        partitions: shown,
+        config: Config::of(&info.topic.config),
+        replication_in_effect: info.replication_in_effect(),
+        message_count: info.message_count(),
+        subscribers: info.subscribers().iter().map(ToString::to_string).collect(),
+        storage_tier: info.oldest_tier().name(),
+        partitions: info.partitions.iter().map(|one| partition(&info.view, one)).collect(),
     };
     Ok(json(StatusCode::OK, &shown))
 }
 
-/// What partitions hold.
-pub(super) type Held = BTreeMap<PartitionId, Figures>;
-
-fn partitions_of<'a>(view: &'a View, topic: &topic::Topic) -> Vec<&'a metadata::Partition> {
-    let ranges = topic.partitions.iter();
-    ranges.filter_map(|range| view.partitions.get(&range.partition)).map(Arc::as_ref).collect()
-}
-
-fn subscribers(view: &View, name: &TopicName) -> Vec<String> {
-    let ids = view.subscribers.get(name).map_or(&[][..], |ids| ids.as_slice());
-    ids.iter().map(ToString::to_string).collect()
-}
-
-/// How many messages partitions retain, as their leaders say: another copy may lack some, and has
-/// others that gave way long ago.
-fn messages(parts: &[&metadata::Partition], held: &Held) -> Option<u64> {
-    let told = |part: &&metadata::Partition| held.get(&part.id).filter(|part| part.serving);
-    parts.iter().map(|part| told(part).map(|part| part.messages)).sum()
-}
-
-fn summary(view: &View, held: &Held, topic: &topic::Topic) -> Summary {
-    let parts = partitions_of(view, topic);
-    let mut nodes: Vec<DiskId> = parts.iter().flat_map(|part| &part.replicas).copied().collect();
-    nodes.sort_unstable();
-    nodes.dedup();
-    let subscriber_count = view.subscribers.get(&topic.name).map_or(0, |ids| ids.len());
+fn summary(info: &TopicInfo) -> Summary {
+    let subscriber_count = info.subscribers().len();
     Summary {
-        name: topic.name.to_string(),
-        message_count: messages(&parts, held),
+        name: info.topic.name.to_string(),
+        message_count: info.message_count(),
         subscriber_count,
         has_subscribers: subscriber_count > 0,
-        nodes: nodes.iter().map(|disk| node_name(view, *disk)).collect(),
-        storage_tier: tier(parts.iter().filter_map(|part| held.get(&part.id))),
-        partitions: parts.len(),
+        nodes: info.replica_nodes().iter().map(|disk| node_name(&info.view, *disk)).collect(),
+        storage_tier: info.oldest_tier().name(),
+        partitions: info.partitions.len(),
     }
 }
 
-/// Where the oldest messages are: on the disks, or in the object store alone.
-fn tier<'a>(mut held: impl Iterator<Item = &'a Figures>) -> &'static str {
-    if held.any(|part| part.on_disk < part.messages) { "cloud" } else { "disk" }
-}
-
-fn partition(view: &View, part: &metadata::Partition, held: Option<&Figures>) -> Partition {
+fn partition(view: &View, info: &PartitionInfo) -> Partition {
+    let (part, held) = (&info.metadata, info.stats.as_ref());
     let those = |which: fn(&metadata::Member) -> bool| {
         let those = part.in_sync.iter().filter(|one| which(one)).map(|one| one.disk);
         those.collect::<Vec<_>>()
@@ -232,9 +197,4 @@ fn partition(view: &View, part: &metadata::Partition, held: Option<&Figures>) ->
         window_ids: held.map(|held| held.window_ids),
         damaged: held.and_then(|held| held.damaged.clone()),
     }
-}
-
-/// What people call the node of a disk; the disk itself where it is not registered.
-fn node_name(view: &View, disk: DiskId) -> String {
-    view.nodes.get(&disk).map_or_else(|| disk.to_string(), |node| node.name.clone())
 }

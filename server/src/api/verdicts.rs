@@ -1,26 +1,20 @@
 //! What is to become of delivered messages: done, given back, or worked on for longer.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::Arc;
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use sprawl_core::broker::delivery::{AckToken, ClientToken, TokenScope};
 use sprawl_core::ids::SubscriptionId;
-use sprawl_core::machine::{Refused, Request, Verdict};
 use utoipa::ToSchema;
 
 use super::query::{Named, NoQuery};
-use super::{Face, answer, body, forms, json};
+use super::{ApiState, body, forms, json};
 use crate::duration::Span;
-use crate::problem::{Kind, Problem, ProblemDocument};
-
-/// The most tokens that one request names.
-const TOKENS_MAX: usize = 10_000;
-/// The longest pause, or extension, that a client asks for.
-const SPAN_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+use crate::problem::{Problem, ProblemDocument};
+use crate::service::Caller;
+use crate::service::settle::SettleRequest;
 
 /// What to acknowledge.
 #[derive(Deserialize, ToSchema)]
@@ -70,55 +64,24 @@ pub(super) struct Settled {
     expired: Vec<String>,
 }
 
-/// Tokens, and what is to become of their messages.
-pub(super) struct Judged {
-    tokens: Vec<ClientToken>,
-    verdict: Verdict,
-}
-
-impl TryFrom<Acknowledge> for Judged {
+impl TryFrom<Acknowledge> for SettleRequest {
     type Error = Problem;
     fn try_from(asked: Acknowledge) -> Result<Self, Problem> {
-        Ok(Self { tokens: tokens(&asked.tokens)?, verdict: Verdict::Ack })
+        Ok(Self::ack(&asked.tokens)?)
     }
 }
 
-impl TryFrom<GiveBack> for Judged {
+impl TryFrom<GiveBack> for SettleRequest {
     type Error = Problem;
     fn try_from(asked: GiveBack) -> Result<Self, Problem> {
-        let GiveBack { tokens: names, delay, dead_letter } = asked;
-        let verdict = Verdict::Nack { delay: span("delay", delay)?, dead_letter };
-        Ok(Self { tokens: tokens(&names)?, verdict })
+        Ok(Self::nack(&asked.tokens, asked.delay.map(|span| span.0), asked.dead_letter)?)
     }
 }
 
-impl TryFrom<Extend> for Judged {
+impl TryFrom<Extend> for SettleRequest {
     type Error = Problem;
     fn try_from(asked: Extend) -> Result<Self, Problem> {
-        let verdict = Verdict::Extend { by: span("by", asked.by)? };
-        Ok(Self { tokens: tokens(&asked.tokens)?, verdict })
-    }
-}
-
-fn tokens(names: &[String]) -> Result<Vec<ClientToken>, Problem> {
-    if names.len() > TOKENS_MAX {
-        let detail = format!("tokens: more than {TOKENS_MAX}; send them in parts");
-        return Err(Problem::new(Kind::Impossible, detail));
-    }
-    let token = |text: &String| {
-        text.parse::<ClientToken>()
-            .map_err(|error| Problem::new(Kind::Impossible, format!("tokens: '{text}': {error}")))
-    };
-    names.iter().map(token).collect()
-}
-
-fn span(field: &str, given: Option<Span>) -> Result<Option<Duration>, Problem> {
-    match given {
-        Some(Span(span)) if span > SPAN_MAX => {
-            let detail = format!("{field}: longer than {} s", SPAN_MAX.as_secs());
-            Err(Problem::new(Kind::Impossible, detail))
-        }
-        given => Ok(given.map(|span| span.0)),
+        Ok(Self::extend(&asked.tokens, asked.by.map(|span| span.0))?)
     }
 }
 
@@ -135,12 +98,13 @@ fn span(field: &str, given: Option<Span>) -> Result<Option<Duration>, Problem> {
     )
 )]
 pub(super) async fn acknowledge(
-    State(face): State<Face>,
+    State(state): State<Arc<ApiState>>,
+    caller: Caller,
     id: Named,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    judge::<Acknowledge>(face, id, request).await
+    judge::<Acknowledge>(&state, &caller, id, request).await
 }
 
 /// Gives messages back: they come again after a pause, or become dead letters.
@@ -157,12 +121,13 @@ pub(super) async fn acknowledge(
     )
 )]
 pub(super) async fn give_back(
-    State(face): State<Face>,
+    State(state): State<Arc<ApiState>>,
+    caller: Caller,
     id: Named,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    judge::<GiveBack>(face, id, request).await
+    judge::<GiveBack>(&state, &caller, id, request).await
 }
 
 /// Moves the deadlines of messages that are being worked on.
@@ -178,65 +143,42 @@ pub(super) async fn give_back(
     )
 )]
 pub(super) async fn extend(
-    State(face): State<Face>,
+    State(state): State<Arc<ApiState>>,
+    caller: Caller,
     id: Named,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    judge::<Extend>(face, id, request).await
+    judge::<Extend>(&state, &caller, id, request).await
 }
 
-async fn judge<T>(face: Face, id: Named, request: HttpRequest) -> Result<Response, Problem>
+async fn judge<T>(
+    state: &ApiState,
+    caller: &Caller,
+    id: Named,
+    request: HttpRequest,
+) -> Result<Response, Problem>
 where
     T: serde::de::DeserializeOwned,
-    Judged: TryFrom<T, Error = Problem>,
+    SettleRequest: TryFrom<T, Error = Problem>,
 {
     let subscription: SubscriptionId = id.parse()?;
-    let held = face.read_body(request).await?;
+    let held = body::read(&state.service, request).await?;
     let judged = body::parse::<T>(&held.bytes)?.try_into()?;
-    Ok(json(StatusCode::OK, &settled(&face, &subscription, judged).await?))
+    Ok(json(StatusCode::OK, &settled(state, caller, &subscription, judged).await?))
 }
 
 /// Settles messages as a client asked for it, by whichever way.
 pub(super) async fn settled(
-    face: &Face,
+    state: &ApiState,
+    caller: &Caller,
     subscription: &SubscriptionId,
-    Judged { tokens, verdict }: Judged,
+    request: SettleRequest,
 ) -> Result<Settled, Problem> {
-    let scope = TokenScope::of(&face.0.node.view(), subscription);
-    let is_own = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
-    let own = tokens.iter().filter(|one| is_own(one)).map(|one| one.token).collect();
-    let (acked, refused) = settle(face, subscription, own, verdict).await?;
-    let refused: BTreeSet<AckToken> = refused.into_iter().collect();
-    let expired = tokens.iter().filter(|one| !is_own(one) || refused.contains(&one.token));
-    Ok(Settled { acked, expired: expired.map(ToString::to_string).collect() })
-}
-
-/// The scope for the tokens of messages that were just pulled.
-pub(super) fn scope(face: &Face, subscription: &SubscriptionId) -> Option<TokenScope> {
-    TokenScope::to_issue(&face.0.node.view(), subscription)
-}
-
-/// Settles messages, and tells the sessions of event streams.
-pub(super) async fn settle(
-    face: &Face,
-    subscription: &SubscriptionId,
-    tokens: Vec<AckToken>,
-    verdict: Verdict,
-) -> Result<(u32, Vec<AckToken>), Problem> {
-    let (id, asked) = (subscription.clone(), tokens.clone());
-    let request = Request::Settle { subscription: id, tokens: asked, verdict };
-    let (count, expired) = answer::settled(face.ask(request, Duration::ZERO).await)?;
-    // A partition knows its cursors, not the registry: to it, an unknown subscription has no lease.
-    if count == 0 && !face.0.node.view().subscriptions.contains_key(subscription) {
-        return Err(Refused::NoSubscription(subscription.clone()).into());
+    let outcome = state.service.settle(caller, subscription, request).await?;
+    if !outcome.finished.is_empty() {
+        state.sessions.acknowledged(subscription, &outcome.finished);
     }
-    match verdict {
-        // Both ways a stream's client has seen to them.
-        Verdict::Ack | Verdict::Nack { .. } => {
-            face.0.sessions.acknowledged(subscription, &tokens);
-        }
-        Verdict::Extend { .. } | Verdict::Release => {}
-    }
-    Ok((count, expired))
+    let expired = outcome.expired.iter().map(ToString::to_string).collect();
+    Ok(Settled { acked: outcome.accepted, expired })
 }

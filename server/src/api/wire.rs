@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
 
 use super::frames;
-use crate::guests::Share;
+use crate::service::quota::Reservation;
 
 /// How many bytes are gathered before they are written; also how much is read at once.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -51,7 +51,7 @@ struct Counted {
     stream: TokioIo<Upgraded>,
     /// How much has come since the last whole frame.
     part: usize,
-    share: Share,
+    share: Reservation,
 }
 
 impl AsyncRead for Counted {
@@ -98,7 +98,7 @@ pub(super) struct Wire {
 
 impl Wire {
     /// A socket whose frames have at most so many bytes, of which many are held in this share.
-    pub(super) async fn new(stream: Upgraded, share: Share, frame_bytes_max: usize) -> Self {
+    pub(super) async fn new(stream: Upgraded, share: Reservation, frame_bytes_max: usize) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
             .write_buffer_size(BUFFER_BYTES)

@@ -2,7 +2,8 @@
 
 use serde_json::error::Category;
 
-use crate::problem::{IMPOSSIBLE_VALUE, Kind, Problem};
+use crate::message::IMPOSSIBLE_VALUE;
+use crate::problem::{Kind, Problem};
 use crate::text;
 
 /// Explains an error from decoding `body[start..]`.

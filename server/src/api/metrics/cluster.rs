@@ -7,25 +7,30 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::gossip::{Drop, MemberState};
 use sprawl_core::cluster::metadata::View;
-use sprawl_io::handle::NodeHandle;
 use sprawl_io::membership::Membership;
 
 use super::super::nodes::state;
 use super::Writer;
+use crate::service::{Caller, Service};
 
 /// The states of a member.
 const STATES: [MemberState; 4] =
     [MemberState::Healthy, MemberState::Suspect, MemberState::Failed, MemberState::Left];
 
 impl Writer<'_, '_> {
-    pub(super) fn between_nodes(&mut self, node: &NodeHandle, group: &RaftStatus) -> fmt::Result {
-        self.group(&node.view(), group)?;
-        let policy = node.creation_policy();
+    pub(super) fn between_nodes(
+        &mut self,
+        service: &Service,
+        caller: &Caller,
+        group: &RaftStatus,
+    ) -> fmt::Result {
+        self.group(&service.metadata(caller), group)?;
+        let policy = service.creation_policy();
         self.gauge("sprawl_topics_limit", "The value of --max-topics", policy.topics_max as u64)?;
         let help = "The value of --max-subscriptions";
         self.gauge("sprawl_subscriptions_limit", help, policy.subscriptions_max as u64)?;
-        self.membership(&node.membership())?;
-        self.traffic(node)
+        self.membership(&service.membership(caller))?;
+        self.traffic(&service.peer_counters(caller))
     }
 
     fn group(&mut self, view: &View, group: &RaftStatus) -> fmt::Result {
@@ -79,9 +84,9 @@ impl Writer<'_, '_> {
         self.family(("sprawl_gossip_dropped", "Not used"), "reason", dropped.into_iter())
     }
 
-    fn traffic(&mut self, node: &NodeHandle) -> fmt::Result {
+    fn traffic(&mut self, counters: &[(&'static str, u64)]) -> fmt::Result {
         let held = |name: &str| ["outbound", "inbound"].contains(&name);
-        let each = || node.traffic().each().map(|(name, _, value)| (name, value));
+        let each = || counters.iter().copied();
         let connections = each().filter(|(name, _)| held(name));
         let connections = connections.map(|(name, value)| (name, ConstGauge::new(value)));
         let title = ("sprawl_peer_connections", "Connections to and from nodes");

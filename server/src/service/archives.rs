@@ -1,0 +1,182 @@
+//! Listing, adopting and verifying the archives in the object store.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::topic::Topic;
+use sprawl_core::ids::{ClusterId, NUMBER_MAX, SubscriptionId, TopicName};
+use sprawl_io::archive::{Archivist, Unread};
+use tokio::time::Instant;
+
+use super::{Caller, Service, ServiceError};
+
+/// The time after which one verification stops and returns a position to resume from.
+const CHECK_MAX: Duration = Duration::from_secs(5);
+/// The maximum number of corrupt objects that one verification reports.
+const PROBLEMS_MAX: usize = 8;
+
+/// The archive of one cluster.
+pub(crate) struct ArchiveInfo {
+    pub(crate) cluster: ClusterId,
+    /// Whether this node belongs to the cluster.
+    pub(crate) is_own: bool,
+    /// The contents, or the reason why the metadata backup is unreadable.
+    pub(crate) contents: Result<ArchiveContents, String>,
+}
+
+/// The names in a cluster's latest metadata backup.
+#[derive(Default)]
+pub(crate) struct ArchiveContents {
+    pub(crate) nodes: Vec<String>,
+    pub(crate) topics: Vec<TopicName>,
+    pub(crate) subscriptions: Vec<SubscriptionId>,
+    /// The topics of this node's own cluster that have a partition without a complete replica.
+    pub(crate) lost: BTreeSet<TopicName>,
+}
+
+/// A position in an archived topic.
+#[derive(Clone, Copy)]
+pub(crate) struct ArchivePosition {
+    pub(crate) partition: u32,
+    pub(crate) offset: u64,
+}
+
+/// The result of verifying part of an archived topic.
+#[derive(Default)]
+pub(crate) struct VerifyOutcome {
+    pub(crate) objects: u64,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    /// Descriptions of the first few corrupt objects.
+    pub(crate) problems: Vec<String>,
+    /// The position to resume from; `None` at the end of the topic.
+    pub(crate) next: Option<ArchivePosition>,
+}
+
+impl Service {
+    /// Lists the clusters that have an archive in this node's object store.
+    pub(crate) async fn list_archives(
+        &self,
+        _caller: &Caller,
+    ) -> Result<Vec<ArchiveInfo>, ServiceError> {
+        let (archive, current) = (self.archive()?, self.view());
+        let mut archives = Vec::new();
+        for cluster in archive.clusters().await.map_err(ServiceError::Unavailable)? {
+            let is_own = current.cluster == Some(cluster);
+            let contents = match archive.metadata(cluster).await {
+                Ok(Some(backup)) => Ok(ArchiveContents::new(&backup, is_own.then_some(&*current))),
+                Ok(None) => continue,
+                Err(Unread::Damaged(reason)) => Err(reason),
+                Err(error @ Unread::Away(_)) => return Err(error.into()),
+            };
+            archives.push(ArchiveInfo { cluster, is_own, contents });
+        }
+        Ok(archives)
+    }
+
+    /// Makes this node's object store the one that the cluster archives to, even if it was emptied
+    /// or replaced. Returns the id of the cluster.
+    pub(crate) async fn adopt_object_store(
+        &self,
+        _caller: &Caller,
+    ) -> Result<ClusterId, ServiceError> {
+        let me = self.identity();
+        let change = self.archive()?.adopt((me.disk, me.boot)).await;
+        if let Some(change) = change.map_err(ServiceError::Unavailable)? {
+            self.change_metadata(change).await?;
+        }
+        self.view().cluster.ok_or_else(ServiceError::timed_out)
+    }
+
+    /// Reads and verifies the segments of an archived topic from `start`, for about [`CHECK_MAX`].
+    pub(crate) async fn verify_archive(
+        &self,
+        _caller: &Caller,
+        cluster: ClusterId,
+        topic: &TopicName,
+        start: ArchivePosition,
+    ) -> Result<VerifyOutcome, ServiceError> {
+        let archive = self.archive()?;
+        let backup = read_backup(archive, cluster).await?;
+        if start.offset > NUMBER_MAX {
+            let reason = format!("{} is above {NUMBER_MAX}", start.offset);
+            return Err(ServiceError::invalid("from", reason));
+        }
+        let (mut outcome, started) = (VerifyOutcome::default(), Instant::now());
+        let partitions = (0..).zip(&archived_topic(&backup, topic)?.partitions);
+        for (partition, range) in partitions.filter(|(number, _)| *number >= start.partition) {
+            let from = if partition == start.partition { start.offset } else { 0 };
+            let archived = outcome.record(archive.left(&backup, range.partition).await)?.flatten();
+            let segments = archived.into_iter().flat_map(|archived| archived.segments);
+            for (home, segment) in segments.filter(|(_, segment)| segment.end.0 > from) {
+                if outcome.objects > 0 && started.elapsed() >= CHECK_MAX {
+                    outcome.next = Some(ArchivePosition { partition, offset: segment.start.0 });
+                    return Ok(outcome);
+                }
+                if let Some(read) = outcome.record(archive.check(home, segment).await)? {
+                    outcome.messages += read.messages;
+                    outcome.bytes += read.bytes;
+                }
+                outcome.objects += 1;
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Returns the client of the object store, or a conflict if the node has none.
+    pub(super) fn archive(&self) -> Result<&Archivist, ServiceError> {
+        self.0.node.archive().ok_or_else(|| {
+            let detail = "this node has no object store: start it with --storage-type";
+            ServiceError::Conflict(detail.to_owned())
+        })
+    }
+}
+
+impl ArchiveContents {
+    /// `current` is the live metadata, if the backup belongs to this node's cluster.
+    fn new(backup: &View, current: Option<&View>) -> Self {
+        let lost = current
+            .into_iter()
+            .flat_map(|view| view.partitions.values().filter(|partition| view.is_lost(partition)));
+        Self {
+            nodes: backup.nodes.values().map(|node| node.name.clone()).collect(),
+            topics: backup.topics.keys().cloned().collect(),
+            subscriptions: backup.subscriptions.keys().cloned().collect(),
+            lost: lost.map(|partition| partition.topic.clone()).collect(),
+        }
+    }
+}
+
+impl VerifyOutcome {
+    /// Records a corrupt object and returns `None` for it. Passes other results on.
+    fn record<T>(&mut self, read: Result<T, Unread>) -> Result<Option<T>, Unread> {
+        match read {
+            Ok(read) => Ok(Some(read)),
+            Err(Unread::Damaged(reason)) => {
+                if self.problems.len() < PROBLEMS_MAX {
+                    self.problems.push(reason);
+                }
+                Ok(None)
+            }
+            Err(error @ Unread::Away(_)) => Err(error),
+        }
+    }
+}
+
+/// Reads the latest metadata backup of a cluster.
+pub(super) async fn read_backup(archive: &Archivist, id: ClusterId) -> Result<View, ServiceError> {
+    archive.metadata(id).await?.ok_or_else(|| {
+        let detail = format!("no cluster {id} has archived anything; /store/archives lists them");
+        ServiceError::NotFound(detail)
+    })
+}
+
+/// Finds a topic in a metadata backup.
+pub(super) fn archived_topic<'a>(
+    backup: &'a View,
+    name: &TopicName,
+) -> Result<&'a Topic, ServiceError> {
+    let not_found = || ServiceError::NotFound(format!("that cluster had no topic '{name}'"));
+    backup.topics.get(name).map(|topic| &**topic).ok_or_else(not_found)
+}

@@ -1,0 +1,149 @@
+//! The error type of all service operations.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use sprawl_core::broker::replica::BadEntry;
+use sprawl_core::machine::Refused;
+use sprawl_io::archive::Unread;
+
+/// The reason why an operation failed, or may have failed.
+///
+/// For a publish, `Ok` means stored. An error means not stored, unless
+/// [`may_be_stored`](Self::may_be_stored) is true.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ServiceError {
+    /// The node rejected the request.
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    /// An argument is out of range or breaks a naming rule.
+    #[error("{0}")]
+    Invalid(String),
+    /// The request names something that does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// The request contradicts the current state.
+    #[error("{0}")]
+    Conflict(String),
+    /// The client has used up its quota of buffered bytes.
+    #[error("the node is overloaded, and this client has used its share of the request buffer")]
+    OverQuota,
+    /// A publish was not admitted in time.
+    #[error("the node is overloaded: the publish waited too long for admission")]
+    AdmissionTimeout,
+    /// The node, a partition or the object store cannot serve the request at present.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Stored data is corrupt.
+    #[error("{0}")]
+    Corrupt(String),
+    /// The request timed out, and may or may not have taken effect.
+    #[error("{0}")]
+    OutcomeUnknown(String),
+}
+
+/// The class of an error. Each front end maps these to its own status codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    Invalid,
+    NotFound,
+    Conflict,
+    TooLarge,
+    OverQuota,
+    Overloaded,
+    Unavailable,
+    DiskFull,
+    Corrupt,
+    OutcomeUnknown,
+}
+
+impl ServiceError {
+    /// Creates the error for an invalid value of `field`.
+    pub(super) fn invalid(field: &str, reason: impl Display) -> Self {
+        Self::Invalid(format!("{field}: {reason}"))
+    }
+
+    /// Creates the error for a request that got no response in time.
+    pub(crate) fn timed_out() -> Self {
+        let detail = "the outcome is not known in time: send the same request again, and a publish \
+                      under the same id, to find out";
+        Self::OutcomeUnknown(detail.to_owned())
+    }
+
+    /// Returns the class of the error.
+    pub(crate) fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Refused(refused) => classify(refused),
+            Self::Invalid(_) => ErrorKind::Invalid,
+            Self::NotFound(_) => ErrorKind::NotFound,
+            Self::Conflict(_) => ErrorKind::Conflict,
+            Self::OverQuota => ErrorKind::OverQuota,
+            Self::AdmissionTimeout => ErrorKind::Overloaded,
+            Self::Unavailable(_) => ErrorKind::Unavailable,
+            Self::Corrupt(_) => ErrorKind::Corrupt,
+            Self::OutcomeUnknown(_) => ErrorKind::OutcomeUnknown,
+        }
+    }
+
+    /// Returns whether the message of a failed publish may be stored all the same: after a
+    /// timeout, or if its sequence number is too old to be looked up.
+    pub(crate) fn may_be_stored(&self) -> bool {
+        matches!(self, Self::OutcomeUnknown(_) | Self::Refused(Refused::NumberPassed { .. }))
+    }
+
+    /// Returns the node's estimate of when a retry can succeed, if it gave one.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        if let Self::Refused(Refused::OverShare { retry_after } | Refused::Busy { retry_after }) =
+            self
+        {
+            return Some(*retry_after);
+        }
+        None
+    }
+}
+
+fn classify(refused: &Refused) -> ErrorKind {
+    match refused {
+        Refused::NoTopic(_)
+        | Refused::AutoCreateDisabled(_)
+        | Refused::NoPartition(..)
+        | Refused::NoSubscription(_)
+        | Refused::NoNode(_)
+        | Refused::NoMessage(_) => ErrorKind::NotFound,
+        Refused::SubscriptionDiffers(..)
+        | Refused::PartitionsFixed(..)
+        | Refused::TopicExists(_)
+        | Refused::TooManyTopics(_)
+        | Refused::TooManySubscriptions(_)
+        | Refused::LastNode
+        | Refused::FeatureLevel { .. }
+        | Refused::Changed(_)
+        | Refused::OffsetMoved { .. }
+        | Refused::NumberPassed { .. } => ErrorKind::Conflict,
+        Refused::PayloadTooLarge(..) | Refused::TooLargeToForward => ErrorKind::TooLarge,
+        Refused::ExpiresBeforeDue
+        | Refused::Settings(_)
+        | Refused::MinInSyncAboveReplication { .. } => ErrorKind::Invalid,
+        Refused::OverShare { .. } => ErrorKind::OverQuota,
+        Refused::Overloaded(_) | Refused::Busy { .. } => ErrorKind::Overloaded,
+        Refused::NotReady | Refused::Frozen | Refused::Unread(_) => ErrorKind::Unavailable,
+        Refused::DiskFull => ErrorKind::DiskFull,
+        Refused::Damaged(_) => ErrorKind::Corrupt,
+    }
+}
+
+impl From<Unread> for ServiceError {
+    fn from(error: Unread) -> Self {
+        match error {
+            Unread::Away(reason) => Self::Unavailable(reason),
+            Unread::Damaged(reason) => Self::Corrupt(reason),
+        }
+    }
+}
+
+/// An entry that passed its checksum but does not decode to a message.
+impl From<BadEntry> for ServiceError {
+    fn from(error: BadEntry) -> Self {
+        Self::Corrupt(format!("stored data is corrupt: {error}"))
+    }
+}

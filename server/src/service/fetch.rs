@@ -1,0 +1,126 @@
+//! Reading a partition without a subscription.
+
+use std::time::Duration;
+
+use sprawl_core::ids::{MessageId, TopicName};
+use sprawl_core::machine::{FetchFrom, Refused, Request, Response};
+
+pub(crate) use super::response::Page;
+use super::{Caller, Service, ServiceError, response};
+
+/// The maximum number of messages that one read returns.
+pub const MESSAGES_MAX: usize = 1_000;
+/// The longest time that a read waits for its first message.
+pub const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// A read of one partition.
+pub(crate) struct FetchRequest {
+    pub(crate) topic: TopicName,
+    pub(crate) partition: u32,
+    pub(crate) from: FetchFrom,
+    /// The partition id from an earlier read. The fetch fails if the topic was re-created since.
+    pub(crate) partition_id: Option<u64>,
+    pub(crate) count_max: usize,
+    /// The time to wait for the first message.
+    pub(crate) wait: Duration,
+}
+
+impl Service {
+    /// Reads messages from an offset or a time. Shutdown ends the wait early.
+    pub(crate) async fn fetch(
+        &self,
+        _caller: &Caller,
+        request: FetchRequest,
+    ) -> Result<Page, ServiceError> {
+        let FetchRequest { topic, partition, from, partition_id, count_max, wait } = request;
+        check_count(count_max)?;
+        check_wait(wait)?;
+        if let FetchFrom::Time(at) = from
+            && !wait.is_zero()
+        {
+            // The read would wait for the next message, which is older than a future time.
+            self.await_cluster_time("at", at).await?;
+        }
+        let known = self.view().partition_number(&topic, partition).map(|known| known.id.0);
+        // The leader's response decides, but a read that will probably be rejected does not wait.
+        let is_stale = partition_id.is_some() && partition_id != known;
+        let wait = if is_stale { Duration::ZERO } else { wait };
+        let read = |wait| {
+            let (topic, from) = (topic.clone(), from.clone());
+            self.request(Request::Fetch { topic, partition, from, count_max, wait }, wait)
+        };
+        let response = tokio::select! {
+            biased;
+            response = read(wait) => response,
+            () = self.shutting_down() => read(Duration::ZERO).await,
+        };
+        let mut page = response::fetched(response)?;
+        check_position(&topic, &from, partition_id, &page)?;
+        // An offset that is assigned but not committed is valid, but a failover may reassign it.
+        page.next = page.next.min(page.end);
+        Ok(page)
+    }
+
+    /// Looks up a message by its id, in one partition or in all of them.
+    pub(crate) async fn find_message(
+        &self,
+        _caller: &Caller,
+        topic: &TopicName,
+        id: &MessageId,
+        partition: Option<u32>,
+    ) -> Result<Page, ServiceError> {
+        let count = self.partition_count(topic);
+        let mut response = Response::Refused(Refused::NoMessage(id.clone()));
+        for partition in partition.map_or(0..count, |one| one..one.saturating_add(1)) {
+            let (topic, from, wait) = (topic.clone(), FetchFrom::Id(id.clone()), Duration::ZERO);
+            let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
+            response = self.request(request, wait).await;
+            if !matches!(response, Response::Refused(Refused::NoMessage(_))) {
+                break;
+            }
+        }
+        response::fetched(response)
+    }
+}
+
+/// Checks the number of messages that a read asks for.
+pub(crate) fn check_count(count: usize) -> Result<(), ServiceError> {
+    if (1..=MESSAGES_MAX).contains(&count) {
+        return Ok(());
+    }
+    Err(ServiceError::invalid("max", format!("{count} is not from 1 to {MESSAGES_MAX}")))
+}
+
+/// Checks the time for which a read asks to wait.
+pub(super) fn check_wait(wait: Duration) -> Result<(), ServiceError> {
+    if wait <= WAIT_MAX {
+        return Ok(());
+    }
+    Err(ServiceError::invalid("wait", format!("longer than {} s", WAIT_MAX.as_secs())))
+}
+
+/// Rejects a position that belongs to another log, such as that of a deleted topic.
+fn check_position(
+    topic: &TopicName,
+    from: &FetchFrom,
+    partition_id: Option<u64>,
+    page: &Page,
+) -> Result<(), ServiceError> {
+    let Page { partition, start, end, .. } = page;
+    let current = page.partition_id.0;
+    if let Some(given) = partition_id.filter(|given| *given != current) {
+        return Err(ServiceError::Conflict(format!(
+            "partition {partition} of topic '{topic}' has partition_id {current}, not {given}: the \
+             topic was created again; read from offset {start} with the new partition_id"
+        )));
+    }
+    if let FetchFrom::Offset(offset) = from
+        && page.next < *offset
+    {
+        return Err(ServiceError::Conflict(format!(
+            "offset {offset} is beyond the end of partition {partition} of topic '{topic}', whose \
+             start_offset is {start} and end_offset is {end}; the topic may have been created again"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,37 @@
+//! Generates ids for clients that supply none.
+
+use std::sync::{Mutex, PoisonError};
+
+use rand_chacha::ChaCha12Rng;
+use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
+
+/// A seeded generator of ids. Each has 128 random bits, so collisions are negligible.
+#[derive(Debug)]
+pub(super) struct IdGenerator(Mutex<ChaCha12Rng>);
+
+impl IdGenerator {
+    pub(super) fn new(entropy: [u8; 32]) -> Self {
+        Self(Mutex::new(ChaCha12Rng::from_seed(entropy)))
+    }
+
+    /// Returns a new id of 32 hex digits.
+    pub(super) fn generate(&self) -> String {
+        let mut rng = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_depend_only_on_the_seed() {
+        let (one, same, other) =
+            (IdGenerator::new([1; 32]), IdGenerator::new([1; 32]), IdGenerator::new([2; 32]));
+        let first = one.generate();
+        assert_eq!((first.len(), &first), (32, &same.generate()));
+        assert_ne!(first, other.generate());
+        assert_ne!(first, one.generate());
+    }
+}

@@ -1,0 +1,96 @@
+//! The protocol-neutral service layer: every operation that a client can request of a node.
+//!
+//! Front ends decode a request, call a method of [`Service`], and encode the result. Validation,
+//! quotas, admission and deadlines live here, and only this layer sends requests to the node.
+//! Each file adds the operations of one area.
+
+use std::sync::Arc;
+
+use sprawl_io::handle::NodeHandle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::host::Host;
+use crate::settings::{Limits, Settings};
+
+pub(crate) mod admission;
+pub(crate) mod archives;
+mod caller;
+pub(crate) mod cluster;
+pub(crate) mod consumer;
+pub(crate) mod delivery_settings;
+mod error;
+pub(crate) mod fetch;
+pub(crate) mod health;
+mod id_generator;
+pub(crate) mod node;
+pub(crate) mod publish;
+pub(crate) mod quota;
+pub(crate) mod redrive;
+mod response;
+pub(crate) mod restore;
+pub(crate) mod settle;
+pub(crate) mod start_position;
+pub(crate) mod status;
+pub(crate) mod subscriptions;
+pub(crate) mod topic_settings;
+pub(crate) mod topics;
+
+pub(crate) use caller::{Caller, Protocol};
+pub(crate) use error::{ErrorKind, ServiceError};
+
+use admission::AdmissionGate;
+use id_generator::IdGenerator;
+use quota::ClientQuotas;
+
+/// The operations of one node. Clones share their state.
+#[derive(Clone, Debug)]
+pub(crate) struct Service(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    node: NodeHandle,
+    address: String,
+    started: Instant,
+    host: Option<Arc<dyn Host>>,
+    limits: Limits,
+    in_memory: bool,
+    ids: IdGenerator,
+    gate: AdmissionGate,
+    quotas: Arc<ClientQuotas>,
+    shutdown: CancellationToken,
+}
+
+impl Service {
+    /// Creates the service of a running node. Cancelling `shutdown` ends long polls early.
+    pub(crate) fn new(node: NodeHandle, settings: Settings, shutdown: CancellationToken) -> Self {
+        let Settings { address, entropy, host, limits, in_memory } = settings;
+        Self(Arc::new(Shared {
+            node,
+            address,
+            started: Instant::now(),
+            host,
+            limits,
+            in_memory,
+            ids: IdGenerator::new(entropy),
+            gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
+            quotas: ClientQuotas::new(limits.bodies_bytes_max),
+            shutdown,
+        }))
+    }
+
+    /// Returns the configured limits on requests and connections.
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.0.limits
+    }
+
+    /// Returns a new random id.
+    pub(crate) fn generate_id(&self) -> String {
+        self.0.ids.generate()
+    }
+
+    /// Completes when the server starts to shut down.
+    pub(crate) async fn shutting_down(&self) {
+        self.0.shutdown.cancelled().await;
+    }
+}

@@ -1,0 +1,198 @@
+//! Publishing, in three steps: [`Service::admit`], [`Service::prepare`], and [`Service::publish`]
+//! or [`Service::publish_batch`].
+//!
+//! The steps are separate so that a front end decodes a request only after it was admitted, and
+//! can order the submissions of a pipelined connection itself.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::replica::{Draft, Envelope, Submission, Terms};
+use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
+use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, TopicName};
+use sprawl_core::machine::Request;
+
+use super::admission::Permit;
+pub(crate) use super::response::StoredAt;
+use super::topics::RESERVED_NAME;
+use super::{Caller, Service, ServiceError, response};
+
+/// The longest time that a publish waits for admission.
+const GATE_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The maximum length of a key, in bytes.
+const KEY_BYTES_MAX: usize = 4_096;
+/// The maximum number of headers of a message.
+const HEADERS_MAX: usize = 100;
+/// The maximum total length of the header names and values of a message, in bytes.
+const HEADERS_BYTES_MAX: usize = 32 << 10;
+/// The maximum length of a content type, in bytes.
+const CONTENT_TYPE_BYTES_MAX: usize = 256;
+
+/// A message as a client sent it, before validation.
+#[derive(Default)]
+pub(crate) struct NewMessage {
+    pub(crate) topic: String,
+    pub(crate) payload: Bytes,
+    /// The deduplication id; generated if absent.
+    pub(crate) id: Option<String>,
+    pub(crate) key: Option<String>,
+    pub(crate) content_type: Option<String>,
+    pub(crate) headers: Vec<(String, String)>,
+    /// The time after which the message expires; the topic's if absent.
+    pub(crate) ttl: Option<Duration>,
+    /// The time for which subscriptions do not receive the message.
+    pub(crate) delay: Duration,
+    pub(crate) priority: Option<u64>,
+    /// The name of an idempotent producer. Requires `sequence`.
+    pub(crate) producer: Option<String>,
+    pub(crate) sequence: Option<u64>,
+    /// The only offset at which the message may be stored.
+    pub(crate) expected_offset: Option<u64>,
+}
+
+/// A validated message with an id, attributed to the caller that prepared it.
+pub(crate) struct PreparedMessage(Submission);
+
+/// The result of publishing one message.
+pub(crate) struct PublishOutcome {
+    pub(crate) id: MessageId,
+    pub(crate) topic: TopicName,
+    pub(crate) result: Result<StoredAt, ServiceError>,
+}
+
+impl Service {
+    /// Waits until a publish request of `bytes` bytes is admitted.
+    pub(crate) async fn admit(
+        &self,
+        caller: &Caller,
+        bytes: usize,
+    ) -> Result<Permit, ServiceError> {
+        let permit = self.0.gate.acquire(caller.source, bytes);
+        tokio::time::timeout(GATE_WAIT_MAX, permit)
+            .await
+            .map_err(|_| ServiceError::AdmissionTimeout)
+    }
+
+    /// Validates a message, and gives it an id if it has none.
+    pub(crate) fn prepare(
+        &self,
+        caller: &Caller,
+        message: NewMessage,
+    ) -> Result<PreparedMessage, ServiceError> {
+        let id = message.id.unwrap_or_else(|| self.generate_id());
+        let envelope = Envelope {
+            id: id.parse().map_err(|error| ServiceError::invalid("id", error))?,
+            key: message.key,
+            sequence: parse_sequence(message.producer.as_deref(), message.sequence)?,
+            content_type: message.content_type,
+            headers: message.headers,
+        };
+        let expected = message.expected_offset.map(Offset::try_from).transpose();
+        let terms = Terms {
+            ttl: message.ttl,
+            delay: message.delay,
+            priority: message.priority.map_or(Ok(Priority::NORMAL), parse_priority)?,
+            expected: expected.map_err(|error| ServiceError::invalid("expected_offset", error))?,
+        };
+        let topic = parse_topic(&message.topic)?;
+        if terms.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
+            let reason = "must be at least 1 ms; omit it to use the topic's ttl";
+            return Err(ServiceError::invalid("ttl", reason));
+        }
+        check_envelope(&envelope)?;
+        let draft = Draft { envelope, payload: message.payload };
+        Ok(PreparedMessage(Submission { source: caller.source, topic, draft, terms }))
+    }
+
+    /// Stores one message. The message is enqueued when the future is first polled.
+    pub(crate) async fn publish(
+        &self,
+        _permit: &Permit,
+        message: PreparedMessage,
+    ) -> PublishOutcome {
+        let (id, topic) = message.id_and_topic();
+        let response = self.request(Request::Publish(message.0), Duration::ZERO).await;
+        PublishOutcome { id, topic, result: response::published(response) }
+    }
+
+    /// Stores each message independently, and returns the outcomes in the same order.
+    pub(crate) async fn publish_batch(
+        &self,
+        _permit: &Permit,
+        messages: Vec<PreparedMessage>,
+    ) -> Result<Vec<PublishOutcome>, ServiceError> {
+        if messages.len() > BATCH_ITEMS_MAX {
+            return Err(ServiceError::invalid("messages", format!("more than {BATCH_ITEMS_MAX}")));
+        }
+        let names: Vec<_> = messages.iter().map(PreparedMessage::id_and_topic).collect();
+        let responses = self.submit_batch(messages.into_iter().map(|one| one.0).collect()).await;
+        let outcomes = names.into_iter().zip(responses).map(|((id, topic), response)| {
+            PublishOutcome { id, topic, result: response::published(response) }
+        });
+        Ok(outcomes.collect())
+    }
+}
+
+impl PreparedMessage {
+    fn id_and_topic(&self) -> (MessageId, TopicName) {
+        (self.0.draft.envelope.id.clone(), self.0.topic.clone())
+    }
+}
+
+/// Validates a producer name and a sequence number, which require each other.
+pub(crate) fn parse_sequence(
+    producer: Option<&str>,
+    number: Option<u64>,
+) -> Result<Option<Sequence>, ServiceError> {
+    match (producer, number) {
+        (None, None) => Ok(None),
+        (Some(producer), Some(number)) => {
+            if number > NUMBER_MAX {
+                let reason = format!("{number} is above {NUMBER_MAX}");
+                return Err(ServiceError::invalid("sequence", reason));
+            }
+            let producer =
+                producer.parse().map_err(|error| ServiceError::invalid("producer", error))?;
+            Ok(Some(Sequence { producer, number }))
+        }
+        (Some(_), None) | (None, Some(_)) => {
+            let detail = "producer and sequence go together: give both or neither";
+            Err(ServiceError::Invalid(detail.to_owned()))
+        }
+    }
+}
+
+/// Validates a priority.
+pub(crate) fn parse_priority(number: u64) -> Result<Priority, ServiceError> {
+    let priority = u8::try_from(number).ok().and_then(Priority::new);
+    priority
+        .ok_or_else(|| ServiceError::invalid("priority", format!("{number} is not from 0 to 9")))
+}
+
+/// Parses the name of a topic that clients may publish to.
+fn parse_topic(name: &str) -> Result<TopicName, ServiceError> {
+    let topic: TopicName = name.parse().map_err(|error| ServiceError::invalid("topic", error))?;
+    if topic.is_system() {
+        return Err(ServiceError::invalid("topic", RESERVED_NAME));
+    }
+    Ok(topic)
+}
+
+fn check_envelope(envelope: &Envelope) -> Result<(), ServiceError> {
+    let too_long =
+        |field, max: usize| Err(ServiceError::invalid(field, format!("longer than {max} bytes")));
+    if envelope.key.as_ref().is_some_and(|key| key.len() > KEY_BYTES_MAX) {
+        return too_long("key", KEY_BYTES_MAX);
+    }
+    if envelope.content_type.as_ref().is_some_and(|kind| kind.len() > CONTENT_TYPE_BYTES_MAX) {
+        return too_long("content_type", CONTENT_TYPE_BYTES_MAX);
+    }
+    if envelope.headers.len() > HEADERS_MAX {
+        return Err(ServiceError::invalid("headers", format!("more than {HEADERS_MAX}")));
+    }
+    let bytes: usize = envelope.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if bytes > HEADERS_BYTES_MAX {
+        return too_long("headers", HEADERS_BYTES_MAX);
+    }
+    Ok(())
+}

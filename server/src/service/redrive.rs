@@ -1,0 +1,189 @@
+//! Redrive: moving dead letters back to their original topics.
+
+use std::time::Duration;
+
+use sprawl_core::broker::replica::{Body, Draft, Envelope, Record, Submission, Terms};
+use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
+use sprawl_core::machine::{FetchFrom, Request};
+
+use super::topic_settings::is_dead_letter_topic;
+use super::{Caller, Service, ServiceError, response};
+use crate::duration;
+
+/// The maximum number of messages that one request redrives.
+const REDRIVE_MAX: usize = 1_000;
+/// The prefix of the headers that describe the origin of a dead letter.
+const ORIGIN_PREFIX: &str = "Sprawl-Dead-";
+/// The header with the original topic.
+const ORIGIN_TOPIC: &str = "Sprawl-Dead-Topic";
+/// The header with the original TTL, which restarts on redrive.
+const ORIGIN_TTL: &str = "Sprawl-Dead-Ttl";
+/// The origin headers that a redriven message keeps, and their new names: the original id, by which
+/// consumers can deduplicate; the subscription that failed; and the producer and sequence, which
+/// would make the message a duplicate if they were restored.
+const RENAMED_HEADERS: [(&str, &str); 4] = [
+    ("Sprawl-Dead-Id", "Sprawl-Redriven-Id"),
+    ("Sprawl-Dead-Subscription", "Sprawl-Redriven-Subscription"),
+    ("Sprawl-Dead-Producer", "Sprawl-Redriven-Producer"),
+    ("Sprawl-Dead-Sequence", "Sprawl-Redriven-Sequence"),
+];
+
+/// The result of a redrive.
+#[derive(Default)]
+pub(crate) struct RedriveOutcome {
+    /// The number of messages that were moved.
+    pub(crate) redriven: usize,
+    /// The number of dead letters that remain.
+    pub(crate) remaining: u64,
+}
+
+impl Service {
+    /// Moves up to `max` of the oldest dead letters of `topic` back to their original topics.
+    /// After an error, some may have been moved.
+    pub(crate) async fn redrive(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        max: usize,
+    ) -> Result<RedriveOutcome, ServiceError> {
+        if !(1..=REDRIVE_MAX).contains(&max) {
+            let reason = format!("{max} is not from 1 to {REDRIVE_MAX}");
+            return Err(ServiceError::invalid("max", reason));
+        }
+        let mut total = RedriveOutcome::default();
+        for partition in 0..self.partition_count(topic) {
+            let done =
+                self.redrive_partition(caller, topic, partition, max - total.redriven).await?;
+            total.redriven += done.redriven;
+            total.remaining += done.remaining;
+        }
+        Ok(total)
+    }
+
+    async fn redrive_partition(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        partition: u32,
+        max: usize,
+    ) -> Result<RedriveOutcome, ServiceError> {
+        let (count_max, wait, from) = (max.max(1), Duration::ZERO, FetchFrom::Offset(Offset(0)));
+        let request = Request::Fetch { topic: topic.clone(), partition, from, count_max, wait };
+        let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
+        let read_from = partition_id();
+        let page = response::fetched(self.request(request, wait).await)?;
+        let records = &page.records[..page.records.len().min(max)];
+        let mut items = Vec::with_capacity(records.len());
+        for record in records {
+            match restore_original(caller.source, topic, partition, record) {
+                Ok(item) => items.push(item),
+                Err(error) if items.is_empty() => return Err(error),
+                // The messages before this one are still redriven.
+                Err(_) => break,
+            }
+        }
+        // Count only the stored prefix, so that every trimmed message has been republished.
+        let mut redriven = 0;
+        for response in self.submit_batch(items).await {
+            match response::published(response) {
+                Ok(_) => redriven += 1,
+                Err(error) if redriven == 0 => return Err(error),
+                Err(_) => break,
+            }
+        }
+        let outcome = |start: Offset| RedriveOutcome {
+            redriven,
+            remaining: page.end.0.saturating_sub(start.0),
+        };
+        let below = match records.get(redriven) {
+            Some(next) => next.header().offset,
+            None if records.is_empty() => return Ok(outcome(page.start)),
+            None => page.next,
+        };
+        if partition_id() != read_from {
+            // The topic was re-created, and these offsets now belong to other dead letters.
+            return Ok(RedriveOutcome { redriven, remaining: 0 });
+        }
+        self.trim(topic, partition, below).await.map(outcome)
+    }
+}
+
+/// Rebuilds the original message of a dead letter. The new id derives from the dead letter's
+/// position, so a retried redrive is deduplicated.
+fn restore_original(
+    source: Source,
+    topic: &TopicName,
+    partition: u32,
+    record: &Record,
+) -> Result<Submission, ServiceError> {
+    let body = record.body()?;
+    let offset = record.header().offset;
+    let not_dead = || {
+        let detail = format!("the message at offset {offset} of '{topic}' is not a dead letter");
+        ServiceError::Invalid(detail)
+    };
+    let Body::Message(Draft { envelope, payload }) = body else { return Err(not_dead()) };
+    let origin = envelope.headers.iter().find(|(name, _)| name == ORIGIN_TOPIC);
+    let origin = origin.and_then(|(_, topic)| topic.parse::<TopicName>().ok());
+    // A client may have forged the header, which must not give it access to system topics.
+    let origin = origin.filter(|topic| !topic.is_system() || is_dead_letter_topic(topic));
+    let origin = origin.ok_or_else(not_dead)?;
+    let ttl = envelope.headers.iter().find(|(name, _)| name == ORIGIN_TTL);
+    let ttl = ttl.and_then(|(_, ttl)| duration::parse(ttl).ok()).filter(|ttl| ttl.as_millis() > 0);
+    let terms = Terms { ttl, priority: record.header().timing.priority, ..Terms::default() };
+    let mut headers = envelope.headers;
+    headers.retain(|(name, _)| RENAMED_HEADERS.iter().all(|(_, new)| name != new));
+    for (name, _) in &mut headers {
+        if let Some((_, new)) = RENAMED_HEADERS.iter().find(|(old, _)| name == old) {
+            *name = (*new).to_owned();
+        }
+    }
+    headers.retain(|(name, _)| !name.starts_with(ORIGIN_PREFIX));
+    let position = format!("{topic} {partition} {offset} {}", record.header().time.0);
+    let id = format!("redriven-{:032x}", IdHash::of(position.as_bytes()).0);
+    let id: MessageId = id.parse().map_err(|_| not_dead())?;
+    let draft = Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload };
+    Ok(Submission { source, topic: origin, draft, terms })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use sprawl_core::broker::replica::{Header, Timing};
+    use sprawl_core::ids::{EntryIndex, Epoch, PartitionId, Priority};
+    use sprawl_core::machine::WallTime;
+
+    use super::*;
+
+    #[test]
+    fn a_redrive_restores_the_attributes_of_the_original() {
+        let pairs = |all: &[(&str, &str)]| -> Vec<(String, String)> {
+            all.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
+        };
+        let envelope = Envelope {
+            id: "dead-1".parse().expect("an id"),
+            key: Some("k".to_owned()),
+            sequence: None,
+            content_type: Some("text/plain".to_owned()),
+            headers: pairs(&[
+                ("Region", "eu"),
+                (ORIGIN_TOPIC, "mail"),
+                (ORIGIN_TTL, "90000ms"),
+                ("Sprawl-Dead-Sequence", "7"),
+            ]),
+        };
+        let priority = Priority::new(9).expect("a priority");
+        let timing = Timing { priority, ..Timing::default() };
+        let (epoch, index, offset, time) = (Epoch(1), EntryIndex(1), Offset(0), WallTime(1));
+        let header = Header { epoch, index, offset, time, is_message: true, timing };
+        let draft = Draft { envelope: envelope.clone(), payload: Bytes::new() };
+        let record = Record::seal(PartitionId(1), header, &Body::Message(draft));
+        let topic = "_dead.mail".parse().expect("a name");
+        let back = restore_original(Source(1), &topic, 0, &record).expect("a dead letter");
+        let ttl = Some(Duration::from_secs(90));
+        assert_eq!(back.terms, Terms { ttl, priority, ..Terms::default() });
+        let headers = pairs(&[("Region", "eu"), ("Sprawl-Redriven-Sequence", "7")]);
+        let id = back.draft.envelope.id.clone();
+        assert_eq!(back.draft.envelope, Envelope { id, headers, ..envelope });
+    }
+}

@@ -1,0 +1,82 @@
+//! Conversion of data plane responses to results. A response of the wrong type is a bug.
+
+use sprawl_core::broker::delivery::{AckToken, Delivered};
+use sprawl_core::broker::replica::Record;
+use sprawl_core::ids::{Offset, PartitionId};
+use sprawl_core::machine::Response;
+
+use super::ServiceError;
+
+/// The position of a stored message.
+pub(crate) struct StoredAt {
+    pub(crate) partition: u32,
+    pub(crate) offset: Offset,
+    /// Whether the message was a duplicate. The position is then that of the original.
+    pub(crate) duplicate: bool,
+}
+
+/// Consecutive messages of one partition.
+pub(crate) struct Page {
+    pub(crate) partition_id: PartitionId,
+    pub(crate) partition: u32,
+    pub(crate) records: Vec<Record>,
+    /// The offset at which to continue reading.
+    pub(crate) next: Offset,
+    /// The first retained offset of the partition.
+    pub(crate) start: Offset,
+    /// The offset that the next message of the partition will get.
+    pub(crate) end: Offset,
+}
+
+pub(super) fn published(response: Response) -> Result<StoredAt, ServiceError> {
+    if let Response::Published { partition, offset, duplicate } = response {
+        Ok(StoredAt { partition, offset, duplicate })
+    } else {
+        Err(into_error(response))
+    }
+}
+
+pub(super) fn fetched(response: Response) -> Result<Page, ServiceError> {
+    if let Response::Fetched { of, partition, records, next, start, end } = response {
+        Ok(Page { partition_id: of, partition, records, next, start, end })
+    } else {
+        Err(into_error(response))
+    }
+}
+
+/// Returns the first retained offset.
+pub(super) fn trimmed(response: Response) -> Result<Offset, ServiceError> {
+    if let Response::Trimmed { start } = response { Ok(start) } else { Err(into_error(response)) }
+}
+
+pub(super) fn pulled(response: Response) -> Result<Vec<Delivered>, ServiceError> {
+    if let Response::Pulled(delivered) = response {
+        Ok(delivered)
+    } else {
+        Err(into_error(response))
+    }
+}
+
+/// Returns the number of accepted tokens, and the expired ones.
+pub(super) fn settled(response: Response) -> Result<(u32, Vec<AckToken>), ServiceError> {
+    if let Response::Settled { count, expired } = response {
+        Ok((count, expired))
+    } else {
+        Err(into_error(response))
+    }
+}
+
+fn into_error(response: Response) -> ServiceError {
+    match response {
+        Response::Refused(refused) => refused.into(),
+        Response::Unknown => ServiceError::timed_out(),
+        Response::Published { .. }
+        | Response::Batch(_)
+        | Response::Fetched { .. }
+        | Response::Trimmed { .. }
+        | Response::Pulled(_)
+        | Response::Settled { .. }
+        | Response::Available(_)
+        | Response::Described(_) => panic!("wrong response type for a request"),
+    }
+}

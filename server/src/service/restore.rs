@@ -1,0 +1,183 @@
+//! Restoring a topic, or its lost partitions, from the object store.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::replica::Inheritance;
+use sprawl_core::cluster::metadata::{Member, Partition, View};
+use sprawl_core::cluster::origin::Home;
+use sprawl_core::ids::{ClusterId, SubscriptionId, TopicName};
+use sprawl_core::machine::{ControlRequest, WallTime};
+use sprawl_core::wire;
+use sprawl_io::archive::{Archivist, Unread};
+
+use super::archives::{archived_topic, read_backup};
+use super::cluster::node_name;
+use super::topic_settings::check_lifetime;
+use super::topics::{find_topic, partitions_of};
+use super::{Caller, Service, ServiceError};
+
+/// The number of objects that are looked up concurrently.
+const CONCURRENT_LOOKUPS: usize = 8;
+/// The maximum encoded size of a restored topic's subscriptions, which commit in one Raft entry.
+const SUBSCRIBERS_BYTES_MAX: usize = 4 << 20;
+
+/// The result of a restore.
+pub(crate) struct RestoreOutcome {
+    /// The number of restored messages.
+    pub(crate) message_count: u64,
+    /// A lower bound on the number of messages that had not been archived.
+    pub(crate) lost: u64,
+    /// The time of the newest restored message.
+    pub(crate) newest_message: Option<WallTime>,
+    /// The subscriptions that resume from their last archived position.
+    pub(crate) subscriptions: Vec<SubscriptionId>,
+    /// The subscriptions that were not restored because their ids are in use.
+    pub(crate) names_taken: Vec<SubscriptionId>,
+}
+
+impl Service {
+    /// Restores a topic that `cluster` archived. For this node's own cluster, restores the lost
+    /// partitions of the topic. `retention` overrides the archived one; `Some(None)` is forever.
+    pub(crate) async fn restore_topic(
+        &self,
+        _caller: &Caller,
+        cluster: ClusterId,
+        name: &TopicName,
+        retention: Option<Option<Duration>>,
+    ) -> Result<RestoreOutcome, ServiceError> {
+        check_lifetime("retention", retention)?;
+        let archive = self.archive()?;
+        if self.view().cluster == Some(cluster) {
+            if retention.is_some() {
+                let detail = "retention: an existing topic keeps its setting; PATCH it";
+                return Err(ServiceError::Conflict(detail.to_owned()));
+            }
+            return self.restore_lost_partitions(cluster, name).await;
+        }
+        let backup = read_backup(archive, cluster).await?;
+        let topic = archive.legacy(&backup, archived_topic(&backup, name)?).await;
+        let mut topic = topic.map_err(|error| read_error(name, error))?;
+        topic.config.retention = retention.unwrap_or(topic.config.retention);
+        if wire::length(&topic.subscribers) > SUBSCRIBERS_BYTES_MAX {
+            let detail =
+                format!("'{name}' has more subscriptions than can be restored with a topic");
+            return Err(ServiceError::Conflict(detail));
+        }
+        let points: Vec<&Inheritance> = topic.left.iter().flatten().collect();
+        check_segments_exist(archive, name, &points).await?;
+        self.change_metadata(topic.request()).await?;
+        let current = self.view().subscribers.get(name).cloned().unwrap_or_default();
+        let (subscriptions, names_taken) =
+            topic.subscribers.iter().map(|one| one.id.clone()).partition(|id| current.contains(id));
+        Ok(RestoreOutcome { names_taken, ..RestoreOutcome::new(&points, subscriptions) })
+    }
+
+    /// Re-creates the partitions that have no complete replica from their archived segments.
+    async fn restore_lost_partitions(
+        &self,
+        cluster: ClusterId,
+        name: &TopicName,
+    ) -> Result<RestoreOutcome, ServiceError> {
+        let (archive, view) = (self.archive()?, self.view());
+        let partitions: Vec<_> = partitions_of(&view, find_topic(&view, name)?).collect();
+        let any_lost = partitions.iter().any(|partition| view.is_lost(partition));
+        let any_leaderless = partitions.iter().any(|partition| view.is_leaderless(partition));
+        let mut restored = Vec::new();
+        for partition in &partitions {
+            let (id, origin) = (partition.id, partition.origin);
+            let point = if view.is_lost(partition) {
+                archive.inheritance(Home { cluster, partition: id }, origin).await
+            } else if any_leaderless || !view.is_heir(id) {
+                continue;
+            } else if let Some(origin) = origin {
+                // The partition is restored already. The client may be retrying after a timeout.
+                archive.inheritance(origin.home, None).await
+            } else {
+                Ok(None)
+            };
+            restored.push((id, point.map_err(|error| read_error(name, error))?));
+        }
+        if restored.is_empty() {
+            return Err(nothing_to_restore(&view, name, partitions));
+        }
+        let points: Vec<_> = restored.iter().filter_map(|(_, point)| point.as_ref()).collect();
+        if any_lost {
+            check_segments_exist(archive, name, &points).await?;
+            let origin = |point: &Option<Inheritance>| point.as_ref().map(|point| point.origin);
+            let partitions = restored.iter().map(|(id, point)| (*id, origin(point))).collect();
+            self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
+                .await?;
+        }
+        let subscriptions = view.subscribers.get(name).into_iter().flat_map(|ids| ids.iter());
+        Ok(RestoreOutcome::new(&points, subscriptions.cloned().collect()))
+    }
+}
+
+impl RestoreOutcome {
+    fn new(points: &[&Inheritance], subscriptions: Vec<SubscriptionId>) -> Self {
+        Self {
+            message_count: points.iter().map(|point| point.messages).sum(),
+            lost: points.iter().map(|point| point.lost).sum(),
+            newest_message: points.iter().filter_map(|point| point.newest).max(),
+            subscriptions,
+            names_taken: Vec::new(),
+        }
+    }
+}
+
+/// Checks that the object store has every segment of the restore points.
+async fn check_segments_exist(
+    archive: &Archivist,
+    topic: &TopicName,
+    points: &[&Inheritance],
+) -> Result<(), ServiceError> {
+    let segments: Vec<_> = points.iter().flat_map(|point| point.segments.clone()).collect();
+    let lookups = stream::iter(segments).map(|(home, segment)| archive.find(home, segment));
+    let found = lookups.buffered(CONCURRENT_LOOKUPS).try_collect::<()>().await;
+    found.map_err(|error| read_error(topic, error))
+}
+
+/// Builds the error for an object that a restore needs but cannot read.
+fn read_error(topic: &TopicName, error: Unread) -> ServiceError {
+    match error {
+        Unread::Damaged(reason) => ServiceError::Corrupt(format!(
+            "'{topic}' is incomplete, and was not restored: {reason}"
+        )),
+        Unread::Away(reason) => ServiceError::Unavailable(reason),
+    }
+}
+
+/// Explains why no partition is restored: its data is present, or may be on nodes that are down.
+fn nothing_to_restore(
+    view: &View,
+    topic: &TopicName,
+    mut partitions: Vec<&Arc<Partition>>,
+) -> ServiceError {
+    partitions.retain(|one| view.is_leaderless(one));
+    if partitions.is_empty() {
+        let detail = format!("nothing of '{topic}' is lost: it has all of its archived messages");
+        return ServiceError::Conflict(detail);
+    }
+    let members = partitions.iter().flat_map(|one| &one.in_sync);
+    let down = members.filter(|one| one.holds_committed() && !view.is_up(one.disk));
+    let down: BTreeSet<String> = down.map(|one| node_name(view, one.disk)).collect();
+    if !down.is_empty() {
+        let names = down.into_iter().collect::<Vec<_>>().join(", ");
+        return ServiceError::Conflict(format!(
+            "'{topic}' waits for {names}: its data returns with them. Only if such a node never \
+             comes back, run `sprawlctl cluster decommission --at-once NODE` and retry"
+        ));
+    }
+    if partitions.iter().all(|one| one.in_sync.iter().any(Member::holds_committed)) {
+        return ServiceError::Unavailable(format!("'{topic}' is about to get a leader"));
+    }
+    ServiceError::Conflict(format!(
+        "only the newest messages of '{topic}' remain, on replicas that wait for backfill. Only if \
+         the nodes with the older messages never come back, remove all but one of the nodes that \
+         the topic lists under `tail`: run `sprawlctl cluster decommission NODE`, stop the node \
+         when it holds nothing else, run `sprawlctl cluster decommission --at-once NODE`, and retry"
+    ))
+}

@@ -1,0 +1,116 @@
+//! The check that a start position does not lie in the future.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::subscription::StartFrom;
+use sprawl_core::cluster::topic::Durability;
+use sprawl_core::ids::Offset;
+use sprawl_core::machine::WallTime;
+
+use super::{Service, ServiceError};
+use crate::duration;
+
+/// A hint for errors: Unix time is the usual cause of an offset beyond the end.
+pub(crate) const TIME_HINT: &str =
+    "a time is written as RFC 3339, such as \"2026-01-01T00:00:00Z\"";
+/// A time this far ahead of cluster time is waited for: a client's "now" comes from its own clock.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
+/// The number of times that an end offset is read while it is uncertain.
+const END_READS_MAX: u32 = 5;
+/// The interval between these reads.
+const END_READ_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Service {
+    /// Checks that a new subscription can start at `from` without receiving earlier messages.
+    pub(super) async fn check_start_position(
+        &self,
+        from: StartFrom,
+        topics: &[TopicPattern],
+    ) -> Result<(), ServiceError> {
+        match from {
+            StartFrom::Latest | StartFrom::Earliest | StartFrom::Offset(Offset(0)) => Ok(()),
+            StartFrom::Offset(offset) => self.check_start_offset(offset, topics).await,
+            StartFrom::Time(at) => self.await_cluster_time("from", at).await,
+        }
+    }
+
+    /// Waits until cluster time has reached `at`. Rejects `field` if clock skew cannot explain
+    /// how far ahead `at` is.
+    pub(super) async fn await_cluster_time(
+        &self,
+        field: &str,
+        at: WallTime,
+    ) -> Result<(), ServiceError> {
+        let now = self.control_status().await?.time;
+        let ahead = Duration::from_millis(at.0.saturating_sub(now.0));
+        if ahead > CLOCK_SKEW_MAX {
+            let (at, now) = (duration::rfc3339(at), duration::rfc3339(now));
+            let reason = format!("{at} is in the future; cluster time is {now}");
+            return Err(ServiceError::invalid(field, reason));
+        }
+        if !ahead.is_zero() {
+            tokio::time::sleep(ahead).await;
+        }
+        Ok(())
+    }
+
+    async fn check_start_offset(
+        &self,
+        offset: Offset,
+        topics: &[TopicPattern],
+    ) -> Result<(), ServiceError> {
+        let view = self.view();
+        let mut unchecked = matching_partitions(&view, offset, topics)?;
+        let mut reads = 0;
+        loop {
+            let stats = self.partition_stats(unchecked.iter().map(|one| one.id).collect()).await?;
+            // Every replica's end is a lower bound of the true end.
+            unchecked.retain(|one| stats.get(&one.id).is_none_or(|stats| stats.end < offset));
+            let Some(partition) = unchecked.first() else { return Ok(()) };
+            reads += 1;
+            let name = format!("partition {} of topic '{}'", partition.number, partition.topic);
+            // Below `fsync`, a publish is acknowledged before it moves the end.
+            let is_final =
+                reads == END_READS_MAX || partition.config.durability == Durability::Fsync;
+            match stats.get(&partition.id).filter(|stats| stats.serving) {
+                Some(leader) if is_final => {
+                    let log = format!("{name}, which ends at {}", leader.end);
+                    return Err(beyond_end(offset, &log));
+                }
+                None if reads == END_READS_MAX => {
+                    let detail =
+                        format!("from: the end of {name} is unknown while it has no leader");
+                    return Err(ServiceError::Unavailable(detail));
+                }
+                Some(_) | None => tokio::time::sleep(END_READ_INTERVAL).await,
+            }
+        }
+    }
+}
+
+/// Returns the partitions in which a subscription would start at `offset`, which is not 0.
+fn matching_partitions<'a>(
+    view: &'a View,
+    offset: Offset,
+    topics: &[TopicPattern],
+) -> Result<Vec<&'a Partition>, ServiceError> {
+    let mut names = BTreeSet::new();
+    for pattern in topics {
+        let matching = view.topics_matching(pattern);
+        if matching.is_empty() {
+            return Err(beyond_end(offset, &format!("'{pattern}', which matches no topic yet")));
+        }
+        names.extend(matching);
+    }
+    let topics = names.iter().filter_map(|name| view.topics.get(name));
+    let ranges = topics.flat_map(|topic| &topic.partitions);
+    Ok(ranges.filter_map(|range| view.partitions.get(&range.partition)).map(|one| &**one).collect())
+}
+
+fn beyond_end(offset: Offset, log: &str) -> ServiceError {
+    let reason = format!("offset {offset} is beyond the end of {log}; {TIME_HINT}");
+    ServiceError::invalid("from", reason)
+}

@@ -1,0 +1,100 @@
+//! The identity, status and statistics of this node, and its local storage.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::broker::ArchiveOptions;
+use sprawl_core::cluster::creation::CreationPolicy;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::machine::ShardStatus;
+use sprawl_io::archive::{Archivist, Requests};
+use sprawl_io::data_dir::Identity;
+use sprawl_io::reclaim::Reclaimed;
+
+use super::cluster::ClusterSnapshot;
+use super::{Caller, Service, ServiceError};
+use crate::host::Reading;
+
+/// The shards of this node, and its cluster.
+pub(crate) struct NodeStatus {
+    pub(crate) shards: Vec<ShardStatus>,
+    pub(crate) cluster: ClusterSnapshot,
+}
+
+/// The counters and storage usage of this node.
+pub(crate) struct NodeStats {
+    pub(crate) shards: Vec<ShardStatus>,
+    pub(crate) view: Arc<View>,
+    /// The configured storage: `disk`, `memory`, or the type of the object store.
+    pub(crate) storage_type: &'static str,
+    /// The statistics of the host; `None` in simulation.
+    pub(crate) host: Option<Reading>,
+    /// The requests to the object store since the start; `None` if the node has no object store.
+    pub(crate) object_store: Option<Requests>,
+    /// The progress of disk compaction.
+    pub(crate) compaction: Reclaimed,
+}
+
+impl Service {
+    /// Returns the name, disk id and boot number of this node.
+    pub(crate) fn identity(&self) -> &Identity {
+        self.0.node.identity()
+    }
+
+    /// Returns the name of this node.
+    pub(crate) fn node_id(&self) -> &str {
+        &self.identity().name
+    }
+
+    /// Returns the address that this node advertises to its peers.
+    pub(crate) fn address(&self) -> &str {
+        &self.0.address
+    }
+
+    /// Returns the time since the service was created.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.0.started.elapsed()
+    }
+
+    /// Returns the limits on creating topics and subscriptions.
+    pub(crate) fn creation_policy(&self) -> CreationPolicy {
+        self.0.node.creation_policy()
+    }
+
+    /// Returns the status of this node and its cluster.
+    pub(crate) async fn node_status(&self, _caller: &Caller) -> Result<NodeStatus, ServiceError> {
+        let view = self.view();
+        let shards = self.shard_statuses().await?;
+        Ok(NodeStatus { shards, cluster: self.snapshot_with(view).await })
+    }
+
+    /// Returns the counters and storage usage of this node.
+    pub(crate) async fn node_stats(&self, _caller: &Caller) -> Result<NodeStats, ServiceError> {
+        let shards = self.shard_statuses().await?;
+        let archive = self.0.node.archive();
+        let local = if self.0.in_memory { "memory" } else { "disk" };
+        Ok(NodeStats {
+            shards,
+            view: self.view(),
+            storage_type: archive.map_or(local, Archivist::kind),
+            host: self.0.host.as_ref().map(|host| host.read()),
+            object_store: archive.map(Archivist::requests),
+            compaction: self.0.node.reclaimed(),
+        })
+    }
+
+    /// Returns the names and values of the counters of node-to-node traffic.
+    pub(crate) fn peer_counters(&self, _caller: &Caller) -> Vec<(&'static str, u64)> {
+        self.0.node.traffic().each().map(|(name, _, value)| (name, value)).collect()
+    }
+
+    /// Returns the rules by which messages move to the object store, if the node has one.
+    pub(crate) fn tiering_policy(&self, _caller: &Caller) -> Option<ArchiveOptions> {
+        self.0.node.archive().map(Archivist::options)
+    }
+
+    /// Starts a disk compaction, and returns the request number that marks its completion.
+    pub(crate) fn compact_disk(&self, _caller: &Caller) -> u64 {
+        self.0.node.compact()
+    }
+}

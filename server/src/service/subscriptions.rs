@@ -1,0 +1,185 @@
+//! Creating, describing, updating and deleting durable subscriptions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::subscription::{SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription};
+use sprawl_core::ids::{PartitionId, SubscriptionId};
+use sprawl_core::machine::{Backlog, ControlRequest, ControlResponse, Refused};
+
+use super::delivery_settings::DeliverySettings;
+use super::node::StatsByPartition;
+use super::topics::{RESERVED_NAME, is_reserved};
+use super::{Caller, Service, ServiceError};
+
+/// The validated id and topic patterns of a subscription to create.
+pub(crate) struct NewSubscription {
+    id: SubscriptionId,
+    topics: Vec<TopicPattern>,
+}
+
+/// A subscription that exists, and whose start position is fixed.
+pub(crate) struct SubscribeOutcome {
+    pub(crate) id: SubscriptionId,
+    pub(crate) topics: Vec<TopicPattern>,
+}
+
+/// A subscription and its backlog. The counts are `None` if a partition leader did not report.
+pub(crate) struct SubscriptionInfo {
+    pub(crate) subscription: Arc<Subscription>,
+    /// The number of unacknowledged messages, including filtered and delayed ones.
+    pub(crate) pending: Option<u64>,
+    /// The number of messages that are leased to consumers.
+    pub(crate) in_flight: Option<u64>,
+}
+
+impl Service {
+    /// Validates the id and topic patterns for [`subscribe`](Self::subscribe). Generates the id if
+    /// it is absent.
+    pub(crate) fn prepare_subscription(
+        &self,
+        _caller: &Caller,
+        id: Option<String>,
+        topics: &[String],
+    ) -> Result<NewSubscription, ServiceError> {
+        let id = id.unwrap_or_else(|| self.generate_id());
+        let id = id.parse().map_err(|error| ServiceError::invalid("id", error))?;
+        Ok(NewSubscription { id, topics: parse_patterns(&self.view(), topics)? })
+    }
+
+    /// Creates a subscription, or finds an equal one with the same id.
+    pub(crate) async fn subscribe(
+        &self,
+        _caller: &Caller,
+        subscription: NewSubscription,
+        from: StartFrom,
+        settings: DeliverySettings,
+    ) -> Result<SubscribeOutcome, ServiceError> {
+        let NewSubscription { id, topics } = subscription;
+        let delivery = settings.validate()?;
+        if !self.view().subscriptions.contains_key(&id) {
+            self.check_start_position(from, &topics).await?;
+        }
+        let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
+        match self.control(request).await {
+            ControlResponse::Subscribed { topics } => Ok(SubscribeOutcome { id, topics }),
+            ControlResponse::Done | ControlResponse::Status(_) => {
+                panic!("wrong response type for a subscribe request")
+            }
+            ControlResponse::Refused(refused) => Err(refused.into()),
+            ControlResponse::Unknown => Err(subscribe_timeout(&self.view(), &id)),
+        }
+    }
+
+    /// Returns the definition of a subscription from the local metadata.
+    pub(crate) fn subscription(
+        &self,
+        _caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<Arc<Subscription>, ServiceError> {
+        find(&self.view(), id).cloned()
+    }
+
+    /// Describes all subscriptions, ordered by id.
+    pub(crate) async fn list_subscriptions(
+        &self,
+        _caller: &Caller,
+    ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
+        let view = self.view();
+        let all = || view.subscriptions.values();
+        let partitions: BTreeSet<PartitionId> =
+            all().flat_map(|one| view.partitions_of(one)).map(|partition| partition.id).collect();
+        let stats = self.partition_stats(partitions.into_iter().collect()).await?;
+        Ok(all().map(|one| SubscriptionInfo::new(&view, &stats, one)).collect())
+    }
+
+    /// Describes one subscription.
+    pub(crate) async fn describe_subscription(
+        &self,
+        _caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<SubscriptionInfo, ServiceError> {
+        let view = self.view();
+        let subscription = find(&view, id)?;
+        let partitions = view.partitions_of(subscription).map(|partition| partition.id).collect();
+        let stats = self.partition_stats(partitions).await?;
+        Ok(SubscriptionInfo::new(&view, &stats, subscription))
+    }
+
+    /// Changes the delivery settings of a subscription, which keeps its position.
+    pub(crate) async fn update_subscription(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+        settings: DeliverySettings,
+    ) -> Result<SubscriptionInfo, ServiceError> {
+        let patch = settings.validate()?;
+        self.change_metadata(ControlRequest::UpdateSubscription { id: id.clone(), patch }).await?;
+        self.describe_subscription(caller, id).await
+    }
+
+    /// Deletes a subscription and its position.
+    pub(crate) async fn delete_subscription(
+        &self,
+        _caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<(), ServiceError> {
+        self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
+    }
+}
+
+impl SubscriptionInfo {
+    fn new(view: &View, stats: &StatsByPartition, subscription: &Arc<Subscription>) -> Self {
+        let backlog = |partition: &Partition| {
+            let leader = stats.get(&partition.id).filter(|stats| stats.serving)?;
+            // Backlogs are sorted by subscription id.
+            let at = leader.backlogs.binary_search_by(|one| one.subscription.cmp(&subscription.id));
+            leader.backlogs.get(at.ok()?)
+        };
+        let sum = |count: fn(&Backlog) -> u64| {
+            view.partitions_of(subscription).map(|one| backlog(one).map(count)).sum()
+        };
+        Self {
+            subscription: subscription.clone(),
+            pending: sum(|one| one.pending),
+            in_flight: sum(|one| one.in_flight),
+        }
+    }
+}
+
+fn find<'a>(view: &'a View, id: &SubscriptionId) -> Result<&'a Arc<Subscription>, ServiceError> {
+    view.subscriptions.get(id).ok_or_else(|| Refused::NoSubscription(id.clone()).into())
+}
+
+fn parse_patterns(view: &View, names: &[String]) -> Result<Vec<TopicPattern>, ServiceError> {
+    if !(1..=SUBSCRIPTION_TOPICS_MAX).contains(&names.len()) {
+        let reason = format!("a subscription needs 1 to {SUBSCRIPTION_TOPICS_MAX} topics");
+        return Err(ServiceError::invalid("topics", reason));
+    }
+    let parse = |name: &String| {
+        let pattern: TopicPattern = name
+            .parse()
+            .map_err(|error| ServiceError::invalid("topics", format!("'{name}': {error}")))?;
+        if pattern.plain().is_some_and(|topic| is_reserved(view, &topic)) {
+            return Err(ServiceError::invalid("topics", format!("'{name}': {RESERVED_NAME}")));
+        }
+        Ok(pattern)
+    };
+    names.iter().map(parse).collect()
+}
+
+/// Builds the error for a timeout. It names the partition if one without a leader is the cause.
+fn subscribe_timeout(view: &View, id: &SubscriptionId) -> ServiceError {
+    let mut partitions =
+        view.subscriptions.get(id).into_iter().flat_map(|one| view.partitions_of(one));
+    let Some(leaderless) = partitions.find(|partition| view.is_leaderless(partition)) else {
+        return ServiceError::timed_out();
+    };
+    ServiceError::OutcomeUnknown(format!(
+        "subscription '{id}' exists and can be pulled from, but its start in partition {} of topic \
+         '{}' is not fixed until that partition has a leader; subscribe again under the same id",
+        leaderless.number, leaderless.topic
+    ))
+}

@@ -1,0 +1,286 @@
+//! Creating, describing, updating, purging and deleting topics.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic, TopicConfig};
+use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
+use sprawl_core::machine::{ControlRequest, Refused, Request};
+use sprawl_io::census::Figures;
+
+use super::node::StatsByPartition;
+use super::topic_settings::{TopicSettings, is_dead_letter_topic};
+use super::{Caller, Service, ServiceError, response};
+
+/// The reason for rejecting the name of a system topic.
+pub(super) const RESERVED_NAME: &str = "names that begin with '_' are reserved for the system";
+
+/// A topic and the state of its partitions.
+pub(crate) struct TopicInfo {
+    /// The metadata from which the topic was read.
+    pub(crate) view: Arc<View>,
+    pub(crate) topic: Arc<Topic>,
+    /// The partitions, ordered by number.
+    pub(crate) partitions: Vec<PartitionInfo>,
+}
+
+/// The metadata and statistics of a partition.
+pub(crate) struct PartitionInfo {
+    pub(crate) metadata: Arc<Partition>,
+    /// The leader's statistics, or else those of the local replica, if there is one.
+    pub(crate) stats: Option<Figures>,
+}
+
+/// The treatment of omitted settings, and of a topic that does not exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConfigureMode {
+    /// Creates the topic if needed, and resets omitted settings to their defaults.
+    Replace,
+    /// Requires the topic to exist, and keeps omitted settings.
+    Update,
+}
+
+/// A topic that the caller may configure.
+pub(crate) struct ConfigureTarget {
+    name: TopicName,
+    mode: ConfigureMode,
+}
+
+/// A topic after a change of its settings.
+pub(crate) struct ConfigureOutcome {
+    pub(crate) topic: Arc<Topic>,
+    /// Descriptions of settings that are stored but cannot take full effect at present.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// A partition after a purge.
+pub(crate) struct PurgedPartition {
+    pub(crate) partition: u32,
+    /// The first retained offset.
+    pub(crate) start: Offset,
+}
+
+impl Service {
+    /// Describes all topics, ordered by name.
+    pub(crate) async fn list_topics(
+        &self,
+        _caller: &Caller,
+    ) -> Result<Vec<TopicInfo>, ServiceError> {
+        let view = self.view();
+        let mut stats = self.partition_stats(view.partitions.keys().copied().collect()).await?;
+        Ok(view.topics.values().map(|topic| TopicInfo::new(&view, topic, &mut stats)).collect())
+    }
+
+    /// Describes one topic.
+    pub(crate) async fn describe_topic(
+        &self,
+        _caller: &Caller,
+        name: &TopicName,
+    ) -> Result<TopicInfo, ServiceError> {
+        let view = self.view();
+        let topic = find_topic(&view, name)?;
+        let partitions = partitions_of(&view, topic).map(|partition| partition.id).collect();
+        let mut stats = self.partition_stats(partitions).await?;
+        Ok(TopicInfo::new(&view, topic, &mut stats))
+    }
+
+    /// Checks the topic name for [`configure_topic`](Self::configure_topic). This is a separate
+    /// step so that a front end can reject a request before it reads the settings.
+    pub(crate) fn prepare_configure(
+        &self,
+        _caller: &Caller,
+        name: TopicName,
+        mode: ConfigureMode,
+    ) -> Result<ConfigureTarget, ServiceError> {
+        let view = self.view();
+        if mode == ConfigureMode::Update {
+            find_topic(&view, &name)?;
+        } else if is_reserved(&view, &name) {
+            return Err(ServiceError::invalid("topic", RESERVED_NAME));
+        }
+        Ok(ConfigureTarget { name, mode })
+    }
+
+    /// Creates a topic or changes its settings.
+    pub(crate) async fn configure_topic(
+        &self,
+        _caller: &Caller,
+        target: ConfigureTarget,
+        settings: TopicSettings,
+    ) -> Result<ConfigureOutcome, ServiceError> {
+        let ConfigureTarget { name, mode } = target;
+        let patch = settings.validate()?;
+        if patch.compaction == Some(true) || patch.pinned == Some(Some(Tier::Cloud)) {
+            self.archive()?;
+        }
+        if let Some(Some(target)) = &patch.dead_letter_topic {
+            check_dead_letter_route(&self.view(), &name, target)?;
+        }
+        let reset = mode == ConfigureMode::Replace;
+        let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
+        self.change_metadata(request).await?;
+        let view = self.view();
+        let topic = find_topic(&view, &name)?.clone();
+        let warnings = warnings(&view, &topic.config, self.0.limits.body_bytes_max);
+        Ok(ConfigureOutcome { topic, warnings })
+    }
+
+    /// Pins the messages of a topic to a storage tier. With `None`, they move by age again.
+    pub(crate) async fn pin_topic(
+        &self,
+        _caller: &Caller,
+        name: &TopicName,
+        tier: Option<Tier>,
+    ) -> Result<(), ServiceError> {
+        find_topic(&self.view(), name)?;
+        if tier == Some(Tier::Cloud) {
+            self.archive()?;
+        }
+        let (name, patch) =
+            (name.clone(), ConfigPatch { pinned: Some(tier), ..Default::default() });
+        self.change_metadata(ControlRequest::ConfigureTopic { name, patch, reset: false }).await
+    }
+
+    /// Deletes a topic and its messages.
+    pub(crate) async fn delete_topic(
+        &self,
+        _caller: &Caller,
+        name: &TopicName,
+    ) -> Result<(), ServiceError> {
+        self.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await
+    }
+
+    /// Removes the messages of a topic or of one partition, optionally only those below the offset
+    /// `before`. After an error, some partitions may have been purged.
+    pub(crate) async fn purge_topic(
+        &self,
+        _caller: &Caller,
+        topic: &TopicName,
+        partition: Option<u32>,
+        before: Option<Offset>,
+    ) -> Result<Vec<PurgedPartition>, ServiceError> {
+        if before.is_some() && partition.is_none() {
+            let reason = "offsets are per partition; specify the partition";
+            return Err(ServiceError::invalid("before", reason));
+        }
+        let last = self.partition_count(topic).saturating_sub(1);
+        let below = before.unwrap_or(Offset(NUMBER_MAX));
+        let mut purged = Vec::new();
+        for partition in partition.map_or(0..=last, |one| one..=one) {
+            let start = self.trim(topic, partition, below).await?;
+            purged.push(PurgedPartition { partition, start });
+        }
+        Ok(purged)
+    }
+
+    /// Removes the messages below an offset, and returns the first retained offset.
+    pub(super) async fn trim(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        below: Offset,
+    ) -> Result<Offset, ServiceError> {
+        let request = Request::Trim { topic: topic.clone(), partition, below };
+        response::trimmed(self.request(request, Duration::ZERO).await)
+    }
+}
+
+impl TopicInfo {
+    fn new(view: &Arc<View>, topic: &Arc<Topic>, stats: &mut StatsByPartition) -> Self {
+        let partitions = partitions_of(view, topic)
+            .map(|one| PartitionInfo { metadata: one.clone(), stats: stats.remove(&one.id) });
+        Self { view: view.clone(), topic: topic.clone(), partitions: partitions.collect() }
+    }
+
+    /// Returns the number of retained messages, or `None` if a leader did not report. A follower's
+    /// count is not used: it may lack messages, or still hold removed ones.
+    pub(crate) fn message_count(&self) -> Option<u64> {
+        let stats = self.partitions.iter().map(|one| one.stats.as_ref());
+        stats.map(|stats| stats.filter(|one| one.serving).map(|one| one.messages)).sum()
+    }
+
+    /// Returns the size of the smallest in-sync replica set.
+    pub(crate) fn replication_in_effect(&self) -> usize {
+        self.partitions.iter().map(|one| one.metadata.in_sync.len()).min().unwrap_or(0)
+    }
+
+    /// Returns the nodes that hold a replica.
+    pub(crate) fn replica_nodes(&self) -> BTreeSet<DiskId> {
+        self.partitions.iter().flat_map(|one| &one.metadata.replicas).copied().collect()
+    }
+
+    /// Returns the subscriptions that receive from the topic.
+    pub(crate) fn subscribers(&self) -> &[SubscriptionId] {
+        self.view.subscribers.get(&self.topic.name).map_or(&[], |ids| ids.as_slice())
+    }
+
+    /// Returns the tier of the oldest messages: the cloud if some are only in the object store.
+    pub(crate) fn oldest_tier(&self) -> Tier {
+        let mut stats = self.partitions.iter().filter_map(|one| one.stats.as_ref());
+        if stats.any(|one| one.on_disk < one.messages) { Tier::Cloud } else { Tier::Disk }
+    }
+}
+
+pub(super) fn find_topic<'a>(
+    view: &'a View,
+    name: &TopicName,
+) -> Result<&'a Arc<Topic>, ServiceError> {
+    view.topics.get(name).ok_or_else(|| Refused::NoTopic(name.clone()).into())
+}
+
+pub(super) fn partitions_of<'a>(
+    view: &'a View,
+    topic: &'a Topic,
+) -> impl Iterator<Item = &'a Arc<Partition>> {
+    topic.partitions.iter().filter_map(|range| view.partitions.get(&range.partition))
+}
+
+/// Returns whether using this name would create a system topic. Clients may create only the
+/// dead-letter topics among those.
+pub(super) fn is_reserved(view: &View, topic: &TopicName) -> bool {
+    topic.is_system() && !is_dead_letter_topic(topic) && !view.topics.contains_key(topic)
+}
+
+/// Checks that the dead letters of `topic` cannot return to it through a chain of dead-letter
+/// topics, where they would circulate and multiply.
+fn check_dead_letter_route(
+    view: &View,
+    topic: &TopicName,
+    target: &TopicName,
+) -> Result<(), ServiceError> {
+    if is_dead_letter_topic(topic) {
+        let reason = format!("'{topic}' holds dead letters, which are never dead-lettered again");
+        return Err(ServiceError::invalid("dead_letter_topic", reason));
+    }
+    let (mut next, mut visited) = (Some(target), BTreeSet::new());
+    while let Some(current) = next.filter(|name| visited.insert(*name)) {
+        if current == topic {
+            let reason = format!("the dead letters of '{topic}' would come back to it");
+            return Err(ServiceError::invalid("dead_letter_topic", reason));
+        }
+        next = view.topics.get(current).and_then(|one| one.config.dead_letter_topic.as_ref());
+    }
+    Ok(())
+}
+
+/// Describes the settings that the present cluster limits. They are stored all the same, because
+/// nodes may be added or restarted with other options.
+fn warnings(view: &View, config: &TopicConfig, body_bytes_max: usize) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let in_effect = view.min_in_sync_wanted(config);
+    if let Some(wanted) = config.min_in_sync.filter(|wanted| *wanted > in_effect) {
+        warnings.push(format!(
+            "min_in_sync is {wanted}, but only {in_effect} is in effect: a partition has no more \
+             replicas than `replication`, and than the cluster has nodes"
+        ));
+    }
+    if let Some(wanted) = config.message_bytes_max.filter(|max| *max as usize > body_bytes_max) {
+        warnings.push(format!(
+            "max_message_bytes is {wanted}, but this node takes requests of at most \
+             {body_bytes_max} bytes; raise --body-max-size"
+        ));
+    }
+    warnings
+}
