@@ -16,7 +16,7 @@ use sprawl_core::cluster::metadata::{
 };
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{Boot, ChangeIndex, ClusterId, DiskId};
-use sprawl_core::machine::WallTime;
+use sprawl_core::time::WallTime;
 
 const NODES: u128 = 100;
 const TOPICS: u32 = 1_000;

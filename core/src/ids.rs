@@ -388,6 +388,19 @@ impl IdHash {
     }
 }
 
+/// The most shards that a node has.
+pub const SHARDS_MAX: u16 = 256;
+
+/// The shard of a node of `shards` shards in which a partition lives.
+#[must_use]
+pub fn shard_of(partition: PartitionId, shards: u16) -> ShardId {
+    if shards <= 1 {
+        return ShardId(0);
+    }
+    let hash = IdHash::of(&partition.0.to_le_bytes()).slot();
+    ShardId((hash % u64::from(shards)) as u16)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,9 +7,20 @@
 
 pub mod broker;
 pub mod cluster;
+#[cfg(not(no_compat))]
+mod compat;
+pub mod digest;
+pub mod error;
 pub mod ids;
 pub mod level;
-pub mod machine;
-pub mod node;
+pub mod limits;
+mod rng;
+pub mod state_machine;
+pub mod testing;
+pub mod time;
 pub mod wire;
 pub mod zoo;
+
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use compat::*;

@@ -312,7 +312,7 @@ pub fn jumble(bug: Bug, some: &mut [crate::ids::DiskId]) {
     let seed = PLANTED.with(|cell| std::ptr::from_ref(cell).addr());
     if planted(bug) {
         some.sort_by_key(|disk| {
-            let mut hash = crate::machine::Digest::default();
+            let mut hash = crate::digest::Digest::default();
             (seed, disk).hash(&mut hash);
             hash.finish()
         });

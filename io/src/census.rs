@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use sprawl_core::broker::status::{Backlog, PartitionStatus};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, Offset, PartitionId};
-use sprawl_core::machine::{Backlog, PartitionStatus};
 use sprawl_core::wire;
 use tokio::sync::mpsc;
 
-use crate::handle::{Asked, Ended, Shards, describe};
+use crate::call::{Asked, Ended, Shards, describe};
 use crate::peer::{Incoming, Lane, Network, Peer};
-use crate::signal::{Follower, Signal};
 use crate::spawn::spawn_beside;
+use crate::sync::watch::{Follower, Signal};
 
 /// How long the others may take, each.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);

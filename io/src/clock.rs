@@ -1,6 +1,6 @@
 //! The two clocks of a node, behind one trait, so that simulation can set each node's wrong.
 
-use sprawl_core::machine::{Now, Time};
+use sprawl_core::time::{Now, Time};
 use tokio::time::Instant;
 
 /// A monotone clock and a wall clock.
@@ -35,7 +35,7 @@ impl Clock for SystemClock {
             std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         Now {
             since_start: Time(0) + self.start.elapsed(),
-            wall: sprawl_core::machine::WallTime(wall.as_millis() as u64),
+            wall: sprawl_core::time::WallTime(wall.as_millis() as u64),
         }
     }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use sprawl_core::cluster::gossip::read_contacts;
 
 use crate::membership::Membership;
-use crate::signal::Follower;
 use crate::storage::Files;
+use crate::sync::watch::Follower;
 
 /// The name of the file; it holds up to core's `CONTACTS_MAX` addresses.
 pub const CONTACTS_FILE: &str = "contacts";

@@ -17,14 +17,16 @@ use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::founding::SeedQuestion;
 use sprawl_core::cluster::metadata::{NODES_MAX, View};
-use sprawl_core::ids::{Boot, DiskId};
+use sprawl_core::ids::DiskId;
 use sprawl_core::wire;
 use tokio::time::sleep;
 
-use crate::peer::{CallError, Lane, Network, NotDelivered, PeerIdentity, Peers, Refusal, Sockets};
-use crate::raft::DoorAsk;
+use crate::join::DoorAsk;
+use crate::peer::{
+    CallError, Lane, Location, Network, NotDelivered, PeerIdentity, Peers, Refusal, Sockets,
+};
 use crate::seeds::Seeds;
-use crate::signal::Signal;
+use crate::sync::watch::Signal;
 
 /// The pause between rounds while this node, or a member that it has found, is not registered.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,23 +36,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most addresses that are asked in one round. The next round continues with the others.
 const ROUND_ADDRESSES_MAX: usize = 128;
-
-/// One boot of a node, and its advertised address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Location {
-    pub(crate) disk: DiskId,
-    pub(crate) boot: Boot,
-    pub(crate) address: SocketAddr,
-}
-
-impl Location {
-    /// Whether this is a later boot than the registered one, at another address.
-    fn is_new(&self, view: &View) -> bool {
-        let registered = view.nodes.get(&self.disk);
-        !view.retired.contains_key(&self.disk)
-            && registered.is_none_or(|node| node.boot < self.boot && node.address != self.address)
-    }
-}
 
 /// The response to [`DoorAsk::Locate`].
 #[derive(Debug, Serialize, Deserialize)]

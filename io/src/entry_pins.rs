@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sprawl_core::broker::replica::Submission;
+use sprawl_core::broker::log::Submission;
 use sprawl_core::broker::routing::is_ordered;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Source, TopicName};
@@ -83,7 +83,7 @@ impl Drop for Pinned {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use sprawl_core::broker::replica::{Draft, Envelope, Terms};
+    use sprawl_core::broker::log::{Draft, Envelope, Terms};
     use sprawl_core::cluster::topic::{Topic, TopicConfig};
 
     use super::*;

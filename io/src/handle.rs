@@ -4,56 +4,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use sprawl_core::broker::replica::Submission;
-use sprawl_core::broker::routing::Routed;
+use sprawl_core::broker::log::Submission;
+use sprawl_core::broker::request::{Request, Response, Routed, entry_shard};
+use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::control::FAREWELL_WAIT;
 use sprawl_core::cluster::creation::CreationPolicy;
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{PartitionId, ShardId};
-use sprawl_core::machine::{
-    ControlRequest, ControlResponse, Refused, Request, Response, ShardStatus,
-};
-use sprawl_core::node::{entry_shard, shard_of};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{PartitionId, ShardId, shard_of};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::archive::Archivist;
+pub use crate::call::Ended;
+use crate::call::{Asked, Shards, describe, hand_in};
 use crate::census::Figures;
 use crate::data_dir::Identity;
 use crate::entry_pins::EntryPins;
 use crate::membership::Membership;
 use crate::peer::Counters;
 use crate::reclaim::{Reclaimed, Reclaimer};
-use crate::signal::Follower;
 use crate::storage::Reclaim;
+use crate::sync::watch::Follower;
 
 /// How many requests wait in front of one machine at most; the next one is refused.
 pub const INBOX_REQUESTS_MAX: usize = 16_384;
 
 /// How often a starting node looks whether it serves what it leads.
 const SETTLED_LOOK: Duration = Duration::from_millis(2);
-
-/// A request with the place where its answer is awaited.
-#[derive(Debug)]
-pub(crate) struct Asked<Q, A> {
-    pub(crate) request: Q,
-    pub(crate) answer: oneshot::Sender<A>,
-}
-
-/// Where each shard takes requests.
-pub(crate) type Shards = Arc<[mpsc::Sender<Asked<Request, Response>>]>;
-
-/// Why a node has ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// It was asked to, and everything is flushed.
-    Shutdown,
-    /// A write or sync failed; nothing was answered after it. Start the node again: it reads its
-    /// log back.
-    DiskFailed(String),
-    /// The node may not, or cannot, go on; what it acknowledged is on its disk.
-    Halted(String),
-}
 
 /// A running node, for whoever serves its clients. Clones are handles to the same node.
 #[derive(Clone, Debug)]
@@ -301,36 +280,4 @@ impl NodeHandle {
         let reason = ended.until(Option::is_some).await;
         reason.expect("it was waited for until there is one")
     }
-}
-
-/// Hands a request in, at once; what is given back waits for the answer.
-fn hand_in(
-    shards: &Shards,
-    door: ShardId,
-    request: Request,
-) -> impl Future<Output = Response> + use<> {
-    let (answer, answered) = oneshot::channel();
-    let handed = shards[usize::from(door.0)].try_send(Asked { request, answer });
-    async move {
-        match handed {
-            Ok(()) => answered.await.unwrap_or(Response::Unknown),
-            Err(mpsc::error::TrySendError::Full(_)) => {
-                Response::Refused(Refused::Overloaded("too many requests are waiting"))
-            }
-            Err(mpsc::error::TrySendError::Closed(_)) => Response::Refused(Refused::NotReady),
-        }
-    }
-}
-
-/// [`NodeHandle::describe`].
-pub(crate) async fn describe(shards: &Shards) -> Option<Vec<ShardStatus>> {
-    let mut all = Vec::with_capacity(shards.len());
-    for shard in 0..shards.len() as u16 {
-        let response = hand_in(shards, ShardId(shard), Request::Describe).await;
-        let Response::Described(status) = response else {
-            return None;
-        };
-        all.push(*status);
-    }
-    Some(all)
 }

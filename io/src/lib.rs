@@ -6,29 +6,32 @@
 //! [`Transport`](transport::Transport) and [`Trace`](trace::Trace), so that simulation runs the
 //! same loops.
 
-mod alarm;
 pub mod archive;
-mod bell;
+pub mod call;
 pub mod census;
 #[cfg(not(madsim))]
 pub mod cgroup;
 pub mod clock;
+#[cfg(not(no_compat))]
+mod compat;
 pub mod contacts;
 pub mod data_dir;
 mod discovery;
 mod driver;
 mod entry_pins;
 pub mod handle;
+mod join;
 mod load;
 pub mod membership;
 pub mod peer;
 pub mod raft;
 pub mod reclaim;
 pub mod seeds;
-mod signal;
 mod spawn;
 pub mod start;
 pub mod storage;
+mod sync;
+pub mod testing;
 pub mod trace;
 pub mod transport;
 mod writer;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use sprawl_core::cluster::gossip::Load;
-use sprawl_core::machine::Time;
+use sprawl_core::time::Time;
 
 /// How often it is read at most: what is read is the mean since the reading before.
 const READ_INTERVAL: Duration = Duration::from_secs(1);

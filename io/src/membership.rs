@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use sprawl_core::cluster::gossip::{GossipCounters, MemberEvent, Members};
-use sprawl_core::machine::WallTime;
+use sprawl_core::time::WallTime;
 
 /// How many events are remembered.
 pub const EVENTS_MAX: usize = 256;

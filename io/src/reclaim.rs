@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::handle::Ended;
-use crate::signal::{Follower, Signal};
+use crate::call::Ended;
 use crate::storage::{Reclaim, Storage};
+use crate::sync::watch::{Follower, Signal};
 
 /// How far it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

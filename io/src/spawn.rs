@@ -8,8 +8,8 @@
 
 use std::future::Future;
 
-use crate::handle::Ended;
-use crate::signal::Signal;
+use crate::call::Ended;
+use crate::sync::watch::Signal;
 
 /// How many threads block for one loop at most.
 #[cfg(not(madsim))]

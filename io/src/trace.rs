@@ -6,9 +6,10 @@ use std::sync::Arc;
 use sprawl_core::broker::Shard;
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::gossip::Gossip;
-use sprawl_core::cluster::raft::RaftEvent;
 use sprawl_core::ids::NodeId;
-use sprawl_core::machine::{Machine, Now};
+use sprawl_core::state_machine::Machine;
+use sprawl_core::testing::raft_model::RaftEvent;
+use sprawl_core::time::Now;
 
 /// Watches every step of a machine, before and after.
 pub trait Trace<M: Machine>: Send + Sync + 'static {

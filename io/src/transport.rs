@@ -2,8 +2,8 @@
 //!
 //! In a node the shards are neighbours in one process: a channel carries each message as it is.
 
+use sprawl_core::broker::event::Message;
 use sprawl_core::ids::ShardId;
-use sprawl_core::machine::Message;
 use tokio::sync::mpsc;
 
 /// Carries messages between shards, in order per pair, each at most once.

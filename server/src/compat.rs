@@ -1,12 +1,18 @@
-//! Re-exports that keep released paths resolving after an item has moved.
+//! Aliases that keep the public paths of release 0.1.0 working.
+//!
+//! The modules here mirror the old tree and hold only the names that have moved or changed. The
+//! workspace itself must not use them: `make lint` compiles it once with `--cfg no_compat`.
 
-/// Items that were released under `api`, which re-exports this module.
-pub(crate) mod moved_from_api {
-    pub use crate::service::fetch::{MESSAGES_MAX, WAIT_MAX};
-    pub use crate::service::node::SHARDS_WAIT_MAX;
+#![allow(missing_docs, reason = "each alias is documented at its current path")]
+
+pub(crate) mod api {
+    pub use crate::service::{MESSAGES_MAX, SHARDS_WAIT_MAX, WAIT_MAX};
 }
 
-/// Items that were released under `serve`, which re-exports this module.
-pub(crate) mod moved_from_serve {
-    pub use crate::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits, Settings};
+pub mod quiet {
+    pub use crate::net::lazy_flush::Quiet;
+}
+
+pub(crate) mod serve {
+    pub use crate::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
 }

@@ -5,29 +5,25 @@
 //! the host exist in the real world only.
 
 pub mod api;
+#[cfg(not(no_compat))]
 mod compat;
 #[cfg(not(madsim))]
-mod compress;
-#[cfg(not(madsim))]
 pub mod config;
-mod connection;
 pub mod duration;
 pub mod host;
 pub mod message;
+pub mod net;
 pub mod origins;
-#[cfg(not(madsim))]
-mod preface;
 pub mod problem;
-pub mod quiet;
 pub mod serve;
-mod service;
+pub mod service;
 pub mod settings;
 pub mod size;
-mod stall;
-#[cfg(not(madsim))]
-mod streams;
 pub mod text;
-mod traffic;
+
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use compat::*;
 
 /// The version of this build, as `--version`, `/health` and the metrics show it.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sprawl_core::broker::delivery::{ClientToken, Delivered, TokenScope};
-use sprawl_core::broker::replica::{BadEntry, Body, Record};
+use sprawl_core::broker::log::{BadEntry, Body, Record};
+use sprawl_core::broker::request::{ClientToken, Delivered, TokenScope};
 use sprawl_core::ids::{MessageId, Priority, TopicName};
 use utoipa::ToSchema;
 
@@ -233,9 +233,9 @@ impl<'de> Visitor<'de> for InOrder {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::replica::{Draft, Envelope, Header, Timing};
+    use sprawl_core::broker::log::{Draft, Envelope, Header, Timing};
     use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
-    use sprawl_core::machine::WallTime;
+    use sprawl_core::time::WallTime;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use axum::http::header::{
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
-use sprawl_core::machine::Refused;
+use sprawl_core::error::Refused;
 use sprawl_io::archive::Unread;
 use utoipa::ToSchema;
 
@@ -295,8 +295,8 @@ impl IntoResponse for Problem {
 
 #[cfg(test)]
 mod tests {
+    use sprawl_core::error::Unreadable;
     use sprawl_core::ids::{EntryIndex, PartitionId};
-    use sprawl_core::machine::Unreadable;
 
     use super::*;
 

@@ -11,11 +11,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, ApiState};
-pub use crate::compat::moved_from_serve::*;
-use crate::connection::{Terms, converse};
+use crate::api;
+use crate::api::ApiState;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::serve::*;
+use crate::net::connection::{Terms, converse};
 use crate::origins::AllowedOrigins;
 use crate::service::Service;
+pub use crate::settings::Settings;
 
 /// How many connections the port for health has at once.
 const PROBES_MAX: usize = 64;

@@ -1,10 +1,10 @@
 //! What the clients did and saw: the only ground for judging the messages.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use sprawl_core::ids::Offset;
 
-use crate::invariants::Buried;
 use crate::plan::{Filter, Keeping};
 
 /// What clients count beside what they store and see: a set of seeds that holds none of one kind
@@ -308,5 +308,57 @@ impl History {
     pub(crate) fn start_of(&self, topic: u32) -> Offset {
         let of = self.removals.iter().filter(|removal| removal.topic == topic);
         of.map(|removal| removal.start).max().unwrap_or_default()
+    }
+}
+
+/// A dead letter as it was read back.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DeadLetter {
+    /// Where it stands among the dead letters of its topic.
+    pub(crate) place: u64,
+    /// Where it comes from.
+    pub(crate) topic: u32,
+    pub(crate) offset: u64,
+    pub(crate) id: String,
+    pub(crate) subscription: String,
+    pub(crate) payload: Vec<u8>,
+}
+
+/// The dead letters of all topics.
+#[derive(Debug, Default)]
+pub(crate) struct Buried {
+    /// Where each stands, by subscription, topic and id.
+    letters: BTreeMap<(String, u32, String), u64>,
+    /// Topics whose dead letters a fault destroyed.
+    damaged: BTreeSet<u32>,
+}
+
+impl Buried {
+    /// Notes a dead letter; says where else it stands, if it does.
+    pub(crate) fn note(&mut self, letter: DeadLetter) -> Option<u64> {
+        let DeadLetter { place, topic, id, subscription, .. } = letter;
+        let before = self.letters.insert((subscription, topic, id), place);
+        before.filter(|before| *before != place)
+    }
+
+    /// Something of a topic's dead letters is destroyed: nobody knows what stood there.
+    pub(crate) fn damage(&mut self, topic: u32) {
+        self.damaged.insert(topic);
+    }
+
+    /// Whether a subscription's message stands there, or may have.
+    pub(crate) fn has(&self, subscription: &str, topic: u32, id: &str) -> bool {
+        let place = (subscription.to_owned(), topic, id.to_owned());
+        self.damaged.contains(&topic) || self.letters.contains_key(&place)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.letters.len()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of(subscription: &str, topic: u32, id: &str) -> Self {
+        let place = (subscription.to_owned(), topic, id.to_owned());
+        Self { letters: BTreeMap::from([(place, 0)]), ..Self::default() }
     }
 }

@@ -5,49 +5,33 @@
 //! and the disk have seen is held against the invariants.
 
 #[cfg(madsim)]
-mod breed;
-#[cfg(madsim)]
-mod bucket;
-#[cfg(madsim)]
-mod case;
-#[cfg(madsim)]
-mod chronicle;
-#[cfg(madsim)]
 mod cli;
 #[cfg(madsim)]
 mod client;
 #[cfg(madsim)]
-mod clock;
-#[cfg(madsim)]
-mod cluster;
-#[cfg(madsim)]
-mod condition;
-#[cfg(madsim)]
 mod coverage;
 #[cfg(madsim)]
-mod disk;
+mod env;
 #[cfg(madsim)]
-mod gossip;
+mod event_log;
+#[cfg(madsim)]
+mod explain;
 #[cfg(madsim)]
 mod history;
 #[cfg(madsim)]
 mod invariants;
 #[cfg(madsim)]
-mod net;
-#[cfg(madsim)]
 mod plan;
 #[cfg(madsim)]
-mod shrink;
+mod search;
 #[cfg(madsim)]
-mod story;
+mod time;
 #[cfg(madsim)]
 mod trace;
 #[cfg(madsim)]
 mod until;
 #[cfg(madsim)]
-mod world;
-#[cfg(all(madsim, zoo))]
-mod zoo;
+mod worlds;
 
 /// A run is millions of small things that are made and dropped: with the system's allocator it
 /// takes a third longer.

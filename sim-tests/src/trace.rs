@@ -7,22 +7,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sprawl_core::broker::Shard;
-use sprawl_core::broker::replica::{Draft, Submission};
+use sprawl_core::broker::event::{ShardEffect, ShardInput};
+use sprawl_core::broker::log::{Draft, Submission};
+use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::Control;
-use sprawl_core::cluster::gossip::Gossip;
+use sprawl_core::cluster::event::{ControlEffect, ControlInput};
+use sprawl_core::cluster::gossip::{Gossip, GossipEffect, GossipInput};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{RequestId, ShardId, TopicName};
-use sprawl_core::machine::{
-    ControlEffect, ControlInput, GossipEffect, GossipInput, Now, Request, Response, ShardEffect,
-    ShardInput,
-};
+use sprawl_core::time::Now;
 use sprawl_io::trace::{Trace, TraceRaft, Witness};
 
-use crate::chronicle::{Chronicle, elapsed};
 use crate::coverage::{Coverage, Phase, Reached};
+use crate::event_log::{Chronicle, Log, Ticks};
+use crate::explain;
+use crate::explain::{Kind, Lane, Story};
 use crate::invariants::{BoundsHold, CommitNeverRegresses, Findings, PullsUnderWay};
-use crate::story::{self, Kind, Lane, Story};
-use crate::world::Watch;
+use crate::time::elapsed;
+use crate::until::Until;
 
 /// The only node.
 const NODE: Lane = Lane::Machine(0);
@@ -185,7 +187,7 @@ impl Trace<Shard> for SimTrace {
         if let Some(phase) = Phase::of_input(input) {
             watched.coverage.passes(phase, elapsed());
         }
-        story::shard_takes(&watched.story, NODE, input);
+        explain::shard_takes(&watched.story, NODE, input);
         if watched.chronicle.is_full() {
             watched.chronicle.print(&format!("shard {}", shard.id().0), &format!("<- {input:?}"));
         }
@@ -199,7 +201,7 @@ impl Trace<Shard> for SimTrace {
         for effect in effects {
             Phase::of_effect(effect, view, |phase| coverage.passes(phase, elapsed()));
         }
-        story::shard_does(&watched.story, NODE, effects);
+        explain::shard_does(&watched.story, NODE, effects);
         let Watched { commits, findings, .. } = &mut *watched;
         shard.touched().for_each(|one| commits.stepped(one.id(), one.commit(), findings));
         watched.findings.stepped(shard);
@@ -245,5 +247,31 @@ impl Trace<Control> for SimTrace {
             }
         }
         BoundsHold::stepped(control, &watched.findings);
+    }
+}
+
+/// How a run is watched.
+#[derive(Clone, Debug)]
+pub(crate) struct Watch {
+    pub(crate) log: Log,
+    /// Who is told what happens.
+    pub(crate) story: Story,
+    /// Where the chain hash after each event is noted.
+    pub(crate) ticks: Option<Ticks>,
+    /// Change one payload byte on purpose.
+    pub(crate) tamper: bool,
+    pub(crate) until: Until,
+}
+
+impl Watch {
+    /// Nobody looks at what happens, only at what came of it.
+    pub(crate) fn none() -> Self {
+        Self {
+            log: Log::None,
+            story: Story::default(),
+            ticks: None,
+            tamper: false,
+            until: Until::default(),
+        }
     }
 }

@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::chronicle::elapsed;
 use crate::invariants::Findings;
+use crate::time::elapsed;
 
 /// When a run is broken off; by default never.
 #[derive(Clone, Copy, Debug, Default)]

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use sprawl_core::broker::replica::{HEADER_BYTES, Recovery};
-use sprawl_core::ids::PartitionId;
+     use sprawl_core::broker::log::{HEADER_BYTES, Recovery};
+          use sprawl_core::ids::PartitionId;
 
 /// The partition that everything claims to be of.
 const PARTITION: PartitionId = PartitionId(7);

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use sprawl_server::{VERSION, duration, origins, size, text};
-use tempfile::TempDir;
+     use sprawl_server::{VERSION, duration, origins, size, text};
+                    use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]
 #[expect(dead_code, unreachable_pub, reason = "only reading is fuzzed")]

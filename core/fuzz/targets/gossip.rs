@@ -6,13 +6,12 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use sprawl_core::cluster::Gossip;
-use sprawl_core::cluster::gossip::{
-    DATAGRAM_BYTES_MAX, Description, GOSSIP_VERSION, GossipSeed, Thresholds, read_contacts,
-};
-use sprawl_core::ids::{Boot, DiskId, ExchangeId, RequestId};
-use sprawl_core::machine::{GossipEffect, GossipInput, Machine, Now, Time};
-use sprawl_core::wire::FORMAT;
+     use sprawl_core::cluster::Gossip;
+     use sprawl_core::cluster::gossip::{DATAGRAM_BYTES_MAX, Description, GOSSIP_VERSION, GossipEffect, GossipInput, GossipSeed, Thresholds, read_contacts};
+                                      use sprawl_core::ids::{Boot, DiskId, ExchangeId, RequestId};
+                      use sprawl_core::state_machine::Machine;
+     use sprawl_core::time::{Now, Time};
+          use sprawl_core::wire::FORMAT;
 
 fn machine() -> Gossip {
     let address = SocketAddr::from(([127, 0, 0, 1], 7_946));

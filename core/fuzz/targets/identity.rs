@@ -7,8 +7,8 @@ use std::sync::Mutex;
 
 use futures_util::FutureExt as _;
 use libfuzzer_sys::fuzz_target;
-use sprawl_io::data_dir::{Identity, IdentityError, Name, enter};
-use sprawl_io::storage::Files;
+     use sprawl_io::data_dir::{Identity, IdentityError, Name, enter};
+                    use sprawl_io::storage::Files;
 
 /// One file in memory.
 struct OneFile(Mutex<Vec<u8>>);

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use sprawl_core::broker::replica::{HEADER_BYTES, Record, peek_offset};
-use sprawl_core::ids::PartitionId;
+     use sprawl_core::broker::log::{HEADER_BYTES, Record, peek_offset};
+               use sprawl_core::ids::PartitionId;
 
 /// The partition that the entries claim to be of.
 const PARTITION: PartitionId = PartitionId(7);

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use libfuzzer_sys::fuzz_target;
 use tempfile::TempDir;
 
-use self::note::Note;
+ use note::Note;
 
 /// What the room expects of its house, which is not there without a database.
 mod storage {

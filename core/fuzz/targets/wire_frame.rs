@@ -3,9 +3,9 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use sprawl_core::broker::replica::{Envelope, Note};
-use sprawl_core::cluster::metadata::Change;
-use sprawl_core::wire;
+     use sprawl_core::broker::log::{Envelope, Note};
+          use sprawl_core::cluster::metadata::Change;
+     use sprawl_core::wire;
 
 /// Decodes bytes as one kind of value.
 macro_rules! same_again {

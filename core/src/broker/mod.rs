@@ -1,15 +1,23 @@
 //! The life of a message: the data plane.
 
 pub mod admission;
+mod context;
 pub mod delivery;
-mod desk;
+pub mod event;
+pub mod log;
+pub mod options;
 mod partition;
-pub mod replica;
+pub mod replication;
+pub mod request;
 pub mod routing;
+pub mod rpc;
 pub mod shard;
+pub mod status;
 
-pub use desk::ShardOptions;
-pub use partition::ArchiveOptions;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::broker::*;
+pub use options::{ArchiveOptions, ShardOptions};
 pub use shard::{Shard, ShardSeed};
 
 /// How long the data plane takes to answer a publish at most: it waits for its topic, for the node

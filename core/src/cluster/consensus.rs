@@ -4,7 +4,7 @@ use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{ChangeIndex, DiskId, NodeId};
-use crate::machine::Time;
+use crate::time::Time;
 
 /// How the metadata's Raft group stands, as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -4,8 +4,8 @@
 //! change never consults a policy, so nodes with different options still hold the same metadata.
 
 use super::topic::DEAD_LETTERS;
+use crate::error::Refused;
 use crate::ids::TopicName;
-use crate::machine::Refused;
 
 /// The default limit of topics, and of subscriptions.
 const COUNT_DEFAULT: usize = 1_000_000;

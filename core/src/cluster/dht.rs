@@ -5,57 +5,20 @@
 //! one costs one redirect, never a wrong answer.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::metadata::{Partition, View};
+pub use super::topic::Key;
 use super::topic::Topic;
+pub use super::topic::topic_key;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::dht::*;
 use crate::ids::{DiskId, Epoch, PartitionId, TopicName};
 
 /// How many routes the cache holds at most.
 pub const ROUTES_MAX: usize = 16_384;
-
-/// A key of the table: a SHA-256.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key([u8; 32]);
-
-impl Key {
-    /// Its first 64 bits, by which nodes are ranked for it.
-    #[must_use]
-    pub fn slot(self) -> u64 {
-        let (first, _) = self.0.split_first_chunk::<8>().expect("a SHA-256 has 32 bytes");
-        u64::from_be_bytes(*first)
-    }
-}
-
-/// In 64 hexadecimal digits.
-impl fmt::Display for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-/// The key of a topic: the SHA-256 of its name.
-#[must_use]
-pub fn topic_key(topic: &TopicName) -> Key {
-    Key(Sha256::digest(topic.as_str().as_bytes()).into())
-}
-
-/// The key of a partition: the SHA-256 of its topic's name, a zero byte, which no name has, and
-/// its number in four bytes, big-endian.
-#[must_use]
-pub fn key(topic: &TopicName, number: u32) -> Key {
-    let hash = Sha256::new().chain_update(topic.as_str().as_bytes()).chain_update([0]);
-    Key(hash.chain_update(number.to_be_bytes()).finalize().into())
-}
 
 /// Who owns a partition, as of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -203,6 +166,7 @@ mod tests {
     use super::*;
     use crate::cluster::metadata::Change;
     use crate::cluster::topic::TopicConfig;
+    use crate::cluster::topic::key;
     use crate::ids::ChangeIndex;
 
     fn name(text: &str) -> TopicName {

@@ -9,7 +9,7 @@ use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, PartitionId, SubscriptionId,
 };
 use crate::level::{BASE_LEVEL, Versioned};
-use crate::machine::WallTime;
+use crate::time::WallTime;
 
 /// A message between control machines. Any of them may be lost, doubled, or come late: whoever
 /// waits for an answer asks again.

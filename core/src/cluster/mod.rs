@@ -5,6 +5,7 @@ pub mod control;
 pub mod controller;
 pub mod creation;
 pub mod dht;
+pub mod event;
 pub mod founding;
 pub mod gossip;
 pub mod message;
@@ -12,12 +13,14 @@ pub mod metadata;
 pub mod origin;
 pub mod pattern;
 pub mod placement;
-pub mod raft;
 pub mod subscription;
 pub mod time;
 pub mod topic;
 pub mod verdicts;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::*;
 pub use control::Control;
 pub use gossip::Gossip;
 pub use time::ClusterClock;

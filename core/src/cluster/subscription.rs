@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::pattern::TopicPattern;
 use crate::ids::{ChangeIndex, Offset, SubscriptionId, TopicName};
-use crate::machine::WallTime;
+use crate::time::WallTime;
 
 /// The most topics and patterns that one subscription names.
 pub const SUBSCRIPTION_TOPICS_MAX: usize = 1_000;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::ids::DiskId;
-use crate::machine::{Now, Time, WallTime};
+use crate::time::{Now, Time, WallTime};
 
 /// How fast a difference is worked off: one part in so many of the time that passes, 500 in a
 /// million.

@@ -1,8 +1,11 @@
 //! A topic: how it is kept, and into what it is divided.
 
+use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sha2::Digest as _;
+use sha2::Sha256;
 
 use crate::ids::{NAME_BYTES_MAX, PartitionId, TopicName};
 
@@ -193,4 +196,44 @@ pub fn dead_letters(topic: &TopicName) -> Option<TopicName> {
     let name = format!("{DEAD_LETTERS}.{topic}");
     let short = name.get(..NAME_BYTES_MAX).unwrap_or(&name).trim_end_matches('.');
     Some(short.parse().expect("a name with a level before it is a name"))
+}
+
+/// A key of the table: a SHA-256.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Key([u8; 32]);
+
+impl Key {
+    /// Its first 64 bits, by which nodes are ranked for it.
+    #[must_use]
+    pub fn slot(self) -> u64 {
+        let (first, _) = self.0.split_first_chunk::<8>().expect("a SHA-256 has 32 bytes");
+        u64::from_be_bytes(*first)
+    }
+}
+
+/// In 64 hexadecimal digits.
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// The key of a topic: the SHA-256 of its name.
+#[must_use]
+pub fn topic_key(topic: &TopicName) -> Key {
+    Key(Sha256::digest(topic.as_str().as_bytes()).into())
+}
+
+/// The key of a partition: the SHA-256 of its topic's name, a zero byte, which no name has, and
+/// its number in four bytes, big-endian.
+#[must_use]
+pub fn key(topic: &TopicName, number: u32) -> Key {
+    let hash = Sha256::new().chain_update(topic.as_str().as_bytes()).chain_update([0]);
+    Key(hash.chain_update(number.to_be_bytes()).finalize().into())
 }

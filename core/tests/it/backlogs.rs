@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::delivery::{AckToken, READY_MAX, WINDOW_MESSAGES_MAX};
-use sprawl_core::broker::replica::{Submission, Terms};
-use sprawl_core::broker::routing::Routed;
+use sprawl_core::broker::delivery::{READY_MAX, WINDOW_MESSAGES_MAX};
+use sprawl_core::broker::event::ShardEffect;
+use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::request::{AckToken, Request, Response, Routed, Verdict};
+use sprawl_core::broker::status::Counters;
 use sprawl_core::cluster::subscription::{DeliveryAsked, Filter, StartFrom, Test};
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
 
 use crate::delivery::{offsets, settle, subscribed};
 use crate::world::{Disk, Node, draft, subscription, topic};

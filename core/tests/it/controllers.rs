@@ -12,14 +12,16 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::control::ControlSeed;
+use sprawl_core::cluster::event::{ControlInput, ControlRequest, ControlResponse, Halt, Report};
 use sprawl_core::cluster::message::JoinRefused;
 use sprawl_core::cluster::metadata::{
     Adjustment, Change, FEATURE_LEVEL, Leaving, Registration, View,
 };
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::cluster::verdicts::{Verdict, Verdicts};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::time::WallTime;
 
 use self::cluster::World;
 use crate::world::registration;

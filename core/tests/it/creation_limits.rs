@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::replica::{Submission, Terms};
-use sprawl_core::broker::routing::Routed;
+use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::request::{Request, Response, Routed, Verdict};
 use sprawl_core::cluster::creation::CreationPolicy;
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{RestoredTopic, Subscriber};
 use sprawl_core::cluster::subscription::{Delivery, DeliveryAsked, StartFrom};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
 
 use crate::delivery::{settle, tokens};
 use crate::world::{Disk, Node, draft, published, topic};

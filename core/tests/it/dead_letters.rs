@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::replica::{Body, Submission, Terms};
-use sprawl_core::broker::routing::Routed;
+use sprawl_core::broker::log::{Body, Submission, Terms};
+use sprawl_core::broker::request::{FetchFrom, Request, Response, Routed, Verdict};
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
 use sprawl_core::cluster::topic::ConfigPatch;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
 
 use crate::delivery::{NACK, offsets, settle, subscribed, tokens};
 use crate::world::{Disk, Node, draft, subscription, topic};
@@ -22,7 +23,7 @@ fn standing(node: &mut Node, topic: &str) -> Vec<(String, Vec<(String, String)>)
     let Some(Response::Fetched { records, .. }) = node.answers.remove(&id) else {
         return Vec::new();
     };
-    let read = |record: &sprawl_core::broker::replica::Record| match record.body() {
+    let read = |record: &sprawl_core::broker::log::Record| match record.body() {
         Ok(Body::Message(draft)) => (draft.envelope.id.to_string(), draft.envelope.headers),
         other => panic!("a fetch gives messages: {other:?}"),
     };

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::delivery::AckToken;
-use sprawl_core::broker::replica::{Submission, Terms};
-use sprawl_core::broker::routing::Routed;
+use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::request::{AckToken, FetchFrom, Request, Response, Routed, Verdict};
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{DeliveryAsked, Filter, StartFrom, Test};
 use sprawl_core::cluster::topic::ConfigPatch;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::time::WallTime;
 
 use crate::world::{Disk, Node, published, subscription, topic};
 

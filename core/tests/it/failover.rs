@@ -14,7 +14,7 @@ use sprawl_core::cluster::message::{AskLogEnds, LogEnd, LogEnds};
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::{ConfigPatch, Durability, TopicConfig};
 use sprawl_core::ids::*;
-use sprawl_core::machine::{Time, WallTime};
+use sprawl_core::time::{Time, WallTime};
 
 use crate::world::registration;
 

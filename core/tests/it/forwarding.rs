@@ -8,13 +8,18 @@ mod ordering;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use sprawl_core::broker::delivery::{AckToken, Delivered};
-use sprawl_core::broker::routing::{HOPS_MAX, Routed, wire};
+use sprawl_core::broker::request::{
+    AckToken, Delivered, FetchFrom, Request, Response, Routed, Verdict,
+};
+use sprawl_core::broker::routing::wire;
+use sprawl_core::broker::rpc::HOPS_MAX;
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::subscription::{Delivery, StartFrom};
 use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::state_machine::DiskSpace;
+use sprawl_core::time::WallTime;
 
 use self::nodes::{Link, Nodes, disks, id_of, message, name};
 use crate::world::{published, subscription};

@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
-use sprawl_core::broker::replica::message::{Image, Matched, Place, ReplicaMessage};
-use sprawl_core::broker::replica::{
+use sprawl_core::broker::log::{
     Attempt, BadEntry, Body, CarriedMessage, Draft, Envelope, Header, LeaseChange, LeaseState,
     Note, Record, Segment, Timing,
 };
+use sprawl_core::broker::replication::message::{Image, Matched, Place, ReplicaMessage};
 use sprawl_core::cluster::metadata::{
     Addition, Adjustment, Change, Leaving, Registration, RestoredTopic, Ruling, SettingKey,
     SettingScope, SettingValue, Standing, Subscriber, View,
@@ -23,8 +23,9 @@ use sprawl_core::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId,
     Priority, RequestId,
 };
-use sprawl_core::machine::WallTime;
-use sprawl_core::wire::{self, BadFrame};
+use sprawl_core::time::WallTime;
+use sprawl_core::wire;
+use sprawl_core::wire::BadFrame;
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/stored_forms.txt");

@@ -10,11 +10,12 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::cluster::Gossip;
 use sprawl_core::cluster::gossip::{
-    Description, Drop, GossipSeed, Load, MEMBERS_MAX, MemberEventKind, MemberState, Thresholds,
-    read_contacts,
+    Description, Drop, GossipEffect, GossipInput, GossipSeed, Load, MEMBERS_MAX, MemberEventKind,
+    MemberState, Thresholds, read_contacts,
 };
 use sprawl_core::ids::{Boot, ClusterId, DiskId, RequestId};
-use sprawl_core::machine::{GossipEffect, GossipInput, Machine, Now, Time, WallTime};
+use sprawl_core::state_machine::Machine;
+use sprawl_core::time::{Now, Time, WallTime};
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/gossip.txt");

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::delivery::AckToken;
+use sprawl_core::broker::request::{AckToken, Request, Verdict};
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::DeliveryAsked;
 use sprawl_core::ids::Offset;
 use sprawl_core::level::SETTINGS_LEVEL;
-use sprawl_core::machine::*;
 
 use crate::delivery::{NACK, offsets, settle, subscribed, tokens};
 use crate::world::{Node, subscription};

@@ -7,11 +7,15 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::broker::ShardOptions;
+use sprawl_core::broker::event::ShardInput;
+use sprawl_core::broker::request::{Request, Response, Verdict};
 use sprawl_core::cluster::control::CHANGE_WAIT;
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::state_machine::DiskSpace;
 
 use crate::world::{Disk, Node, SHARDS, published, subscription, topic};
 

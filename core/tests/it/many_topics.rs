@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::delivery::{DELIVERY_BYTES_MAX, Delivered};
-use sprawl_core::broker::replica::{Submission, Terms};
-use sprawl_core::broker::routing::Routed;
+use sprawl_core::broker::delivery::DELIVERY_BYTES_MAX;
+use sprawl_core::broker::event::{Message, ShardEffect};
+use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::request::{Delivered, Request, Response, Routed};
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
 
 use crate::world::{Disk, Node, draft, subscription};
 

@@ -9,11 +9,11 @@ use sprawl_core::cluster::metadata::{
 };
 use sprawl_core::cluster::origin::{Home, Origin};
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::cluster::placement::PlacementWatch;
 use sprawl_core::cluster::subscription::{Delivery, StartFrom};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
-use sprawl_core::machine::WallTime;
+use sprawl_core::testing::placement_checker::PlacementWatch;
+use sprawl_core::time::WallTime;
 
 use crate::world::{giving_up, registration};
 

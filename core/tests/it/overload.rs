@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::replica::{Submission, Terms};
+use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::time::Time;
 
 use crate::world::{Disk, Node, Unsynced, draft, topic};
 

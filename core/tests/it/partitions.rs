@@ -5,7 +5,7 @@ use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::{ConfigPatch, Durability, TopicConfig};
 use sprawl_core::ids::*;
-use sprawl_core::machine::WallTime;
+use sprawl_core::time::WallTime;
 
 use crate::world::{giving_up, registration};
 

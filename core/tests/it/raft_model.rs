@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use sprawl_core::cluster::raft::{Entry, LogId, RaftCounts, RaftEvent, RaftModel, Voters};
 use sprawl_core::ids::NodeId;
+use sprawl_core::testing::raft_model::{Entry, LogId, RaftCounts, RaftEvent, RaftModel, Voters};
 
 const THREE: [u64; 3] = [1, 2, 3];
 

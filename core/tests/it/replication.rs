@@ -12,11 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
-use sprawl_core::broker::replica::message::ReplicaMessage;
+use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::Durability;
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::*;
-use sprawl_core::machine::{Unreadable, WallTime};
+use sprawl_core::time::WallTime;
 
 use self::cluster::{Cluster, Disk, PARTITION};
 use crate::world::giving_up;

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::replica::{CARRIED_BYTES_MAX, DUE_KEPT, Draft, Submission, Terms};
+use sprawl_core::broker::event::ShardEffect;
+use sprawl_core::broker::log::{CARRIED_BYTES_MAX, DUE_KEPT, Draft, Submission, Terms};
+use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::broker::status::PartitionStatus;
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::{Offset, Source};
 use sprawl_core::level::SETTINGS_LEVEL;
-use sprawl_core::machine::{ControlRequest, PartitionStatus, Request, Response, ShardEffect};
 
 use crate::world::{Disk, Node, draft, subscription, topic};
 
@@ -61,7 +64,7 @@ fn status(node: &Node) -> PartitionStatus {
 /// Pulls and acknowledges; returns the offsets.
 fn consume(node: &mut Node) -> Vec<u64> {
     let (offsets, tokens) = node.pull().into_iter().map(|(at, _, token)| (at, token)).unzip();
-    let verdict = sprawl_core::machine::Verdict::Ack;
+    let verdict = sprawl_core::broker::request::Verdict::Ack;
     node.request(Request::Settle { subscription: subscription(), tokens, verdict });
     pass(node, SECOND);
     offsets

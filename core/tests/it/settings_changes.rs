@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{DeliveryAsked, EXPIRES_NEVER, Filter, StartFrom, Test};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::level::SETTINGS_LEVEL;
-use sprawl_core::machine::*;
+use sprawl_core::time::WallTime;
 
 use crate::creation_limits::errors;
-use crate::delivery::{self, offsets};
+use crate::delivery;
+use crate::delivery::offsets;
 use crate::world::{Disk, Node, Unsynced, registration, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);

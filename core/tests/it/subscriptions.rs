@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use sprawl_core::broker::request::{Request, Response, Verdict};
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
-use sprawl_core::machine::*;
+use sprawl_core::error::Refused;
 
 use crate::delivery::{offsets, settle, subscribed, tokens};
 use crate::world::{Disk, Node, subscription, topic};

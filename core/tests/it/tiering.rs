@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::replica::{Inheritance, Submission, Terms};
+use sprawl_core::broker::event::{ArchiveWork, ShardEffect, ShardInput};
+use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::replication::Inheritance;
+use sprawl_core::broker::request::{FetchFrom, Request, Response, Verdict};
+use sprawl_core::broker::status::PartitionStatus;
 use sprawl_core::broker::{ArchiveOptions, ShardOptions};
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{RestoredTopic, Subscriber};
 use sprawl_core::cluster::origin::{Home, Origin};
 use sprawl_core::cluster::subscription::{Delivery, DeliveryAsked, StartFrom};
 use sprawl_core::cluster::topic::{ConfigPatch, Tier, TopicConfig};
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::time::WallTime;
 
 use crate::world::{Disk, Node, draft, published, subscription, topic};
 

@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::replica::{Submission, Terms};
-use sprawl_core::broker::routing::Routed;
+use sprawl_core::broker::event::ShardInput;
+use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::request::{Request, Response, Routed};
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::state_machine::DiskSpace;
 
 use crate::world::{Disk, Node, draft, published, topic};
 

@@ -8,19 +8,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::replica::{Body, Draft, Envelope, Record, Recovery, Submission, Terms};
+use sprawl_core::broker::event::{Recalled, ShardEffect, ShardInput};
+use sprawl_core::broker::log::{Body, Draft, Envelope, Record, Recovery, Store, Submission, Terms};
+use sprawl_core::broker::request::{FetchFrom, Request, Response, entry_shard};
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::control::ControlSeed;
+use sprawl_core::cluster::event::{ControlEffect, ControlInput, ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{
     CAPACITY_NORMAL, Change, FEATURE_LEVEL, Leaving, Registration, View,
 };
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::shard_of;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
-use sprawl_core::node::{entry_shard, shard_of};
+use sprawl_core::state_machine::Machine;
+use sprawl_core::time::{Now, Time, WallTime};
 
 pub(crate) const SHARDS: u16 = 2;
 
@@ -420,7 +425,7 @@ impl Node {
         self.next
     }
 
-    pub(crate) fn pull(&mut self) -> Vec<(u64, u32, sprawl_core::broker::delivery::AckToken)> {
+    pub(crate) fn pull(&mut self) -> Vec<(u64, u32, sprawl_core::broker::request::AckToken)> {
         let (subscription, wait) = (subscription(), Duration::ZERO);
         let id = self.request(Request::Pull { subscription, count_max: 10, wait });
         match self.answers.remove(&id) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::replica::Terms;
+use sprawl_core::broker::log::Terms;
 
 use crate::world::{Disk, Node};
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lru::LruCache;
-use sprawl_core::broker::replica::Record;
+use sprawl_core::broker::log::Record;
 
 use super::segment::Index;
 

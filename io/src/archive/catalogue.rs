@@ -5,15 +5,15 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use sprawl_core::cluster::consensus::RaftStatus;
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
-use sprawl_core::machine::{ControlRequest, ControlResponse};
 use tokio::sync::{mpsc, oneshot};
 
 use super::leftovers::Cleaner;
 use super::{Archivist, Older};
-use crate::handle::{Asked, Ended};
-use crate::signal::Follower;
+use crate::call::{Asked, Ended};
+use crate::sync::watch::Follower;
 
 /// How often it is looked whether the object store has them as they are, and how often until the
 /// nodes have agreed that it is theirs.

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use sprawl_core::broker::replica::{Compaction, CompactionTerms, Record, Segment};
+use sprawl_core::broker::log::{Compaction, CompactionTerms, Record, Segment};
 use sprawl_core::cluster::origin::Home;
 use sprawl_core::ids::Epoch;
 

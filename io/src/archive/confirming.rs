@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use futures_util::{StreamExt as _, stream};
-use sprawl_core::broker::replica::Segment;
+use sprawl_core::broker::event::ArchiveDone;
+use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::origin::Home;
 use sprawl_core::ids::{Boot, ClusterId, DiskId, EntryIndex, Epoch};
-use sprawl_core::machine::ArchiveDone;
 use sprawl_core::zoo::{Bug, planted};
 
 use super::looks::Look;

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Archivist;
 use super::objects::ObjectError;
-use crate::signal::Signal;
+use crate::sync::watch::Signal;
 
 /// The time for which a probe's result is reused. It limits the requests that monitors cause.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use sprawl_core::broker::replica::Segment;
+use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::origin::{Home, Origin};
 use sprawl_core::ids::{ClusterId, PartitionId};

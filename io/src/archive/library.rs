@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use sprawl_core::broker::replica::{Inheritance, Segment};
+use sprawl_core::broker::log::Segment;
+use sprawl_core::broker::replication::Inheritance;
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{RestoredTopic, Subscriber, View};
 use sprawl_core::cluster::origin::{Home, Origin};
 use sprawl_core::cluster::topic::{Topic, TopicConfig};
 use sprawl_core::ids::{ClusterId, PartitionId, TopicName};
-use sprawl_core::machine::ControlRequest;
 use sprawl_core::zoo::{Bug, planted};
 
 use super::{AT_ONCE, Archivist, Place, STATE_BYTES_MAX, Unread, catalogue};

@@ -5,9 +5,9 @@
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::origin::StoreMark;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
-use sprawl_core::machine::ControlRequest;
 use sprawl_core::zoo::{Bug, planted};
 
 use super::Archivist;

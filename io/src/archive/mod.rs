@@ -4,7 +4,6 @@ mod cache;
 mod catalogue;
 mod compacting;
 mod confirming;
-pub mod contract;
 #[cfg(not(madsim))]
 pub mod folder;
 mod health;
@@ -27,11 +26,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::ArchiveOptions;
-use sprawl_core::broker::replica::{Record, Segment};
+use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
+use sprawl_core::broker::log::{Record, Segment};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::origin::{Home, Origin};
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::{ClusterId, EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::machine::{ArchiveDone, ArchiveWork, Unreadable, WallTime};
+use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{Mutex, Semaphore};
@@ -48,6 +49,9 @@ pub use self::metered::Requests;
 use self::misses::Misses;
 use self::objects::{Awaited, LISTED_MAX, ObjectError, Objects};
 use self::segment::{FOOTER_BYTES, Index, Packed, Packer, unpack};
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::archive::*;
 use crate::storage::{ReadError, Storage};
 
 /// How many partitions work in the object store at a time.

@@ -4,9 +4,9 @@
 //! docs/protocol.md, "Segments", has the layout.
 
 use bytes::Bytes;
-use sprawl_core::broker::replica::{Record, Segment};
+use sprawl_core::broker::log::{Record, Segment};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::machine::WallTime;
+use sprawl_core::time::WallTime;
 
 /// How a segment begins and ends; its last letter is the version of the form.
 const MAGIC: [u8; 8] = *b"sprawls1";
@@ -273,7 +273,7 @@ fn half(bytes: &[u8], at: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::replica::{Body, Draft, Envelope, Header, Timing};
+    use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Timing};
 
     use super::*;
 

@@ -4,23 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use sprawl_core::cluster::event::{
+    ControlEffect, ControlInput, ControlRequest, ControlResponse, Halt, Report,
+};
 use sprawl_core::cluster::message::{AskLogEnds, ControlMessage};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::verdicts::Verdicts;
 use sprawl_core::cluster::{ClusterClock, Control};
 use sprawl_core::ids::{Boot, DiskId, ShardId};
-use sprawl_core::machine::{
-    ControlEffect, ControlInput, ControlRequest, ControlResponse, Halt, Report,
-};
 use sprawl_core::wire;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Awaited, Driven};
+use crate::call::{Asked, Ended};
 use crate::clock::Clock;
-use crate::handle::{Asked, Ended};
 use crate::peer::{Answerer, Incoming, Lane, Network, Peer, Runs};
 use crate::raft::{Decision, Group, Visitor};
-use crate::signal::{Follower, Signal};
+use crate::sync::watch::{Follower, Signal};
 use crate::trace::Trace;
 use crate::writer::WriterHandle;
 

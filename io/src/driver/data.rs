@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use sprawl_core::broker::replica::frame;
-use sprawl_core::broker::replica::message::ReplicaMessage;
-use sprawl_core::broker::routing::{Answer, wire};
+use sprawl_core::broker::replication::frame;
+use sprawl_core::broker::replication::message::ReplicaMessage;
+use sprawl_core::broker::request::{Response, entry_shard};
+use sprawl_core::broker::routing::wire;
+use sprawl_core::broker::rpc::{Answer, Ask};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{Boot, DiskId, PartitionId, ShardId};
-use sprawl_core::machine::{Refused, Response};
-use sprawl_core::node::{entry_shard, shard_of};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Boot, DiskId, PartitionId, ShardId, shard_of};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::shard::FromPeer;
-use crate::handle::Ended;
-use crate::peer::{Counters, Incoming};
-use crate::signal::Follower;
+use crate::call::Ended;
+use crate::peer::{Answerer, Counters, Incoming};
+use crate::sync::watch::Follower;
 
 /// How many requests of other nodes wait in front of one shard at most; the next one is refused.
 pub(crate) const PEER_REQUESTS_MAX: usize = 4_096;
@@ -126,4 +126,11 @@ impl DataLoop {
             let _ = self.shards[usize::from(shard.0)].replicas.send(part);
         }
     }
+}
+
+/// What another node asks, with the way back.
+pub(crate) struct FromPeer {
+    pub(crate) from: DiskId,
+    pub(crate) ask: Ask,
+    pub(crate) answer: Answerer,
 }

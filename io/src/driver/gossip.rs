@@ -7,20 +7,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::cluster::gossip::{
-    EXCHANGE_WAIT, Gossip, MemberEvent, MemberEventKind, MemberState, Members,
+    EXCHANGE_WAIT, Gossip, GossipEffect, GossipInput, MemberEvent, MemberEventKind, MemberState,
+    Members,
 };
 use sprawl_core::cluster::verdicts::{Verdict, Verdicts};
 use sprawl_core::ids::{DiskId, ExchangeId, RequestId};
-use sprawl_core::machine::{GossipEffect, GossipInput, Machine};
+use sprawl_core::state_machine::Machine;
 use tokio::sync::mpsc;
 
 use super::{Driven, INPUTS_MAX};
+use crate::call::Ended;
 use crate::clock::Clock;
-use crate::handle::Ended;
 use crate::load::Gauges;
 use crate::membership::{EVENTS_MAX, Membership};
 use crate::peer::{Answerer, Datagram, Incoming, Lane, Network, PeerIdentity};
-use crate::signal::{Follower, Signal};
+use crate::sync::watch::{Follower, Signal};
 use crate::trace::Trace;
 
 /// How long a node that leaves for good tells the others so, at most.

@@ -7,29 +7,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::Shard;
-use sprawl_core::broker::delivery::AckToken;
-use sprawl_core::broker::replica::message::ReplicaMessage;
-use sprawl_core::broker::replica::{Record, frame};
-use sprawl_core::broker::routing::{Answer, Ask, CallFailed, wire};
+use sprawl_core::broker::event::{
+    ArchiveDone, ArchiveWork, Message, Recalled, ShardEffect, ShardInput,
+};
+use sprawl_core::broker::log::{Record, Store};
+use sprawl_core::broker::replication::frame;
+use sprawl_core::broker::replication::message::ReplicaMessage;
+use sprawl_core::broker::request::{AckToken, Request, Response, Verdict};
+use sprawl_core::broker::routing::wire;
+use sprawl_core::broker::rpc::{Answer, Ask, CallFailed};
+use sprawl_core::cluster::event::Report;
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::{
     ClusterId, DiskId, EntryIndex, Offset, PartitionId, ReadId, RequestId, ShardId, SubscriptionId,
 };
-use sprawl_core::machine::{
-    ArchiveDone, ArchiveWork, Message, Recalled, Report, Request, Response, ShardEffect,
-    ShardInput, Store, Unreadable, Verdict, WallTime,
-};
+use sprawl_core::time::WallTime;
 use tokio::sync::{mpsc, oneshot};
 
 use super::control::Told;
-use super::data::FromReplicas;
+use super::data::{FromPeer, FromReplicas};
 use super::{Awaited, Driven, INPUTS_MAX};
 use crate::archive::{Archivist, Place};
+use crate::call::{Asked, Ended};
 use crate::clock::Clock;
-use crate::handle::{Asked, Ended};
 use crate::load::Gauge;
 use crate::peer::{Answerer, CallError, Counters, Lane, Network};
-use crate::signal::Follower;
 use crate::storage::{ReadError, ReadRange, Storage};
+use crate::sync::watch::Follower;
 use crate::trace::Trace;
 use crate::transport::Transport;
 use crate::writer::{Job, WriterHandle};
@@ -58,13 +62,6 @@ struct Asker {
     answer: oneshot::Sender<Response>,
     /// The subscription whose messages it asked for.
     pulls: Option<SubscriptionId>,
-}
-
-/// What another node asks, with the way back.
-pub(crate) struct FromPeer {
-    pub(crate) from: DiskId,
-    pub(crate) ask: Ask,
-    pub(crate) answer: Answerer,
 }
 
 /// Where a shard's inputs come from.
@@ -514,7 +511,7 @@ fn unreadable(partition: PartitionId, error: ReadError) -> Unreadable {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::replica::{Body, Header, Note, Timing};
+    use sprawl_core::broker::log::{Body, Header, Note, Timing};
     use sprawl_core::ids::Epoch;
 
     use super::*;

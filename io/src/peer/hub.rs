@@ -15,13 +15,13 @@ use super::handshake::Side;
 use super::hello::NAME_BYTES_MAX;
 use super::inbox::{Inbound, Inboxes};
 use super::link::Link;
+use super::location::Location;
 use super::visitor::Visitors;
 use super::{
     Class, ClusterKey, DATAGRAM_BYTES_MAX, NotDelivered, Options, Pace, Peer, PeerIdentity,
     Refusal, Runs, Sockets, lock,
 };
-use crate::discovery::Location;
-use crate::signal::Signal;
+use crate::sync::watch::Signal;
 
 /// How many connections a node makes at most.
 const LINKS_MAX: usize = 4_096;

@@ -1,6 +1,6 @@
 //! What messages between nodes are about, and which share a connection.
 
-use sprawl_core::broker::replica::frame;
+use sprawl_core::broker::replication::frame;
 use sprawl_core::broker::routing::wire::CALL_BYTES_MAX;
 
 /// What a message is about: each lane has receivers of its own at the other end.

@@ -16,11 +16,11 @@ use super::frame::{Frame, Kind};
 use super::hello::Failed;
 use super::hub::Hub;
 use super::outbox::{Item, NotTaken, Outbox};
-use super::pump::{self, Ended, FrameReader};
+use super::pump::{Ended, FrameReader};
 use super::sockets::Halves;
-use super::{CallError, Class, Lane, NotDelivered, PeerIdentity, Sockets, Unknown};
-use crate::alarm::Alarm;
-use crate::signal::{Follower, Signal};
+use super::{CallError, Class, Lane, NotDelivered, PeerIdentity, Sockets, Unknown, pump};
+use crate::sync::deadline::Alarm;
+use crate::sync::watch::{Follower, Signal};
 
 /// A request on its way: its number, and where its outcome comes.
 pub(super) type Asked = (u64, oneshot::Receiver<Outcome>);

@@ -16,7 +16,6 @@ use sprawl_core::ids::{ClusterId, DiskId};
 mod answer;
 mod backoff;
 mod calls;
-pub mod contract;
 mod counters;
 mod dice;
 pub mod frame;
@@ -27,6 +26,8 @@ mod inbox;
 mod key;
 mod lane;
 mod link;
+mod location;
+mod options;
 mod outbox;
 mod peers;
 mod pump;
@@ -36,13 +37,18 @@ mod sockets;
 pub mod tcp;
 mod visitor;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::peer::*;
 pub use answer::{Answerer, Datagram, Incoming};
 pub use counters::{Counter, Counters};
 pub use hello::{PeerIdentity, Refusal};
 pub use inbox::Inbound;
 pub use key::ClusterKey;
 pub use lane::{Class, Lane};
-pub use peers::{Options, Pace, Peers};
+pub(crate) use location::Location;
+pub use options::{Options, Pace};
+pub use peers::Peers;
 pub use runs::Runs;
 pub use sockets::{Halves, Sockets};
 

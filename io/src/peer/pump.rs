@@ -7,11 +7,11 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
-use super::Pace;
 use super::counters::Counters;
-use super::frame::{self, Frame, HEADER_BYTES, Kind, Packer};
+use super::frame::{Frame, HEADER_BYTES, Kind, Packer};
 use super::outbox::{Item, Outbox};
-use crate::alarm::Alarm;
+use super::{Pace, frame};
+use crate::sync::deadline::Alarm;
 
 /// About how many bytes of small frames are gathered into one write.
 const WRITE_BYTES_MAX: usize = 128 << 10;

@@ -14,10 +14,10 @@ use super::handshake::{Caller, turn_away};
 use super::hello::Failed;
 use super::hub::Hub;
 use super::outbox::Outbox;
-use super::pump::{self, Ended, FrameReader};
+use super::pump::{Ended, FrameReader};
 use super::sockets::Halves;
-use super::{Class, Lane, PeerIdentity, Runs, Sockets, lock};
-use crate::signal::{Follower, Signal};
+use super::{Class, Lane, PeerIdentity, Runs, Sockets, lock, pump};
+use crate::sync::watch::{Follower, Signal};
 
 /// How long to wait when the system has no room for another connection.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);

@@ -10,8 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use serde::{Deserialize, Serialize};
-use sprawl_core::cluster::founding::{Founding, SeedAnswer, SeedQuestion, Verdict, Waiting};
+use sprawl_core::cluster::founding::{Founding, SeedAnswer, Verdict, Waiting};
 use sprawl_core::cluster::message::{JoinAnswer, Joined};
 use sprawl_core::cluster::metadata::Registration;
 use sprawl_core::ids::ClusterId;
@@ -20,9 +19,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::stored::Membership;
+use crate::join::DoorAsk;
 use crate::peer::{Incoming, Lane, Network};
 use crate::seeds::{ResolvedSeeds, Seeds};
-use crate::signal::Signal;
+use crate::sync::watch::Signal;
 
 /// How often the seeds are asked.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
@@ -33,18 +33,6 @@ const ANSWER_WAIT: Duration = Duration::from_secs(1);
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 /// The Raft id of whoever founds a cluster.
 pub(super) const FOUNDER: u64 = 0;
-
-/// What comes on the lane that is open to nodes of no cluster.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum DoorAsk {
-    /// Do you belong to a cluster?
-    Seed(SeedQuestion),
-    /// Register me.
-    Join(Registration),
-    /// Asks a member for its identity and address, and announces the requester's. Version 0.1.0
-    /// does not answer it.
-    Locate,
-}
 
 /// A node that looks for its cluster.
 pub(super) struct Newcomer<'a, N> {

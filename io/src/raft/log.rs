@@ -11,14 +11,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use sprawl_core::cluster::raft::RaftEvent;
 use sprawl_core::ids::ChangeIndex;
+use sprawl_core::testing::raft_model::RaftEvent;
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::oneshot;
 
 use super::kinds::{Entry, Kinds, LogId, Vote};
 use super::observed::{Observed, of_log};
-use super::stored::{self, Stored};
+use super::stored;
+use super::stored::Stored;
 use crate::storage::{Cell, MetadataWrite};
 use crate::writer::{Job, WriterHandle};
 

@@ -17,7 +17,8 @@ use super::kinds::{Kinds, LogId, Members, Snapshot, SnapshotMeta};
 use super::log::Disk;
 use super::observed::Observed;
 use super::runtime::apart;
-use super::stored::{self, Applied, StoredSnapshot};
+use super::stored;
+use super::stored::{Applied, StoredSnapshot};
 
 /// A step of what is agreed.
 #[derive(Debug)]

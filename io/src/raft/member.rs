@@ -13,14 +13,14 @@ use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
 use sprawl_core::cluster::founding::{SeedAnswer, SeedQuestion};
 use sprawl_core::cluster::message::JoinRefused;
-use sprawl_core::cluster::raft::{RaftEvent, Recovered};
 use sprawl_core::ids::{ChangeIndex, NodeId};
-use sprawl_core::machine::Time;
+use sprawl_core::testing::raft_model::{RaftEvent, Recovered};
+use sprawl_core::time::Time;
 use sprawl_core::wire;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::entry::{DoorAsk, FOUNDER, Newcomer, turned_away};
+use super::entry::{FOUNDER, Newcomer, turned_away};
 use super::kinds::{Kinds, LogId, Place};
 use super::log::{Disk, Log};
 use super::machine::Metadata;
@@ -29,18 +29,19 @@ use super::observed::Observed;
 use super::proposals::Proposals;
 use super::rivals::Rivals;
 use super::serving::Serving;
-use super::stored::{self, Membership};
+use super::stored::Membership;
 use super::ticks::Ticks;
 use super::watch::Watcher;
 use super::{
     Applied, BadMetadata, CHANGES_MAX, Group, PROPOSALS_MAX, Raft, Search, Stored, VISITORS_MAX,
-    Visitor, kinds,
+    Visitor, kinds, stored,
 };
+use crate::call::Ended;
 use crate::clock::Clock;
-use crate::handle::Ended;
+use crate::join::DoorAsk;
 use crate::peer::{Inbound, Incoming, Lane, Network};
-use crate::signal::{Follower, Signal};
 use crate::storage::Cell;
+use crate::sync::watch::{Follower, Signal};
 use crate::writer::WriterHandle;
 
 /// How long a node that has moved waits for an answer from where it was.

@@ -27,7 +27,6 @@ use sprawl_core::cluster::metadata::{Change, Registration};
 use sprawl_core::ids::ClusterId;
 use tokio::sync::mpsc;
 
-pub(crate) use self::entry::DoorAsk;
 use self::kinds::Kinds;
 pub use self::kinds::SNAPSHOT_ENTRIES;
 pub(crate) use self::machine::Decision;
@@ -40,7 +39,7 @@ pub(crate) use self::stored::{Applied, Stored};
 use crate::discovery::Discovery;
 use crate::peer::Answerer;
 use crate::seeds::Seeds;
-use crate::signal::Follower;
+use crate::sync::watch::Follower;
 
 /// How many proposals wait until there is a leader, at most.
 const PROPOSALS_MAX: usize = 4_096;

@@ -9,13 +9,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::EntryPayload;
 use sprawl_core::cluster::metadata::{Change, Fingerprint, View};
-use sprawl_core::cluster::raft::{self, RaftEvent, Recovered, Voters};
+use sprawl_core::digest::Digest;
 use sprawl_core::ids::{DiskId, NodeId, PartitionId};
-use sprawl_core::machine::Digest;
+use sprawl_core::testing::raft_model;
+use sprawl_core::testing::raft_model::{RaftEvent, Recovered, Voters};
 use sprawl_core::wire;
 
 use super::kinds::{Agreed, Entry, LogId, SnapshotMeta, Vote};
-use super::stored::{self, Stored, StoredSnapshot};
+use super::stored;
+use super::stored::{Stored, StoredSnapshot};
 use crate::storage::{Cell, MetadataWrite};
 use crate::trace::Observer;
 
@@ -118,7 +120,7 @@ pub struct Pending {
 
 /// What a step of the metadata log will do to copies, if it is an entry.
 #[must_use]
-pub fn pending(step: &MetadataWrite) -> Option<(raft::LogId, Pending)> {
+pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, Pending)> {
     let MetadataWrite::Entry(index, bytes) = step else { return None };
     let entry = stored::read_entry(*index, bytes).ok()?;
     let EntryPayload::Normal(Agreed(change)) = &entry.payload else { return None };
@@ -158,25 +160,25 @@ fn found(stored: &Stored) -> Recovered {
     }
 }
 
-pub(super) fn of_log(id: LogId) -> raft::LogId {
-    raft::LogId { term: id.committed_leader_id().term, index: id.index + 1 }
+pub(super) fn of_log(id: LogId) -> raft_model::LogId {
+    raft_model::LogId { term: id.committed_leader_id().term, index: id.index + 1 }
 }
 
 fn of_vote(vote: &Vote) -> (u64, NodeId) {
     (vote.leader_id.term, NodeId(vote.leader_id.voted_for))
 }
 
-fn of_entry(entry: &Entry) -> raft::Entry {
+fn of_entry(entry: &Entry) -> raft_model::Entry {
     let voters = match &entry.payload {
         EntryPayload::Membership(members) => Some(of_sets(members.get_joint_config())),
         EntryPayload::Blank | EntryPayload::Normal(_) => None,
     };
     let mut content = Digest::default();
     wire::encode(&entry.payload).hash(&mut content);
-    raft::Entry { id: of_log(entry.log_id), content: content.finish(), voters }
+    raft_model::Entry { id: of_log(entry.log_id), content: content.finish(), voters }
 }
 
-fn of_snapshot(meta: &SnapshotMeta) -> (raft::LogId, Voters) {
+fn of_snapshot(meta: &SnapshotMeta) -> (raft_model::LogId, Voters) {
     let last = meta.last_log_id.map(of_log).unwrap_or_default();
     (last, of_sets(meta.last_membership.membership().get_joint_config()))
 }

@@ -10,7 +10,7 @@ use openraft_rt::{AsyncRuntime, OptionalSend};
 use super::channels::{Guarded, Once, Queue};
 use super::kinds::RPC_TIMEOUT;
 use super::watch::FifoWatch;
-use crate::alarm::Alarm;
+use crate::sync::deadline::Alarm;
 
 /// The node's runtime, as openraft wants to see one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -336,7 +336,7 @@ async fn log<S: Storage>(storage: &S) -> Result<BTreeMap<u64, Entry>, BadMetadat
 mod tests {
     use openraft::entry::RaftEntry as _;
 
-    use super::super::kinds::Kinds;
+    use crate::raft::kinds::Kinds;
 
     use super::*;
 

@@ -10,7 +10,7 @@ use sprawl_core::ids::NodeId;
 use tokio::time::Instant;
 
 use super::kinds::{ELECTION_MS_MIN, Vote};
-use crate::alarm::Alarm;
+use crate::sync::deadline::Alarm;
 
 /// Knows whether a member needs ticks.
 #[derive(Default)]

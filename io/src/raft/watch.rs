@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use openraft_rt::{OptionalSend, OptionalSync, watch};
 
-use crate::bell::{Bell, Listener};
+use crate::sync::notify::{Bell, Listener};
 
 /// Watched values.
 #[derive(Clone, Copy, Debug)]

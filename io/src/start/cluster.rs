@@ -7,13 +7,13 @@ use std::sync::Arc;
 use sprawl_core::cluster::metadata::{CAPACITY_NORMAL, FEATURE_LEVEL, Registration, View};
 use sprawl_core::ids::ClusterId;
 
-use crate::discovery::{Discovery, Location};
-use crate::handle::Ended;
-use crate::peer::{ClusterKey, Peers, Sockets};
+use crate::call::Ended;
+use crate::discovery::Discovery;
+use crate::peer::{ClusterKey, Location, Peers, Sockets};
 use crate::raft::{Group, SNAPSHOT_ENTRIES, Search};
 use crate::seeds::{SeedName, Seeds};
-use crate::signal::Signal;
 use crate::spawn::spawn;
+use crate::sync::watch::Signal;
 
 /// Where a node is reached, and how it finds its cluster.
 #[derive(Clone, Debug)]

@@ -11,14 +11,14 @@ use sprawl_core::ids::{ClusterId, DiskId};
 use tokio::sync::oneshot;
 
 use super::{Options, StartError};
+use crate::call::Ended;
 use crate::clock::Clock;
 use crate::driver::{GossipLoop, gossip};
-use crate::handle::Ended;
 use crate::load::Gauges;
 use crate::membership::Membership;
 use crate::peer::{Inbound, Lane, Peers, Sockets, VERSIONS};
-use crate::signal::{Follower, Signal};
 use crate::spawn::spawn;
+use crate::sync::watch::{Follower, Signal};
 use crate::trace::Trace;
 
 /// A running gossip, for the rest of the node.

@@ -1,13 +1,15 @@
 //! The ways to the shards of a node, and their other ends.
 
+use sprawl_core::broker::event::Message;
+use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::ids::ShardId;
-use sprawl_core::machine::{Message, Request, Response};
 use tokio::sync::mpsc;
 
+use crate::call::{Asked, Ended};
 use crate::driver::data::{Ears, PEER_REQUESTS_MAX};
 use crate::driver::{control, shard};
-use crate::handle::{Asked, Ended, INBOX_REQUESTS_MAX};
-use crate::signal::Signal;
+use crate::handle::INBOX_REQUESTS_MAX;
+use crate::sync::watch::Signal;
 
 /// One of each for each shard.
 pub(super) struct Ways {

@@ -4,13 +4,16 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::storage::*;
 use bytes::Bytes;
-use sprawl_core::broker::replica::Record;
+use sprawl_core::broker::log::{Record, Store};
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::level::Versioned;
-use sprawl_core::machine::{Store, Unreadable, WallTime};
+use sprawl_core::time::WallTime;
 
-pub mod contract;
 #[cfg(not(madsim))]
 pub mod rocks;
 

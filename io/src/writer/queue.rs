@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use sprawl_core::broker::log::Store;
 use sprawl_core::ids::PartitionId;
-use sprawl_core::machine::Store;
 use sprawl_core::zoo::{Bug, planted};
 
 use super::QUEUE_JOBS_MAX;
@@ -177,7 +177,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use bytes::Bytes;
-    use sprawl_core::broker::replica::Checkpoint;
+    use sprawl_core::broker::log::Checkpoint;
     use sprawl_core::ids::{ChangeIndex, EntryIndex};
 
     use super::*;

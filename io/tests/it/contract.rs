@@ -2,8 +2,9 @@
 
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::data_dir::DataDir;
-use sprawl_io::storage::contract::{self, Bench};
 use sprawl_io::storage::rocks::RocksOptions;
+use sprawl_io::testing::storage;
+use sprawl_io::testing::storage::Bench;
 use tempfile::TempDir;
 
 use crate::folder;
@@ -62,5 +63,5 @@ impl Bench for Folders {
 
 #[tokio::test]
 async fn rocksdb_keeps_the_laws_of_storage() {
-    contract::check(&mut Folders { current: folder::empty() }).await;
+    storage::check(&mut Folders { current: folder::empty() }).await;
 }

@@ -4,10 +4,11 @@
 use std::fs::{self, OpenOptions};
 use std::path::Path;
 
-use sprawl_core::broker::replica::{Body, Draft, Envelope, Header, Record, Timing};
+use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Record, Store, Timing};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::machine::{Store, WallTime};
-use sprawl_io::data_dir::{self, DataDir, IDENTITY_FILE, IdentityError, Name};
+use sprawl_core::time::WallTime;
+use sprawl_io::data_dir;
+use sprawl_io::data_dir::{DataDir, IDENTITY_FILE, IdentityError, Name};
 use sprawl_io::storage::rocks::{RocksOptions, RocksStorage};
 use sprawl_io::storage::{Batch, Disk, OpenError, ReadError, ReadRange, Storage};
 use tempfile::TempDir;

@@ -6,9 +6,9 @@ use std::process::Command;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sprawl_core::broker::replica::{Body, Checkpoint, Draft, Envelope, Header, Record, Timing};
+use sprawl_core::broker::log::{Body, Checkpoint, Draft, Envelope, Header, Record, Store, Timing};
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::machine::{Store, WallTime};
+use sprawl_core::time::WallTime;
 use sprawl_io::data_dir::DataDir;
 use sprawl_io::storage::rocks::{RocksOptions, RocksStorage};
 use sprawl_io::storage::{Batch, CommitError, Disk, MetadataWrite, Reclaim, Storage};

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::replica::{Body, Draft, Envelope, Submission, Terms};
+use sprawl_core::broker::log::{Body, Draft, Envelope, Submission, Terms};
+use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, Source};
-use sprawl_core::machine::{FetchFrom, Refused, Request, Response};
+use sprawl_io::call::Ended;
 use sprawl_io::data_dir::{DataDir, DirError, Name};
-use sprawl_io::handle::{Ended, NodeHandle};
+use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::tcp::TcpSockets;
 use sprawl_io::start::{Cluster, Options, StartError, start_here};
 use sprawl_io::storage::rocks::RocksOptions;

@@ -4,10 +4,10 @@
 use std::env::var_os;
 
 use bytes::Bytes;
-use sprawl_io::archive::contract::check;
 use sprawl_io::archive::folder::Folder;
 use sprawl_io::archive::objects::{ObjectError, Objects as _, S3Keys, S3Options};
 use sprawl_io::archive::s3::S3;
+use sprawl_io::testing::object_store::check;
 
 fn variable(name: &str) -> Option<String> {
     var_os(name).map(|value| value.into_string().expect("it is UTF-8"))

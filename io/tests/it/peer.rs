@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
-use sprawl_io::peer::contract::{self, Bench};
 use sprawl_io::peer::tcp::TcpSockets;
 use sprawl_io::peer::{Counter, Inbound, Lane, Options, Pace, Peers};
+use sprawl_io::testing::network;
+use sprawl_io::testing::network::Bench;
 
 mod faults;
 mod frames;
@@ -96,12 +97,12 @@ impl Bench for Loopback {
 
 #[tokio::test]
 async fn real_sockets_keep_the_laws_of_a_network() {
-    contract::check(&mut Loopback).await;
+    network::check(&mut Loopback).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn they_do_so_on_several_threads() {
-    contract::check(&mut Loopback).await;
+    network::check(&mut Loopback).await;
 }
 
 #[tokio::test]

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use rocksdb::{DB, Options};
-use sprawl_core::broker::replica::Checkpoint;
+use sprawl_core::broker::log::{Checkpoint, Store};
 use sprawl_core::ids::{EntryIndex, PartitionId};
-use sprawl_core::machine::Store;
 use sprawl_io::storage::rocks::{RocksOptions, RocksStorage};
 use sprawl_io::storage::{Batch, Storage};
 

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 
-use super::batches::{self, BATCH_CONNECTIONS, READ_CONNECTIONS};
+use super::batches::{BATCH_CONNECTIONS, READ_CONNECTIONS};
 use super::jetstream::JetStream;
 use super::load::PAYLOAD_BYTES;
-use super::{SPAN, append, runtime};
+use super::{SPAN, append, batches, runtime};
 
 /// Where Debian's package puts the server, which is not in everybody's path.
 const DEBIAN: &str = "/usr/sbin/nats-server";

@@ -8,11 +8,11 @@ use anyhow::{Context as _, bail};
 use super::batches::{BATCH_CONNECTIONS, read};
 use super::connection::{Connection, put, take_retries};
 use super::load::{Load, PAYLOAD_BYTES, TOPICS};
-use super::nats::{self, Server, config, free_port};
+use super::nats::{Server, config, free_port};
 use super::node::Node;
 use super::nodes::Nodes;
 use super::streams::Streams;
-use super::{SPAN, append, latency, runtime};
+use super::{SPAN, append, latency, nats, runtime};
 
 /// How many nodes, servers, and copies.
 const COPIES: usize = 3;

@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-use super::pages;
+use super::same_origin;
 use crate::origins::AllowedOrigins;
 
 const METHODS: &str = "GET, HEAD, POST, PUT, PATCH, DELETE";
@@ -30,7 +30,7 @@ pub(super) async fn apply(
     let allowed = request.headers().get(ORIGIN).filter(is_allowed).cloned();
     let is_preflight = request.method() == Method::OPTIONS
         && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-    let mut response = match pages::check(&request, &origins) {
+    let mut response = match same_origin::check(&request, &origins) {
         Err(problem) => problem.into_response(),
         Ok(()) if is_preflight && allowed.is_some() => preflight(request.headers()),
         Ok(()) => next.run(request).await,

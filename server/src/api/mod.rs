@@ -14,67 +14,42 @@ use axum::routing::{get, post};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use self::monitoring::http_metrics::Traffic;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::api::*;
 use crate::origins::AllowedOrigins;
 use crate::problem::{Kind, Problem};
 use crate::service::quota::ConnectionPermit;
 use crate::service::{Caller, Protocol, Service};
-use crate::traffic::Traffic;
 
-mod administration;
-mod archives;
-mod batch;
-mod body;
-mod bounded_list;
-mod byte_size;
 mod cluster;
-mod configuration;
+mod codec;
+#[cfg(not(madsim))]
+mod compress;
 mod cors;
-mod dead_letters;
-mod decode;
-mod delivery_settings;
-mod dht;
-mod fetch;
-mod filter;
-mod forms;
-mod frames;
-mod health;
-mod index;
-mod membership;
-mod metrics;
-mod nodes;
+mod messages;
+mod monitoring;
 mod openapi;
-mod pages;
-mod publish;
-mod query;
-mod sessions;
-mod socket;
-mod start_position;
-mod status;
+mod same_origin;
+mod sse;
 mod store;
-mod stream;
-mod submission;
-mod subscribe;
 mod subscriptions;
-mod tiers;
 mod topics;
-mod verdicts;
-mod whole;
-mod wire;
-
-pub use crate::compat::moved_from_api::*;
+mod ws;
 
 /// The state of the HTTP front end. Most handlers extract only the [`Service`].
 #[derive(Debug)]
 pub(crate) struct ApiState {
     service: Service,
     http_port: u16,
-    sessions: sessions::Sessions,
+    sessions: sse::session::Sessions,
     traffic: Traffic,
 }
 
 impl ApiState {
     pub(crate) fn new(service: Service, http_port: u16) -> Arc<Self> {
-        let (sessions, traffic) = (sessions::Sessions::default(), Traffic::default());
+        let (sessions, traffic) = (sse::session::Sessions::default(), Traffic::default());
         Arc::new(Self { service, http_port, sessions, traffic })
     }
 }
@@ -101,53 +76,55 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
 /// All endpoints. `openapi::Api` lists the same ones.
 pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     let router = health_pages()
-        .route("/", get(index::index))
-        .route("/publish", post(publish::publish))
-        .route("/publish/batch", post(batch::publish_batch))
-        .route("/subscribe", post(subscribe::subscribe))
+        .route("/", get(openapi::index::index))
+        .route("/publish", post(messages::publish::publish))
+        .route("/publish/batch", post(messages::batch::publish_batch))
+        .route("/subscribe", post(subscriptions::subscribe::subscribe))
         .route("/subscriptions", get(subscriptions::list))
         .route(
             "/subscriptions/{id}",
             get(subscriptions::one).patch(subscriptions::update).delete(subscriptions::delete),
         )
         .route("/subscriptions/{id}/messages", get(subscriptions::pull).head(no_head))
-        .route("/subscriptions/{id}/stream", get(stream::stream))
-        .route("/subscriptions/{id}/ws", get(socket::socket))
-        .route("/subscriptions/{id}/ack", post(verdicts::acknowledge))
-        .route("/subscriptions/{id}/nack", post(verdicts::give_back))
-        .route("/subscriptions/{id}/extend", post(verdicts::extend))
+        .route("/subscriptions/{id}/stream", get(sse::stream))
+        .route("/subscriptions/{id}/ws", get(ws::socket))
+        .route("/subscriptions/{id}/ack", post(subscriptions::ack::acknowledge))
+        .route("/subscriptions/{id}/nack", post(subscriptions::ack::give_back))
+        .route("/subscriptions/{id}/extend", post(subscriptions::ack::extend))
         .route("/topics", get(topics::list))
         .route(
             "/topics/{topic}",
             get(topics::one)
-                .put(configuration::put)
-                .patch(configuration::patch)
-                .delete(configuration::delete),
+                .put(topics::config::put)
+                .patch(topics::config::patch)
+                .delete(topics::config::delete),
         )
-        .route("/topics/{topic}/redrive", post(dead_letters::redrive))
+        .route("/topics/{topic}/redrive", post(messages::dead_letters::redrive))
         .route(
             "/topics/{topic}/messages",
-            get(fetch::fetch).post(publish::publish_raw).delete(configuration::purge),
+            get(messages::fetch::fetch)
+                .post(messages::publish::publish_raw)
+                .delete(topics::config::purge),
         )
-        .route("/status", get(status::status))
+        .route("/status", get(cluster::status::status))
         .route("/cluster/status", get(cluster::status))
-        .route("/cluster/leave", post(administration::leave))
-        .route("/cluster/nodes/{id}/decommission", post(administration::decommission))
-        .route("/cluster/rebalance", post(administration::rebalance))
-        .route("/dht", get(dht::dht))
+        .route("/cluster/leave", post(cluster::admin::leave))
+        .route("/cluster/nodes/{id}/decommission", post(cluster::admin::decommission))
+        .route("/cluster/rebalance", post(cluster::admin::rebalance))
+        .route("/dht", get(cluster::dht::dht))
         .route("/store", get(store::store))
         .route("/store/compact", post(store::compact))
-        .route("/store/tiers", get(tiers::tiers).post(tiers::pin))
-        .route("/store/archives", get(archives::archives))
-        .route("/store/archives/adopt", post(archives::adopt))
-        .route("/store/archives/restore", post(archives::restore))
-        .route("/store/archives/check", post(archives::check))
-        .route("/metrics", get(metrics::metrics))
+        .route("/store/tiers", get(store::tiers::tiers).post(store::tiers::pin))
+        .route("/store/archives", get(store::archives::archives))
+        .route("/store/archives/adopt", post(store::archives::adopt))
+        .route("/store/archives/restore", post(store::archives::restore))
+        .route("/store/archives/check", post(store::archives::check))
+        .route("/metrics", get(monitoring::metrics::metrics))
         .route("/openapi.json", get(openapi::openapi))
         .fallback(no_endpoint);
     // No simulated client asks for it.
     #[cfg(not(madsim))]
-    let router = router.layer(middleware::from_fn(crate::compress::compress));
+    let router = router.layer(middleware::from_fn(compress::compress));
     answering(router, state, origins)
 }
 
@@ -158,11 +135,11 @@ pub(crate) fn health_router(state: Arc<ApiState>, origins: AllowedOrigins) -> Ro
 
 fn health_pages() -> Router<Arc<ApiState>> {
     Router::new()
-        .route("/health", get(health::health))
-        .route("/healthz", get(health::healthz))
-        .route("/health/live", get(health::live))
-        .route("/health/ready", get(health::ready))
-        .route("/health/membership", get(membership::membership))
+        .route("/health", get(monitoring::health::health))
+        .route("/healthz", get(monitoring::health::healthz))
+        .route("/health/live", get(monitoring::health::live))
+        .route("/health/ready", get(monitoring::health::ready))
+        .route("/health/membership", get(cluster::membership::membership))
 }
 
 fn answering(

@@ -10,11 +10,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::replica::PAYLOAD_BYTES_MAX;
+use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::metadata::{CAPACITY_MAX, CAPACITY_NORMAL};
-use sprawl_core::ids::NAME_BYTES_MAX;
-use sprawl_core::node::SHARDS_MAX;
+use sprawl_core::ids::{NAME_BYTES_MAX, SHARDS_MAX};
 use tracing_subscriber::EnvFilter;
 
 use crate::origins::AllowedOrigins;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sprawl_core::broker::admission::{Turns, Window};
 use sprawl_core::ids::Source;
-use sprawl_core::machine::Time;
+use sprawl_core::time::Time;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use sprawl_core::cluster::consensus::RaftStatus;
+use sprawl_core::cluster::event::{ControlRequest, ControlStatus};
 use sprawl_core::cluster::metadata::{Leaving, View};
-use sprawl_core::cluster::placement;
 use sprawl_core::ids::{DiskId, SubscriptionId};
-use sprawl_core::machine::{ControlRequest, ControlStatus};
 use sprawl_io::membership::Membership;
 
 use super::{Caller, Service, ServiceError};
@@ -104,7 +103,10 @@ impl Service {
     ) -> Result<RebalanceOutcome, ServiceError> {
         self.change_metadata(ControlRequest::Rebalance).await?;
         let cluster = self.cluster_snapshot(caller).await;
-        Ok(RebalanceOutcome { is_balanced: placement::is_even(&cluster.view), cluster })
+        Ok(RebalanceOutcome {
+            is_balanced: sprawl_core::cluster::metadata::is_even(&cluster.view),
+            cluster,
+        })
     }
 
     pub(super) async fn snapshot_with(&self, view: Arc<View>) -> ClusterSnapshot {

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use sprawl_core::broker::delivery::{Delivered, TokenScope};
+use sprawl_core::broker::request::{Delivered, Request, TokenScope, Verdict};
 use sprawl_core::ids::SubscriptionId;
-use sprawl_core::machine::{Request, Verdict};
 use tokio::task::JoinHandle;
 
 use super::fetch::{check_count, check_wait};

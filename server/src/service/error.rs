@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use sprawl_core::broker::replica::BadEntry;
-use sprawl_core::machine::Refused;
+use sprawl_core::broker::log::BadEntry;
+use sprawl_core::error::Refused;
 use sprawl_io::archive::Unread;
 
 /// The reason why an operation failed, or may have failed.

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{MessageId, TopicName};
-use sprawl_core::machine::{FetchFrom, Refused, Request, Response};
 
 pub(crate) use super::response::Page;
 use super::{Caller, Service, ServiceError, response};

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use sprawl_core::broker::status::{LoadLevel, PartitionStatus, ShardStatus};
 use sprawl_core::cluster::gossip::MemberState;
 use sprawl_core::cluster::metadata::{Partition, View};
-use sprawl_core::machine::{DiskSpace, LoadLevel, PartitionStatus, ShardStatus};
-use sprawl_io::handle::Ended;
+use sprawl_core::state_machine::DiskSpace;
+use sprawl_io::call::Ended;
 
 use super::node::SHARDS_WAIT_MAX;
 use super::{Service, ServiceError};

@@ -38,6 +38,9 @@ pub(crate) mod topics;
 
 pub(crate) use caller::{Caller, Protocol};
 pub(crate) use error::{ErrorKind, ServiceError};
+pub use fetch::{MESSAGES_MAX, WAIT_MAX};
+pub use node::SHARDS_WAIT_MAX;
+pub(crate) use response::Page;
 
 use admission::AdmissionGate;
 use id_generator::IdGenerator;

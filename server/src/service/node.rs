@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::PUBLISH_ANSWER_MAX;
-use sprawl_core::broker::replica::Submission;
+use sprawl_core::broker::log::Submission;
+use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::broker::status::ShardStatus;
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse, ControlStatus};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
-use sprawl_core::machine::{
-    ControlRequest, ControlResponse, ControlStatus, Request, Response, ShardStatus,
-};
 use sprawl_io::census::Figures;
 use tokio::time::timeout;
 

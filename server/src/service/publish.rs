@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::replica::{Draft, Envelope, Submission, Terms};
+use sprawl_core::broker::log::{Draft, Envelope, Submission, Terms};
+use sprawl_core::broker::request::Request;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, TopicName};
-use sprawl_core::machine::Request;
 
 use super::admission::Permit;
 pub(crate) use super::response::StoredAt;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::replica::{Body, Draft, Envelope, Record, Submission, Terms};
+use sprawl_core::broker::log::{Body, Draft, Envelope, Record, Submission, Terms};
+use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
-use sprawl_core::machine::{FetchFrom, Request};
 
 use super::topic_settings::is_dead_letter_topic;
 use super::{Caller, Service, ServiceError, response};
@@ -149,9 +149,9 @@ fn restore_original(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use sprawl_core::broker::replica::{Header, Timing};
+    use sprawl_core::broker::log::{Header, Timing};
     use sprawl_core::ids::{EntryIndex, Epoch, PartitionId, Priority};
-    use sprawl_core::machine::WallTime;
+    use sprawl_core::time::WallTime;
 
     use super::*;
 

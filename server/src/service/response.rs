@@ -1,9 +1,8 @@
 //! Conversion of data plane responses to results. A response of the wrong type is a bug.
 
-use sprawl_core::broker::delivery::{AckToken, Delivered};
-use sprawl_core::broker::replica::Record;
+use sprawl_core::broker::log::Record;
+use sprawl_core::broker::request::{AckToken, Delivered, Response};
 use sprawl_core::ids::{Offset, PartitionId};
-use sprawl_core::machine::Response;
 
 use super::ServiceError;
 

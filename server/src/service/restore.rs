@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use sprawl_core::broker::replica::Inheritance;
+use sprawl_core::broker::replication::Inheritance;
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Member, Partition, View};
 use sprawl_core::cluster::origin::Home;
 use sprawl_core::ids::{ClusterId, SubscriptionId, TopicName};
-use sprawl_core::machine::{ControlRequest, WallTime};
+use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_io::archive::{Archivist, Unread};
 

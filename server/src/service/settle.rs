@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sprawl_core::broker::delivery::{AckToken, ClientToken, TokenScope};
+use sprawl_core::broker::request::{AckToken, ClientToken, Request, TokenScope, Verdict};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::SubscriptionId;
-use sprawl_core::machine::{Refused, Request, Verdict};
 
 use super::{Caller, Service, ServiceError, response};
 

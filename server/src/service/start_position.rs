@@ -8,7 +8,7 @@ use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::Durability;
 use sprawl_core::ids::Offset;
-use sprawl_core::machine::WallTime;
+use sprawl_core::time::WallTime;
 
 use super::{Service, ServiceError};
 use crate::duration;

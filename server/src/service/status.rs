@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::ArchiveOptions;
+use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::machine::ShardStatus;
 use sprawl_io::archive::{Archivist, Requests};
 use sprawl_io::data_dir::Identity;
 use sprawl_io::reclaim::Reclaimed;

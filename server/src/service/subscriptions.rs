@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use sprawl_core::broker::status::Backlog;
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{PartitionId, SubscriptionId};
-use sprawl_core::machine::{Backlog, ControlRequest, ControlResponse, Refused};
 
 use super::delivery_settings::DeliverySettings;
 use super::node::StatsByPartition;

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use sprawl_core::broker::replica::PAYLOAD_BYTES_MAX;
+use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::placement::OWNERS_MAX;
 use sprawl_core::cluster::topic::{ConfigPatch, DEAD_LETTERS, Durability, PARTITIONS_MAX, Tier};
 use sprawl_core::ids::{NUMBER_MAX, TopicName};

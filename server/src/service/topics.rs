@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::broker::request::Request;
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic, TopicConfig};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
-use sprawl_core::machine::{ControlRequest, Refused, Request};
 use sprawl_io::census::Figures;
 
 use super::node::StatsByPartition;

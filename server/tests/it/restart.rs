@@ -7,7 +7,8 @@ use serde_json::json;
 use sprawl_io::data_dir::{FORMAT, IDENTITY_FILE, format_of};
 use sprawl_io::raft::SNAPSHOT_ENTRIES;
 
-use crate::http::{self, Connection};
+use crate::http;
+use crate::http::Connection;
 use crate::process::{Node, SPRAWL, command, eventually};
 
 const DESCRIPTORS: usize = 128;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::json;
-use sprawl_io::archive::contract;
 use sprawl_io::archive::objects::{S3Keys, S3Options};
 use sprawl_io::archive::s3::S3;
+use sprawl_io::testing::object_store;
 
 use crate::http::{Connection, get};
 use crate::process::{Node, SPRAWL, command, eventually, free_port};
@@ -105,7 +105,7 @@ fn a_bucket_keeps_the_laws_and_brings_a_cluster_back() {
     };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let store = runtime.block_on(S3::open(service.options()));
-    runtime.block_on(contract::check(&store, &format!("test-{}/", std::process::id())));
+    runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
     let folder = tempfile::tempdir().expect("a folder");
     comes_back(folder.path(), &service.flags(BUCKET));
     // It is said what is wrong, and nothing is lost.

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::http::get;
-use crate::meddler::{self, Asked, Said};
+use crate::meddler;
+use crate::meddler::{Asked, Said};
 use crate::process::{Node, eventually, run};
 use crate::sprawlctl::{ctl, lines, said};
 

@@ -7,7 +7,8 @@ use std::sync::Mutex;
 
 use serde_json::{Value, json};
 
-use crate::meddler::{self, Asked, Said};
+use crate::meddler;
+use crate::meddler::{Asked, Said};
 use crate::process::{Node, run};
 use crate::sprawlctl::{ctl, lines, said};
 

@@ -9,7 +9,7 @@ use super::failures::{kept, report};
 use super::sums::Sums;
 use super::sweep::side_by_side;
 use super::which::Bug;
-use crate::world::Watch;
+use crate::trace::Watch;
 
 /// Where the plans are.
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");

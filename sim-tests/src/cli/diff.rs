@@ -3,9 +3,9 @@
 use clap::Args;
 
 use super::which::{Bug, Expansion};
-use crate::case::Case;
-use crate::chronicle::{Log, Ticks};
-use crate::world::Watch;
+use crate::event_log::{Log, Ticks};
+use crate::search::case::Case;
+use crate::trace::Watch;
 
 #[derive(Args)]
 pub(super) struct Diff {

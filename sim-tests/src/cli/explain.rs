@@ -7,8 +7,8 @@ use clap::Args;
 use super::exit;
 use super::failures::commit;
 use super::which::Which;
-use crate::story::{Heading, Story, page};
-use crate::world::Watch;
+use crate::explain::{Heading, Story, page};
+use crate::trace::Watch;
 
 #[derive(Args)]
 pub(super) struct Explain {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::which::Bug;
-use crate::case::{Case, Ran};
+use crate::search::case::{Case, Ran};
 
 /// Where the plans of failures are kept.
 const FOLDER: &str = "target/sim-failures";

@@ -8,8 +8,8 @@ use sprawl_core::cluster::gossip::MemberEventKind;
 use super::failures::commit;
 use super::which::Bug;
 use super::{exit, span};
-use crate::gossip::{Outcome, Profile, Settings, Spans, Tally, run};
-use crate::world::apart;
+use crate::worlds::apart;
+use crate::worlds::gossip::{Outcome, Profile, Settings, Spans, Tally, run};
 
 /// Within how long 99 of 100 changes are known to every live node, in runs without faults.
 const KNOWN_P99: Duration = Duration::from_millis(50);

@@ -1,7 +1,8 @@
 //! `plan`: what a seed stands for, as JSON: to look at, to change, to keep.
 
-use super::which::Which;
 use clap::Args;
+
+use super::which::Which;
 
 #[derive(Args)]
 pub(super) struct Plan {

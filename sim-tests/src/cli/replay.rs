@@ -7,10 +7,10 @@ use clap::{Args, ValueEnum};
 use super::sums::Sums;
 use super::which::Which;
 use super::{exit, span};
-use crate::case::{Case, Kind, Origin};
-use crate::chronicle::{Columns, Log};
+use crate::event_log::{Columns, Log};
+use crate::search::case::{Case, Kind, Origin};
+use crate::trace::Watch;
 use crate::until::Until;
-use crate::world::Watch;
 
 /// What is printed while a run goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

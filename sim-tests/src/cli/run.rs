@@ -10,10 +10,10 @@ use super::sums::Sums;
 use super::sweep::Sweep;
 use super::which::{Bug, check_scenario};
 use super::{exit, span};
-use crate::case::{Kind, Origin};
-use crate::cluster::Scenario;
-use crate::condition;
-use crate::world::Watch;
+use crate::search::case::{Kind, Origin};
+use crate::search::condition;
+use crate::trace::Watch;
+use crate::worlds::cluster::Scenario;
 
 /// Which plans the seeds are expanded to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

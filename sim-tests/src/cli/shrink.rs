@@ -10,9 +10,9 @@ use serde_json::Value;
 use super::failures::keep;
 use super::which::Which;
 use super::{exit, span};
-use crate::case::{Case, Ran};
-use crate::shrink::{Oracle, shrink};
-use crate::world::Watch;
+use crate::search::case::{Case, Ran};
+use crate::search::shrink::{Oracle, shrink};
+use crate::trace::Watch;
 
 #[derive(Args)]
 pub(super) struct Shrink {

@@ -12,10 +12,10 @@ use super::span;
 use super::sums::Sums;
 use super::sweep::Sweep;
 use super::which::Bug;
-use crate::breed::Pool;
-use crate::case::{Case, Kind, Origin};
-use crate::cluster::Scenario;
-use crate::world::Watch;
+use crate::search::case::{Case, Kind, Origin};
+use crate::search::mutate::Pool;
+use crate::trace::Watch;
+use crate::worlds::cluster::Scenario;
 
 #[derive(Args)]
 pub(super) struct Soak {

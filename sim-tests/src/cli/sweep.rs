@@ -9,7 +9,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::span;
-use crate::world::apart;
+use crate::worlds::apart;
 
 /// Which seeds, and how many of them at once.
 #[derive(Args, Clone, Debug)]

@@ -9,9 +9,10 @@ use clap::Args;
 
 use super::exit;
 use crate::invariants::is_liveness;
+use crate::plan;
 use crate::plan::{Class, Draw};
-use crate::zoo::{Planted, Record, ZOO};
-use crate::{cluster, plan};
+use crate::search::zoo::{Planted, Record, ZOO};
+use crate::worlds::cluster;
 
 const DOCUMENT: &str = "docs/simulation.md";
 

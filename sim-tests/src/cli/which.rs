@@ -8,8 +8,8 @@ use clap::{Args, ValueEnum};
 
 use super::run::Profile;
 use super::{exit, span};
-use crate::case::{Case, Kind, Origin};
-use crate::cluster::Scenario;
+use crate::search::case::{Case, Kind, Origin};
+use crate::worlds::cluster::Scenario;
 
 /// What a seed is expanded to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -121,8 +121,8 @@ impl fmt::Display for Which {
 pub(super) struct Bug {
     /// Plant this bug (docs/simulation.md lists them)
     #[cfg(zoo)]
-    #[arg(long, value_parser = crate::zoo::named)]
-    bug: Option<&'static crate::zoo::Planted>,
+    #[arg(long, value_parser = crate::search::zoo::named)]
+    bug: Option<&'static crate::search::zoo::Planted>,
 }
 
 impl Bug {

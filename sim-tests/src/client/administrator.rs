@@ -11,7 +11,8 @@ use sprawl_server::duration::moment;
 use super::judge::read_letters;
 use super::reader::{fetch, take_page};
 use super::{Answer, Http, Phase, Shared, back_off, dead_letters_name, topic_name, topic_number};
-use crate::history::{self, Published, Terms, Try};
+use crate::history;
+use crate::history::{Published, Terms, Try};
 use crate::plan::{Administrator, Draw, Keeping};
 
 /// How long a request may take.

@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use sprawl_server::quiet::Quiet;
+use sprawl_server::net::lazy_flush::Quiet;
 use tokio::net::TcpStream;
 
 /// Where the node listens.

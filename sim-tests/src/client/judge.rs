@@ -8,8 +8,8 @@ use sprawl_core::ids::Offset;
 
 use super::reader::{fetch, take_page};
 use super::{Answer, Http, Shared, dead_letters_name, topic_name};
-use crate::history::{Published, Try};
-use crate::invariants::{DeadLetter, ReadBack, check_letter};
+use crate::history::{DeadLetter, Published, Try};
+use crate::invariants::{ReadBack, check_letter};
 
 /// How long a request may take when all is healed.
 const HEALED_PATIENCE: Duration = Duration::from_secs(15);

@@ -7,8 +7,9 @@ use sprawl_core::ids::Offset;
 use sprawl_server::duration::rfc3339;
 
 use super::{Answer, Http, Phase, Shared, topic_name};
-use crate::clock;
-use crate::history::{self, Asked, Sought};
+use crate::env::clock;
+use crate::history;
+use crate::history::{Asked, Sought};
 use crate::invariants::{Page, check_page};
 use crate::plan::Draw;
 

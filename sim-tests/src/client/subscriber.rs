@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Answer, Http, Phase, Shared, back_off, topic_name};
-use crate::history::{self, Seen, Subscribed};
+use crate::history;
+use crate::history::{Seen, Subscribed};
 use crate::invariants::{check_count, check_due, check_order, check_wanted};
 use crate::plan::{Draw, Filter, Subscriber};
 

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sprawl_core::broker::replica::message::ReplicaMessage;
+use sprawl_core::broker::event::{ShardEffect, ShardInput};
+use sprawl_core::broker::replication::message::ReplicaMessage;
+use sprawl_core::broker::request::Response;
+use sprawl_core::cluster::event::Report;
 use sprawl_core::cluster::message::Complaint;
 use sprawl_core::cluster::metadata::{Partition, Standing, View};
-use sprawl_core::cluster::raft::RaftEvent;
 use sprawl_core::ids::EntryIndex;
-use sprawl_core::machine::{Report, Response, ShardEffect, ShardInput};
+use sprawl_core::testing::raft_model::RaftEvent;
 
 /// Something that goes on in nodes for a moment, and that a fault may meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -64,8 +64,7 @@ fn check_message(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Published, Received, Terms};
-    use crate::invariants::Buried;
+    use crate::history::{Buried, Published, Received, Terms};
     use crate::plan::Filter;
 
     const NEVER: Received = Received { count: 0, starts: 0, acknowledged: false };

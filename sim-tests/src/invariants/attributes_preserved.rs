@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::replica::{Envelope, Header, Submission};
+use sprawl_core::broker::log::{Envelope, Header, Submission};
 
 use super::Findings;
 
@@ -46,12 +46,12 @@ pub(crate) fn check_letter_attributes(original: &Envelope, letter: &Envelope, fi
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::replica::{Terms, Timing};
+    use sprawl_core::broker::log::{Terms, Timing};
     use sprawl_core::ids::{Priority, Source};
-    use sprawl_core::machine::WallTime;
+    use sprawl_core::time::WallTime;
 
-    use super::super::samples::{HOLDS, broken, draft, sealed};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken, draft, sealed};
 
     const CHANGES: [fn(&mut Envelope); 3] = [
         |envelope| envelope.key = None,

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use sprawl_core::broker::request::Response;
 use sprawl_core::ids::{Offset, TopicName};
-use sprawl_core::machine::Response;
 
 use super::Findings;
 
@@ -27,8 +27,8 @@ pub(crate) fn check_batch(
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{HOLDS, broken};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken};
 
     #[test]
     fn only_a_repeat_or_a_message_of_another_log_stands_before_the_one_before() {

@@ -2,7 +2,7 @@
 //! of the metadata, when it is first shown.
 
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::machine::Machine;
+use sprawl_core::state_machine::Machine;
 
 use super::Findings;
 
@@ -29,10 +29,12 @@ impl BoundsHold {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::machine::{Broken, Digest, Now, Time};
+    use sprawl_core::digest::Digest;
+    use sprawl_core::state_machine::Broken;
+    use sprawl_core::time::{Now, Time};
 
-    use super::super::samples::{HOLDS, broken};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken};
 
     /// A machine that finds this broken in itself.
     struct Finds(Option<&'static str>);

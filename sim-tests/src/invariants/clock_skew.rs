@@ -4,7 +4,7 @@
 //! time. Clock faults and delayed heartbeats move these estimates apart, so the tolerance is the
 //! spread that the run has had so far.
 
-use sprawl_core::machine::WallTime;
+use sprawl_core::time::WallTime;
 
 /// Tolerance for rounding, where all clocks are right.
 const ROUNDING_MS: u64 = 10;

@@ -41,8 +41,8 @@ impl CommittedPrefixAgrees {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{HOLDS, P, broken};
     use super::*;
+    use crate::invariants::samples::{HOLDS, P, broken};
 
     #[test]
     fn replicas_may_lag_and_may_not_fork() {

@@ -48,8 +48,8 @@ impl Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{HOLDS, broken};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken};
 
     #[test]
     fn only_an_older_disk_comes_up_until_it_is_told() {

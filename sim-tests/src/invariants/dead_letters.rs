@@ -1,62 +1,8 @@
 //! DeadLettersOnce: a message that could not be delivered to a subscription stands among the dead
 //! letters once, as it was published.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::Findings;
-use crate::history::History;
-
-/// A dead letter as it was read back.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DeadLetter {
-    /// Where it stands among the dead letters of its topic.
-    pub(crate) place: u64,
-    /// Where it comes from.
-    pub(crate) topic: u32,
-    pub(crate) offset: u64,
-    pub(crate) id: String,
-    pub(crate) subscription: String,
-    pub(crate) payload: Vec<u8>,
-}
-
-/// The dead letters of all topics.
-#[derive(Debug, Default)]
-pub(crate) struct Buried {
-    /// Where each stands, by subscription, topic and id.
-    letters: BTreeMap<(String, u32, String), u64>,
-    /// Topics whose dead letters a fault destroyed.
-    damaged: BTreeSet<u32>,
-}
-
-impl Buried {
-    /// Notes a dead letter; says where else it stands, if it does.
-    fn note(&mut self, letter: DeadLetter) -> Option<u64> {
-        let DeadLetter { place, topic, id, subscription, .. } = letter;
-        let before = self.letters.insert((subscription, topic, id), place);
-        before.filter(|before| *before != place)
-    }
-
-    /// Something of a topic's dead letters is destroyed: nobody knows what stood there.
-    pub(crate) fn damage(&mut self, topic: u32) {
-        self.damaged.insert(topic);
-    }
-
-    /// Whether a subscription's message stands there, or may have.
-    pub(crate) fn has(&self, subscription: &str, topic: u32, id: &str) -> bool {
-        let place = (subscription.to_owned(), topic, id.to_owned());
-        self.damaged.contains(&topic) || self.letters.contains_key(&place)
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.letters.len()
-    }
-
-    #[cfg(test)]
-    pub(crate) fn of(subscription: &str, topic: u32, id: &str) -> Self {
-        let place = (subscription.to_owned(), topic, id.to_owned());
-        Self { letters: BTreeMap::from([(place, 0)]), ..Self::default() }
-    }
-}
+use crate::history::{DeadLetter, History};
 
 /// Notes a dead letter that was read, and checks it.
 pub(crate) fn check_letter(history: &mut History, letter: DeadLetter, findings: &Findings) {

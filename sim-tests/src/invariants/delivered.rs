@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sprawl_core::machine::Broken;
+use sprawl_core::state_machine::Broken;
 
 use super::Place;
 

@@ -4,9 +4,10 @@
 //! Simulated old nodes run today's code and read every form, so only these checks notice a form
 //! that a real old node could not read.
 
+use sprawl_core::broker::event::ShardEffect;
+use sprawl_core::cluster::event::ControlEffect;
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::level::{BASE_LEVEL, Versioned as _};
-use sprawl_core::machine::{ControlEffect, ShardEffect};
 use sprawl_io::data_dir::{format_of, format_of_level};
 
 use super::Findings;
@@ -104,8 +105,8 @@ mod tests {
     use sprawl_core::cluster::metadata::View;
     use sprawl_core::level::SETTINGS_LEVEL;
 
-    use super::super::samples::{HOLDS, broken};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken};
 
     #[test]
     fn a_change_needs_a_view_of_its_level() {

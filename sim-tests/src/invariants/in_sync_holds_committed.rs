@@ -52,8 +52,8 @@ impl Held {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{P, broken};
     use super::*;
+    use crate::invariants::samples::{P, broken};
 
     /// Whether a whole copy, of which five entries are committed, holds when it is changed so.
     fn holds(standing: Standing, change: fn(&mut Held)) -> bool {

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use sprawl_core::broker::replica::{Body, Draft, Record};
+use sprawl_core::broker::log::{Body, Draft, Record};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 
+use crate::explain::Story;
 use crate::history::Number;
-use crate::story::Story;
 
 /// What is durable of a partition.
 #[derive(Debug, Default)]
@@ -114,8 +114,8 @@ fn is_same(one: &Draft, other: &Draft) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{P, draft, sealed};
     use super::*;
+    use crate::invariants::samples::{P, draft, sealed};
 
     fn record(epoch: u64, index: u64, offset: u64, id: &str) -> Record {
         sealed(epoch, index, offset, draft(id, None, id))

@@ -47,8 +47,8 @@ impl MetadataLinearizable {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{HOLDS, broken};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken};
 
     /// What is broken by a view without the topic, and by one with it.
     fn judged(changes: &MetadataLinearizable) -> [Vec<&'static str>; 2] {

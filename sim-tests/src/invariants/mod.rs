@@ -45,7 +45,7 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sprawl_core::broker::Shard;
-use sprawl_core::machine::Broken;
+use sprawl_core::state_machine::Broken;
 
 pub(crate) use at_least_once::check_subscriptions;
 pub(crate) use attributes_preserved::{check_attributes, check_letter_attributes};
@@ -55,7 +55,7 @@ pub(crate) use commit_never_regresses::CommitNeverRegresses;
 pub(crate) use committed_prefix_agrees::CommittedPrefixAgrees;
 pub(crate) use content::check_seen;
 pub(crate) use damage_stops_the_start::Verdict;
-pub(crate) use dead_letters::{Buried, DeadLetter, check_letter};
+pub(crate) use dead_letters::check_letter;
 pub(crate) use delivered::{Delivered, Pulled};
 pub(crate) use feature_levels::{FeatureLevels, check_directory_format};
 pub(crate) use in_sync_holds_committed::Held;
@@ -80,7 +80,7 @@ pub(crate) use sent::{Found, Place, Sent, note_record};
 pub(crate) use tiers::{Object, Tiers};
 pub(crate) use views_are_prefixes::ViewsArePrefixes;
 
-use crate::story::{Kind, Lane, Story};
+use crate::explain::{Kind, Lane, Story};
 
 /// Whether the invariant is about progress rather than safety.
 pub(crate) fn is_liveness(name: &str) -> bool {

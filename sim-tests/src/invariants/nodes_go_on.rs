@@ -41,8 +41,8 @@ impl Exit {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::broken;
     use super::*;
+    use crate::invariants::samples::broken;
 
     #[test]
     fn only_who_is_told_to_leave_or_is_too_old_ends_for_good() {

@@ -25,8 +25,8 @@ impl OneClusterPerSeeds {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{HOLDS, broken, founded};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken, founded};
 
     #[test]
     fn a_node_is_of_the_first_cluster_or_of_none() {

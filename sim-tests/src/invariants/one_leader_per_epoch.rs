@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sprawl_core::broker::replica::message::ReplicaMessage;
+use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::ids::{Epoch, PartitionId};
 
 use super::Findings;
@@ -37,8 +37,8 @@ impl OneLeaderPerEpoch {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{HOLDS, P, broken};
     use super::*;
+    use crate::invariants::samples::{HOLDS, P, broken};
 
     #[test]
     fn whoever_leads_next_does_so_in_another_epoch() {

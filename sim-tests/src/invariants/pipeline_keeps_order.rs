@@ -27,8 +27,8 @@ mod tests {
     use sprawl_core::ids::TopicName;
     use tokio::time::Instant;
 
-    use super::super::samples::{HOLDS, broken, letters};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken, letters};
 
     fn check(acknowledged: &str, log: &str) -> Vec<&'static str> {
         let topic: TopicName = "t".parse().expect("a name");

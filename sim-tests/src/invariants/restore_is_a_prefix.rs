@@ -40,8 +40,8 @@ impl Original<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::letters;
     use super::*;
+    use crate::invariants::samples::letters;
 
     /// Of `abcde`, all of them acknowledged, the first four were archived.
     fn holds(found: &str, back: &str, is_trimmed: bool) -> bool {

@@ -1,9 +1,9 @@
 //! What the checkers' tests make their histories of.
 
-use sprawl_core::broker::replica::{Body, Draft, Envelope, Header, Record, Timing};
+use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Record, Timing};
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::ids::{ChangeIndex, ClusterId, EntryIndex, Epoch, Offset, PartitionId, Sequence};
-use sprawl_core::machine::WallTime;
+use sprawl_core::time::WallTime;
 
 use super::{Findings, Found};
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sprawl_core::broker::replica::{Body, Draft, Record};
+use sprawl_core::broker::log::{Body, Draft, Record};
 use sprawl_core::ids::{Offset, TopicName};
 use tokio::time::Instant;
 
@@ -185,8 +185,8 @@ fn check_dense(topic: &TopicName, all: &Found, expired: u64, findings: &Findings
 mod tests {
     use std::time::Duration;
 
-    use super::super::samples::{HOLDS, broken, draft, letters, sealed};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken, draft, letters, sealed};
 
     fn topic() -> TopicName {
         "t".parse().expect("a name")

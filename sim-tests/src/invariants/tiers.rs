@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use sprawl_core::broker::replica::{Manifest, Segment};
+use sprawl_core::broker::log::{Manifest, Segment};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::origin::Home;
 use sprawl_core::ids::{EntryIndex, Offset, PartitionId};
-use sprawl_core::machine::Broken;
+use sprawl_core::state_machine::Broken;
 
 /// What has become of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,9 +178,9 @@ impl Tiers {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::replica::Seam;
+    use sprawl_core::broker::log::Seam;
     use sprawl_core::ids::{ClusterId, Epoch};
-    use sprawl_core::machine::WallTime;
+    use sprawl_core::time::WallTime;
 
     use super::*;
 

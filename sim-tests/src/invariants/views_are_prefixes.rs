@@ -39,8 +39,8 @@ impl ViewsArePrefixes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{HOLDS, broken, founded};
     use super::*;
+    use crate::invariants::samples::{HOLDS, broken, founded};
 
     #[test]
     fn a_version_is_one_view_until_an_operator_decides() {

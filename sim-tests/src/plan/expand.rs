@@ -1,10 +1,10 @@
 //! From a seed to a plan. Each class of faults is off in half of the seeds, and then draws nothing.
 
+use super::object_store::BucketPlan;
 use super::{
-    Class, DiskPace, Draw, Fault, Keeping, Knobs, Mix, Plan, Publisher, Subscriber, VERSION,
+    Class, DiskPace, Draw, Fault, Keeping, Knobs, Mix, Plan, Publisher, Subscriber, VERSION, What,
+    features, schedule,
 };
-use super::{What, features, schedule};
-use crate::bucket::BucketPlan;
 
 /// How long faults and work last.
 pub(super) const CHAOS_MS: u64 = 60_000;

@@ -4,20 +4,21 @@ mod classes;
 mod draw;
 mod expand;
 mod features;
+mod object_store;
+mod parts;
 mod short;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bucket::BucketPlan;
-use crate::shrink::Parts;
-
 pub(crate) use classes::{Class, schedule};
 pub(crate) use draw::Draw;
 #[cfg(zoo)]
 pub(crate) use expand::CLASSES;
 pub(crate) use expand::classes;
+pub(crate) use object_store::BucketPlan;
+pub(crate) use parts::Parts;
 
 /// The format of plans; a plan of another one is refused.
 const VERSION: u32 = 5;

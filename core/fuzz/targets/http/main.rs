@@ -11,7 +11,7 @@ use std::mem::ManuallyDrop;
 
 use libfuzzer_sys::fuzz_target;
 
-use self::node::World;
+     use node::World;
 
 /// How many requests one world gets: what they leave behind is bounded by it.
 const REQUESTS_MAX: u32 = 500;

@@ -7,15 +7,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use sprawl_core::broker::replica::Record;
-use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::machine::WallTime;
-use sprawl_io::peer::{Halves, Sockets};
-use sprawl_io::storage::{
-    Batch, Cell, CommitError, Disk, Files, OpenError, Progress, ReadError, ReadRange, Reclaim,
-    Storage, Usage,
-};
-
+     use sprawl_core::broker::log::Record;
+     use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
+                         use sprawl_core::time::WallTime;
+     use sprawl_io::peer::{Halves, Sockets};
+          use sprawl_io::storage::{Batch, Cell, CommitError, Disk, Files, OpenError, Progress, ReadError, ReadRange, Reclaim, Storage, Usage};
+                                                       
 /// The disk; clones are the same one.
 #[derive(Clone, Default)]
 pub(crate) struct Memory(Arc<Mutex<Held>>);

@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use madsim::runtime::{Handle, NodeHandle, Runtime};
-use sprawl_core::broker::ShardOptions;
-use sprawl_core::machine::{Now, Time, WallTime};
-use sprawl_io::clock::Clock;
-use sprawl_io::data_dir::Name;
-use sprawl_io::peer::Sockets as _;
-use sprawl_io::start::{Cluster, Options, start};
-use sprawl_io::trace::Untraced;
-use sprawl_server::serve::{Doors, Limits, Settings, serve};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+     use sprawl_core::broker::ShardOptions;
+     use sprawl_core::time::{Now, Time, WallTime};
+               use sprawl_io::clock::Clock;
+     use sprawl_io::data_dir::Name;
+     use sprawl_io::peer::Sockets as _;
+     use sprawl_io::start::{Cluster, Options, start};
+               use sprawl_io::trace::Untraced;
+     use sprawl_server::serve::{Doors, serve};
+use sprawl_server::settings::{Limits};
+     use sprawl_server::settings::Settings;
+          use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-use crate::memory::{Memory, Nobody};
-
+     use crate::memory::{Memory, Nobody};
+     
 /// Where the node listens.
 const NODE: &str = "10.0.0.1:9070";
 /// True time at the start: 2026-01-01.

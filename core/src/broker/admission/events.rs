@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::broker::replica::{Draft, Envelope, Submission, Terms};
+use crate::broker::log::{Draft, Envelope, Submission, Terms};
+use crate::broker::status::{AdmissionStatus, LoadLevel};
 use crate::ids::Source;
-use crate::machine::{AdmissionStatus, LoadLevel, Now, Time};
+use crate::time::{Now, Time};
 
 /// The topic of events.
 const TOPIC: &str = "_events";

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::source;
 use super::turns::Turns;
-use crate::broker::desk::ReplyTo;
-use crate::broker::replica::{Envelope, Submission};
+use crate::broker::log::{Envelope, Submission};
+use crate::broker::request::ReplyTo;
 use crate::ids::{PartitionId, Priority, Source};
-use crate::machine::Time;
+use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
 /// What a message takes beside its payload, about, in bytes: so that tiny ones are bounded too.
@@ -242,7 +242,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::broker::replica::{Draft, Terms};
+    use crate::broker::log::{Draft, Terms};
     use crate::ids::RequestId;
 
     const ROOM: usize = 1 << 20;

@@ -21,10 +21,13 @@ pub use window::Window;
 use self::events::Announcer;
 use self::lobby::{Full, Lobby};
 use self::window::RATE_MIN;
-use super::desk::{ReplyTo, ShardOptions};
-use super::replica::Submission;
+use super::log::Submission;
+use super::options::ShardOptions;
+use super::request::ReplyTo;
+use super::status::{AdmissionStatus, LoadLevel};
+use crate::error::Refused;
 use crate::ids::Source;
-use crate::machine::{AdmissionStatus, LoadLevel, Now, Refused, Time};
+use crate::time::{Now, Time};
 
 /// How many bytes the disk may have before it at least.
 const WINDOW_MIN: usize = 64 << 10;

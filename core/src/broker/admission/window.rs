@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::machine::Time;
+use crate::time::Time;
 
 /// The window when nothing is known yet, in bytes, where its bounds allow.
 const LIMIT_START: usize = 1 << 20;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::ids::Offset;
-use crate::machine::WallTime;
+use crate::time::WallTime;
 
 /// What waits for its time.
 ///

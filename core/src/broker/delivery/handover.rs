@@ -1,7 +1,7 @@
 //! Tracks changes of leases during a handover, so that the next leader finds them in the log.
 
 use super::{Deliveries, Moment, NOTE_ITEMS_MAX};
-use crate::broker::replica::{LeaseChange, Note};
+use crate::broker::log::{LeaseChange, Note};
 use crate::ids::{Offset, SubscriptionId};
 
 impl Deliveries {

@@ -9,24 +9,29 @@ mod handover;
 mod priorities;
 mod ready;
 mod subscriber;
-mod token;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use delays::Delays;
-use priorities::PriorityIndex;
-use subscriber::LogIndex;
-pub use subscriber::{NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX};
-pub(crate) use subscriber::{Next, Run, Subscriber};
-pub use subscriber::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};
-pub use token::{AckToken, BadToken, ClientToken, Delivered, TokenScope};
+use self::delays::Delays;
+use self::priorities::PriorityIndex;
+use self::subscriber::LogIndex;
+pub use self::subscriber::{
+    NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX, WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX,
+};
+pub(crate) use self::subscriber::{Next, Run, Subscriber};
+pub use super::request::AckToken;
+use super::request::Verdict;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::broker::delivery::*;
 
-use super::replica::{Attempt, Cursor, Note, Record, Runs};
+use super::log::{Attempt, Cursor, Note, Record, Runs};
+use super::status::Backlog;
 use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, Offset, Priority, SubscriptionId};
-use crate::machine::{Backlog, Time, Verdict, WallTime};
+use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// How long acknowledgements wait before they are written, so that many share one entry.

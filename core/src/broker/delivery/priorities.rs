@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::broker::replica::Runs;
+use crate::broker::log::Runs;
 use crate::ids::{Offset, Priority};
 
 /// The number of distinct priorities.

@@ -11,10 +11,10 @@ pub(super) use order::LogIndex;
 use order::Scans;
 
 use super::ready::Ready;
-use crate::broker::replica::{Attempt, Cursor, Record, Runs};
+use crate::broker::log::{Attempt, Cursor, Record, Runs};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{Offset, Priority};
-use crate::machine::{Time, WallTime};
+use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// How many messages of a partition a subscription holds unacknowledged at most. Retries that wait
@@ -213,7 +213,7 @@ impl Subscriber {
 
     /// Whether a message that was read is wanted.
     pub(crate) fn wants(&self, record: &Record) -> bool {
-        use crate::broker::replica::Body;
+        use crate::broker::log::Body;
         let filter = &self.subscription.delivery.filter;
         if filter.is_open() {
             return true;

@@ -9,21 +9,23 @@
 //! Beside them stands the partition's state, put there anew whenever other segments are retained
 //! and before any is removed: with it the partition begins anew where everything else is lost.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::Partition;
-use crate::broker::desk::Desk;
-use crate::broker::replica::{CompactionTerms, Note, Step, What, is_to_restore};
+use crate::broker::context::Desk;
+use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
+use crate::broker::log::{CompactionTerms, Note, Step, What};
+use crate::broker::options::ArchiveOptions;
+use crate::broker::replication::is_to_restore;
+use crate::broker::status::{ArchiveStatus, Held};
 use crate::cluster::origin::{Home, Origin, StoreMark};
 use crate::cluster::topic::Tier;
 use crate::ids::{ClusterId, DiskId, EntryIndex};
-use crate::machine::{
-    ArchiveDone, ArchiveStatus, ArchiveWork, DiskSpace, Held, ShardEffect, Time, WallTime,
-};
+use crate::state_machine::DiskSpace;
+use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// The pause until what cannot be done now is looked at again.
@@ -47,33 +49,6 @@ const FOR_EVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
 
 const CROWDED: &str = "it has as many objects there as a partition may have: have it keep less, or \
                        nodes make larger ones (--segment-size)";
-
-/// When entries go to the object store, and when they leave the disks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ArchiveOptions {
-    /// How many bytes of entries make an object.
-    pub segment_bytes: u64,
-    /// After what time fewer do, or later, where many partitions have as few.
-    pub segment_age: Duration,
-    /// For how long the disks keep what is archived; a disk that is full keeps none of it.
-    pub keep: Duration,
-    /// For how long an object stays of which nothing is retained: readers may be at it.
-    pub linger: Duration,
-    /// How many bytes a second go there at most, of all partitions that the node leads.
-    pub rate: Option<NonZeroU64>,
-}
-
-impl Default for ArchiveOptions {
-    fn default() -> Self {
-        Self {
-            segment_bytes: 32 << 20,
-            segment_age: Duration::from_secs(600),
-            keep: Duration::from_secs(86_400),
-            linger: Duration::from_secs(3_600),
-            rate: None,
-        }
-    }
-}
 
 /// What is under way in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

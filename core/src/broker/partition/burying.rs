@@ -2,9 +2,9 @@
 //! when that is committed.
 
 use super::Partition;
+use crate::broker::context::{Desk, Grave, Reading};
 use crate::broker::delivery::Burial;
-use crate::broker::desk::{Desk, Grave, Reading};
-use crate::broker::replica::{Body, Draft, Envelope, Found, Header, Record, Submission, Terms};
+use crate::broker::log::{Body, Draft, Envelope, Found, Header, Record, Submission, Terms};
 use crate::cluster::topic::dead_letters;
 use crate::ids::{IdHash, MessageId, Source, TopicName};
 use crate::zoo::{Bug, planted};

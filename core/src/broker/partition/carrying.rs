@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 
 use super::Partition;
-use crate::broker::desk::{Desk, Reading};
-use crate::broker::replica::{Body, CARRIED_BYTES_MAX, CarriedMessage, Found, Record};
+use crate::broker::context::{Desk, Reading};
+use crate::broker::log::{Body, CARRIED_BYTES_MAX, CarriedMessage, Found, Record};
 use crate::ids::Offset;
 use crate::zoo::{Bug, planted};
 

@@ -8,10 +8,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::Partition;
-use crate::broker::desk::{Desk, ReplyTo};
-use crate::broker::replica::Note;
+use crate::broker::context::Desk;
+use crate::broker::log::Note;
+use crate::broker::request::{ReplyTo, Response};
+use crate::error::Refused;
 use crate::ids::EntryIndex;
-use crate::machine::{Refused, Response, Time};
+use crate::time::Time;
 
 /// The longest wait for the commit. After it, the request is refused as not ready.
 const FENCE_WAIT: Duration = Duration::from_secs(3);

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::Partition;
-use crate::broker::desk::Desk;
+use crate::broker::context::Desk;
 use crate::ids::{EntryIndex, RequestId};
 use crate::level::SETTINGS_LEVEL;
-use crate::machine::Time;
+use crate::time::Time;
 
 /// A handover ends after this long if the controller leaves the leadership where it is.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -14,24 +14,28 @@ mod retention;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-pub use archiving::ArchiveOptions;
-pub(super) use burying::BURIALS_MAX;
-pub(super) use publishing::PUBLISH_WAIT;
-use publishing::Publishes;
-pub(super) use pulling::Pulling;
-pub(super) use reading::{FETCHES_MAX, Fetch};
+pub(super) use self::burying::BURIALS_MAX;
+pub(super) use self::publishing::PUBLISH_WAIT;
+use self::publishing::Publishes;
+pub(super) use self::reading::FETCHES_MAX;
+use super::context::{Desk, Fetch, Reading};
 
-use super::delivery::{AckToken, Deliveries, attempt_notes};
-use super::desk::{Desk, Reading, ReplyTo};
-use super::replica::{Evicted, LeaseChange, LeaseState, Note, Replica, Replication, Step, What};
+use super::delivery::{Deliveries, attempt_notes};
+use super::event::ShardEffect;
+use super::log::{Evicted, LeaseChange, LeaseState, Note, Replica, Step, What};
+use super::replication::Replication;
+use super::request::{AckToken, ReplyTo, Verdict};
+use super::status::{Held, PartitionStatus};
+use crate::cluster::event::Report;
 use crate::cluster::metadata;
 use crate::cluster::subscription::{StartFrom, Subscription};
 use crate::cluster::topic::Tier;
+use crate::digest::Digest;
+use crate::error::Refused;
 use crate::ids::{Boot, DiskId, EntryIndex, Offset, SubscriptionId};
 use crate::level::SETTINGS_LEVEL;
-use crate::machine::{
-    Digest, DiskSpace, Held, PartitionStatus, Refused, Report, ShardEffect, Time, Verdict, WallTime,
-};
+use crate::state_machine::DiskSpace;
+use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// A partition that lives in this shard.

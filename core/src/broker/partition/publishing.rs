@@ -6,12 +6,14 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::Partition;
-use crate::broker::desk::{Desk, ReplyTo};
-use crate::broker::replica::message::Place;
-use crate::broker::replica::{DELAYED_MAX, Draft, Header, Known, Record, Submission, Terms};
+use crate::broker::context::Desk;
+use crate::broker::log::{DELAYED_MAX, Draft, Header, Known, Record, Submission, Terms};
+use crate::broker::replication::message::Place;
+use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::topic::Durability;
+use crate::error::Refused;
 use crate::ids::{EntryIndex, IdHash, Offset, Source};
-use crate::machine::{Refused, Response, Time};
+use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
 /// How long a publish waits for its commit before its client is told that nobody knows.

@@ -4,85 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Partition;
-use crate::broker::delivery::{AckToken, DELIVERY_BYTES_MAX, Delivered, Run};
-use crate::broker::desk::{Desk, Reading, ReplyTo};
-use crate::broker::replica::{Found, Record};
-use crate::ids::{Offset, SubscriptionId};
-use crate::machine::{Response, Time};
+use crate::broker::context::{Desk, Pulling, Reading, Round};
+use crate::broker::log::{Found, Record};
+use crate::broker::request::{AckToken, Delivered, ReplyTo, Response};
+use crate::ids::SubscriptionId;
 
 /// How often one pull asks the disk at most.
 const PULL_READS_MAX: usize = 16;
-/// How many messages one read finds at most to have given way to newer ones.
-const SUPERSEDED_MAX: u64 = 10_000;
-/// The factor by which a pull reads further ahead after a round without a wanted message.
-const READ_AHEAD_GROWTH: usize = 8;
 /// A partition skips unwanted messages for one pull for this long. It then returns nothing, and the
 /// pull asks again if it may still wait.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The limits of one round of a pull.
-#[derive(Clone, Copy, Debug)]
-struct Round {
-    /// The most messages to send.
-    count_max: usize,
-    /// The most messages to read.
-    read_max: usize,
-    /// No further round starts from this time on.
-    until: Time,
-}
-
-impl Round {
-    fn next(self) -> Self {
-        Self { read_max: self.read_max.saturating_mul(READ_AHEAD_GROWTH), ..self }
-    }
-}
-
-/// Messages of a subscription on their way to a reader.
-#[derive(Clone, Debug)]
-pub(in crate::broker) struct Pulling {
-    pub(in crate::broker) reply: ReplyTo,
-    pub(super) subscription: SubscriptionId,
-    /// All that is leased for it.
-    pub(super) runs: Vec<Run>,
-    /// How many of the runs were read.
-    pub(super) runs_read: usize,
-    /// How often the disk was asked.
-    reads: usize,
-    pub(super) records: Vec<Record>,
-    /// Messages that gave way to newer ones of their keys.
-    superseded: BTreeSet<Offset>,
-    round: Round,
-}
-
-impl Pulling {
-    /// How many bytes it may still bring.
-    pub(super) fn room(&self) -> usize {
-        DELIVERY_BYTES_MAX.saturating_sub(self.records.iter().map(Record::len).sum())
-    }
-
-    /// The next run is read; false when it is not whole, and so the last one: what is left of it
-    /// is not overtaken by the next.
-    pub(super) fn take(&mut self, records: Vec<Record>) -> bool {
-        let whole = self.runs.get(self.runs_read).is_some_and(|run| run.count == records.len());
-        self.runs_read += 1;
-        self.records.extend(records);
-        whole
-    }
-
-    /// The next run is read where messages may have given way to newer ones: those have that stand
-    /// before one that was read.
-    pub(super) fn take_sparse(&mut self, mut records: Vec<Record>) -> bool {
-        let Some(run) = self.runs.get(self.runs_read).copied() else { return false };
-        let there: BTreeSet<Offset> = records.iter().map(|one| one.header().offset).collect();
-        let last = there.last().map_or(0, |last| last.0.min(run.from.0 + SUPERSEDED_MAX));
-        let before = (run.from.0..last).map(Offset);
-        self.superseded.extend(before.filter(|offset| !there.contains(offset)));
-        records.retain(|one| run.holds(one.header().offset));
-        self.runs_read += 1;
-        self.records.extend(records);
-        run.offsets().all(|offset| there.contains(&offset) || self.superseded.contains(&offset))
-    }
-}
 
 impl Partition {
     /// Leases the next messages of a subscription and answers with them; false if there are none.

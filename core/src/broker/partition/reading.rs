@@ -3,30 +3,20 @@
 use std::time::Duration;
 
 use super::Partition;
+use crate::broker::context::{Desk, Fetch, Reading};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
-use crate::broker::desk::{Desk, Reading, ReplyTo};
-use crate::broker::replica::{Found, Record, Segment};
+use crate::broker::event::{Recalled, ShardEffect};
+use crate::broker::log::{Found, Record, Segment};
+use crate::broker::request::{FetchFrom, ReplyTo, Response};
 use crate::cluster::origin::Home;
-use crate::ids::{MessageId, Offset, ReadId};
-use crate::machine::{FetchFrom, Recalled, Refused, Response, ShardEffect, Time, Unreadable};
+use crate::error::{Refused, Unreadable};
+use crate::ids::{Offset, ReadId};
 use crate::zoo::{Bug, planted};
 
 /// The pause before it is looked for again where a subscription begins.
 const SEEK_PAUSE: Duration = Duration::from_secs(1);
 /// How many readers without subscription wait for a partition's next message at most.
 pub(in crate::broker) const FETCHES_MAX: usize = 16_384;
-
-/// A reader that wants messages at or above its offset.
-#[derive(Clone, Debug)]
-pub(in crate::broker) struct Fetch {
-    pub(in crate::broker) reply: ReplyTo,
-    pub(in crate::broker) from: Offset,
-    pub(in crate::broker) count_max: usize,
-    /// The id of the message at `from`, when no other will do.
-    pub(in crate::broker) only: Option<MessageId>,
-    /// Until when it waits for the first one.
-    pub(in crate::broker) until: Time,
-}
 
 impl Partition {
     /// Reads without a subscription; waits when there is nothing yet.
@@ -215,7 +205,7 @@ impl Partition {
     /// Asks the disk, or the object store, for the first message that is not older.
     pub(super) fn seek(
         &mut self,
-        at: crate::machine::WallTime,
+        at: crate::time::WallTime,
         what: Reading,
         desk: &mut Desk<'_>,
     ) -> Result<(), Reading> {
@@ -242,7 +232,7 @@ impl Partition {
                 desk.refuse(fetch.reply, refused);
             }
             Reading::Pull(pulling) if pulling.records.is_empty() => {
-                let super::Pulling { reply, subscription, runs, .. } = *pulling;
+                let crate::broker::context::Pulling { reply, subscription, runs, .. } = *pulling;
                 let offsets = runs.iter().flat_map(|run| run.offsets());
                 offsets.for_each(|offset| self.deliveries.release(&subscription, offset));
                 desk.refuse(reply, refused);

@@ -2,13 +2,17 @@
 //! it, and what it has committed is applied and answered here.
 
 use super::Partition;
-use crate::broker::desk::Desk;
-use crate::broker::replica::message::ReplicaMessage;
-use crate::broker::replica::{Duty, Note, Record, Replication, Scene, What};
+use crate::broker::context::Desk;
+use crate::broker::event::ShardEffect;
+use crate::broker::log::{Note, Record, Store, What};
+use crate::broker::replication::message::ReplicaMessage;
+use crate::broker::replication::{Duty, Replication, Scene};
+use crate::cluster::event::Report;
 use crate::cluster::message::{Complaint, LogEnd};
 use crate::cluster::metadata::Member;
+use crate::error::{Refused, Unreadable};
 use crate::ids::{Boot, DiskId, EntryIndex};
-use crate::machine::{Refused, Report, ShardEffect, Store, Time, Unreadable};
+use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
 /// How many bytes of a partition wait for its followers at most; publishes beyond are refused.

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use super::carrying::TRIM_MESSAGES_MAX;
 use super::{PUBLISH_WAIT, Partition};
-use crate::broker::desk::{Desk, ReplyTo};
-use crate::broker::replica::{CarriedMessage, Note, State, WINDOW_MILLIS_MAX};
+use crate::broker::context::Desk;
+use crate::broker::log::{CarriedMessage, Note, State, WINDOW_MILLIS_MAX};
+use crate::broker::request::{ReplyTo, Response};
+use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
 use crate::level::SETTINGS_LEVEL;
-use crate::machine::{Refused, Response, Time, WallTime};
+use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// How many clients wait for a removal in a partition at most.

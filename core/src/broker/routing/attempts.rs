@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Routed;
-use super::calls::{Answer, Ask, CallFailed, ROUTES_TOLD_MAX, Told};
 use super::errands::{
     ANSWER_WAIT, Errand, Errands, Leader, Purpose, Trip, answers, bytes_of, is_repeatable, wait_of,
 };
 use super::wire::{ENVELOPES_BYTES_MAX, MESSAGES_BYTES_MAX};
-use crate::broker::delivery::AckToken;
-use crate::broker::replica::Submission;
+use crate::broker::log::Submission;
+use crate::broker::request::{AckToken, Request, Response, Verdict};
+use crate::broker::rpc::{Answer, Ask, CallFailed, ROUTES_TOLD_MAX, Told};
 use crate::cluster::metadata::View;
+use crate::error::Refused;
 use crate::ids::{DiskId, RequestId, SubscriptionId};
-use crate::machine::{Refused, Request, Response, Time, Verdict};
+use crate::time::Time;
 
 /// The final response of a forwarded request.
 pub(crate) struct ForwardResult {

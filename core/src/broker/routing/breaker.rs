@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::cluster::metadata::NODES_MAX;
 use crate::ids::DiskId;
-use crate::machine::Time;
+use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
 /// After how many calls in a row that did not arrive a breaker opens.

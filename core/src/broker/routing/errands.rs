@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::breaker::Breakers;
-use super::calls::Hops;
 use super::dice::Dice;
 use super::wire::MESSAGES_BYTES_MAX;
-use crate::broker::desk::ReplyTo;
-use crate::broker::replica::Submission;
+use crate::broker::log::Submission;
+use crate::broker::request::{ReplyTo, Request, Response, Verdict};
+use crate::broker::rpc::Hops;
 use crate::cluster::dht::Dht;
 use crate::cluster::metadata::View;
 use crate::ids::{DiskId, Epoch, NUMBER_MAX, PartitionId, RequestId, SubscriptionId};
-use crate::machine::{Request, Response, Time, Verdict};
+use crate::time::Time;
 
 /// How long it is tried to hand a request to the node that leads its partition.
 pub const ROUTE_WAIT: Duration = Duration::from_secs(10);

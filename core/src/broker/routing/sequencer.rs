@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use super::BATCH_ITEMS_MAX;
-use crate::broker::desk::ReplyTo;
-use crate::broker::replica::Submission;
+use crate::broker::log::Submission;
+use crate::broker::request::ReplyTo;
+use crate::digest::Digest;
 use crate::ids::RequestId;
-use crate::machine::{Digest, Time};
+use crate::time::Time;
 
 /// The most messages that wait for earlier ones in one shard.
 const QUEUED_MAX: usize = 65_536;

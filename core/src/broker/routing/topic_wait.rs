@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{TOPIC_WAIT, WANTED_BYTES_MAX, WANTED_MAX};
-use crate::broker::desk::ReplyTo;
-use crate::broker::replica::Submission;
+use crate::broker::log::Submission;
+use crate::broker::request::ReplyTo;
+use crate::error::Refused;
 use crate::ids::TopicName;
-use crate::machine::{Refused, Time};
+use crate::time::Time;
 
 /// The number of pending topics from which a wait is extended, and a timeout is due to load.
 const MANY_TOPICS: usize = 100;

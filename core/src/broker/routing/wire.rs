@@ -16,16 +16,18 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
-use super::calls::{Answer, Ask, Hops, Told};
 use super::{BATCH_ITEMS_MAX, Routed};
-use crate::broker::delivery::{AckToken, Delivered};
-use crate::broker::replica::{Draft, Envelope, RECORD_BYTES_MAX, Record, Submission, Terms};
+use crate::broker::log::{Draft, Envelope, RECORD_BYTES_MAX, Record, Submission, Terms};
+use crate::broker::request::{AckToken, Delivered, FetchFrom, Request, Response, Verdict};
+use crate::broker::rpc::{Answer, Ask, Hops, Told};
 use crate::cluster::dht::Route;
+use crate::error::{Refused, Unreadable};
 use crate::ids::{
     EntryIndex, Epoch, MessageId, Offset, PartitionId, Priority, Source, SubscriptionId, TopicName,
 };
-use crate::machine::{FetchFrom, Refused, Request, Response, Unreadable, Verdict, WallTime};
-use crate::wire::{self, BadFrame};
+use crate::time::WallTime;
+use crate::wire;
+use crate::wire::BadFrame;
 use crate::zoo::{Bug, planted};
 
 /// The longest body of a request or an answer between nodes, in bytes: a delivery that was full but
@@ -449,8 +451,8 @@ fn record(partition: PartitionId, bytes: Bytes) -> Result<Record, BadFrame> {
     let record = Record::open(partition, bytes);
     let record = record.map_err(|error| BadFrame::Malformed(error.to_string()))?;
     match record.body() {
-        Ok(crate::broker::replica::Body::Message(_)) => Ok(record),
-        Ok(crate::broker::replica::Body::Note(_)) => Err(malformed("an entry that is no message")),
+        Ok(crate::broker::log::Body::Message(_)) => Ok(record),
+        Ok(crate::broker::log::Body::Note(_)) => Err(malformed("an entry that is no message")),
         Err(error) => Err(BadFrame::Malformed(error.to_string())),
     }
 }

@@ -5,13 +5,16 @@ use std::time::Duration;
 use imbl::ordmap::DiffItem;
 
 use super::{InputContext, Shard};
-use crate::broker::desk::ReplyTo;
-use crate::broker::replica::Submission;
+use crate::broker::event::ShardEffect;
+use crate::broker::log::Submission;
+use crate::broker::request::{ReplyTo, Routed};
+use crate::broker::routing::TOPIC_WAIT;
 use crate::broker::routing::topic_wait::Wanting;
-use crate::broker::routing::{Routed, TOPIC_WAIT};
+use crate::cluster::event::Report;
 use crate::cluster::metadata::View;
+use crate::error::Refused;
 use crate::ids::Source;
-use crate::machine::{Refused, Report, ShardEffect, Time};
+use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
 /// The wait for a topic that this node will not create. Another node may have just created it.

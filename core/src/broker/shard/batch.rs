@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::peer_request::Location;
 use super::sibling::{SIBLINGS_OVERLOADED, SiblingPurpose};
 use super::{Completion, InputContext, Shard, check_limit};
-use crate::broker::desk::ReplyTo;
-use crate::broker::replica::Submission;
+use crate::broker::log::Submission;
+use crate::broker::request::{ReplyTo, Request, Response, Routed, target_of};
 use crate::broker::routing::errands::{Leader, Purpose, Trip};
-use crate::broker::routing::{BATCH_ITEMS_MAX, BATCHES_MAX, ROUTE_WAIT, Routed, target_of};
+use crate::broker::routing::{BATCH_ITEMS_MAX, BATCHES_MAX, ROUTE_WAIT};
+use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId};
-use crate::machine::{Refused, Request, Response};
 
 /// Messages of a batch with their positions in it.
 pub(super) type BatchItems = Vec<(u32, Submission)>;

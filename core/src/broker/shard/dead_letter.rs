@@ -1,10 +1,9 @@
 //! Publishes the dead letters that partitions have queued, and reports the results back.
 
 use super::{InputContext, Shard};
-use crate::broker::desk::ReplyTo;
 use crate::broker::partition::BURIALS_MAX;
+use crate::broker::request::{ReplyTo, Response};
 use crate::ids::RequestId;
-use crate::machine::Response;
 
 impl Shard {
     pub(super) fn publish_dead_letters(&mut self, ctx: &mut InputContext<'_>) {

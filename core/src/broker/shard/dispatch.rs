@@ -3,10 +3,10 @@
 use super::peer_request::Location;
 use super::sibling::SiblingPurpose;
 use super::{Completion, InputContext, Shard};
-use crate::broker::desk::ReplyTo;
-use crate::broker::routing::target;
+use crate::broker::event::{Message, ShardEffect};
+use crate::broker::request::{ReplyTo, Request, Response, target};
+use crate::error::Refused;
 use crate::ids::{ChangeIndex, PartitionId, TopicName};
-use crate::machine::{Message, Refused, Request, Response, ShardEffect};
 
 impl Shard {
     /// Serves a request in this shard, or forwards it to the shard or node that can.

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::partitions::Partitions;
-use crate::broker::desk::{Bench, Ledger};
-use crate::broker::replica::Evicted;
+use crate::broker::context::{Bench, Ledger};
+use crate::broker::log::Evicted;
 use crate::ids::PartitionId;
-use crate::machine::Now;
+use crate::time::Now;
 
 /// The maximum number of unevictable entries, such as uncommitted ones, that one pass skips.
 const SKIPPED_MAX: usize = 64;

@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{InputContext, Shard};
-use crate::broker::desk::ReplyTo;
+use crate::broker::event::ShardEffect;
+use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::attempts::{AttemptOutcome, DueRetry, ForwardResult};
 use crate::broker::routing::errands::{Errand, Leader, Purpose, Trip};
-use crate::broker::routing::{Answer, CallFailed, READ_WAIT, ROUTE_WAIT};
+use crate::broker::routing::{READ_WAIT, ROUTE_WAIT};
+use crate::broker::rpc::{Answer, CallFailed};
+use crate::error::Refused;
 use crate::ids::{PartitionId, RequestId};
-use crate::machine::{Refused, Request, Response, ShardEffect, Time};
+use crate::time::Time;
 
 impl Shard {
     /// Returns the retry state for forwarding the request behind `reply`; a new one lasts `wait`.

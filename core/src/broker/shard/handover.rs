@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{InputContext, Shard};
+use crate::broker::event::ShardEffect;
 use crate::broker::partition::Partition;
+use crate::broker::request::Response;
+use crate::cluster::event::Report;
 use crate::cluster::message::{AskLogEnds, LogEnds};
 use crate::ids::{DiskId, PartitionId, RequestId};
-use crate::machine::{Report, Response, ShardEffect};
 
 impl Shard {
     /// Reports the ends of logs. The controller queries a live leader before it moves leadership,

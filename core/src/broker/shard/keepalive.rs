@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{InputContext, Shard};
 use crate::ids::{PartitionId, SubscriptionId};
-use crate::machine::Time;
+use crate::time::Time;
 
 /// The interval between reports of subscriptions in use; far below the shortest `expires`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);

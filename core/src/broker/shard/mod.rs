@@ -37,19 +37,23 @@ use self::settlement::SettleRequests;
 use self::sibling::SiblingRequests;
 use self::watchers::Watchers;
 use super::admission::Admission;
-use super::desk::{Bench, Desk, ReplyTo, ShardOptions};
+use super::context::{Bench, Desk};
+use super::event::{ShardEffect, ShardInput};
+use super::log::Replica;
+use super::options::ShardOptions;
 use super::partition::Partition;
-use super::replica::Replica;
-use super::replica::message::ReplicaMessage;
+use super::replication::message::ReplicaMessage;
+use super::request::{ReplyTo, Response};
 use super::routing::WANTED_MAX;
 use super::routing::errands::Errands;
 use super::routing::sequencer::Sequencer;
 use super::routing::topic_wait::TopicWaiters;
+use super::status::ShardStatus;
 use crate::cluster::metadata::View;
+use crate::digest::Digest;
 use crate::ids::{Boot, DiskId, Epoch, PartitionId, RequestId, ShardId};
-use crate::machine::{
-    Broken, Digest, Machine, Now, Response, ShardEffect, ShardInput, ShardStatus, Time, WallTime,
-};
+use crate::state_machine::{Broken, Machine};
+use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// The initial state and configuration of a shard.

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use super::batch::{BatchItems, outcome_at};
 use super::{InputContext, Shard};
-use crate::broker::desk::ReplyTo;
-use crate::broker::replica::Submission;
+use crate::broker::log::Submission;
+use crate::broker::request::{ReplyTo, Response, Routed, target_of};
 use crate::broker::routing::sequencer::{QUEUE_FULL, Queued};
-use crate::broker::routing::{ROUTE_WAIT, Routed, TOPIC_WAIT, is_ordered, target_of};
+use crate::broker::routing::{ROUTE_WAIT, TOPIC_WAIT, is_ordered};
+use crate::error::Refused;
 use crate::ids::{DiskId, PartitionId, RequestId};
-use crate::machine::{Refused, Response};
 use crate::zoo::{Bug, planted};
 
 impl Shard {

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::broker::desk::Desk;
+use crate::broker::context::Desk;
+use crate::broker::log::Replica;
 use crate::broker::partition::Partition;
-use crate::broker::replica::message::ReplicaMessage;
-use crate::broker::replica::{Replica, Replication, Thresholds};
-use crate::cluster::metadata::{self, View};
+use crate::broker::replication::message::ReplicaMessage;
+use crate::broker::replication::{Replication, Thresholds};
+use crate::cluster::metadata;
+use crate::cluster::metadata::View;
 use crate::ids::{Boot, DiskId, Epoch, PartitionId};
-use crate::machine::Time;
+use crate::time::Time;
 
 /// The size of the range of write numbers that a partition gets when it is opened. The numbers
 /// wrap only after so many other partitions were opened that no old write is still in flight.

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{InputContext, Shard, check_limit};
-use crate::broker::desk::ReplyTo;
+use crate::broker::event::ShardEffect;
+use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::errands::{Leader, Trip};
-use crate::broker::routing::{Answer, Ask, Hops, Told};
+use crate::broker::rpc::{Answer, Ask, Hops, Told};
 use crate::cluster::dht::Route;
 use crate::cluster::metadata::Partition;
-use crate::ids::{Epoch, PartitionId, RequestId, ShardId};
-use crate::machine::{Refused, Request, Response, ShardEffect, Time};
-use crate::node::shard_of;
+use crate::error::Refused;
+use crate::ids::{Epoch, PartitionId, RequestId, ShardId, shard_of};
+use crate::time::Time;
 
 /// The maximum number of requests from other nodes in progress in one shard.
 const INBOUND_REQUESTS_MAX: usize = 16_384;

@@ -4,11 +4,11 @@ use super::peer_request::Location;
 use super::sibling::SiblingPurpose;
 use super::{InputContext, Shard};
 use crate::broker::admission::{Waiting, source};
-use crate::broker::desk::ReplyTo;
-use crate::broker::replica::Submission;
-use crate::broker::routing::target_of;
+use crate::broker::log::Submission;
+use crate::broker::request::{ReplyTo, Request, target_of};
+use crate::error::Refused;
 use crate::ids::{PartitionId, Source};
-use crate::machine::{DiskSpace, Refused, Request};
+use crate::state_machine::DiskSpace;
 
 impl Shard {
     /// Routes one message to the leader of its partition.

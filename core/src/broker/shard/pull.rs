@@ -12,11 +12,12 @@ use std::time::Duration;
 use super::pull_state::{ActivePull, PullSource, PullStep};
 use super::watchers::WatcherId;
 use super::{InputContext, Shard};
-use crate::broker::desk::ReplyTo;
+use crate::broker::event::{Message, ShardEffect};
+use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::errands::{Leader, Purpose, Trip};
-use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName};
-use crate::machine::{Message, Refused, Report, Request, Response, ShardEffect};
-use crate::node::shard_of;
+use crate::cluster::event::Report;
+use crate::error::Refused;
+use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
 use crate::zoo::{Bug, planted};
 
 /// The timeout for polling another node.

@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::{Completion, check_limit};
-use crate::broker::delivery::{DELIVERY_BYTES_MAX, Delivered};
-use crate::broker::desk::ReplyTo;
+use crate::broker::delivery::DELIVERY_BYTES_MAX;
+use crate::broker::request::{Delivered, ReplyTo, Response};
 use crate::broker::routing::PULLS_MAX;
 use crate::cluster::metadata::View;
+use crate::error::Refused;
 use crate::ids::{DiskId, RequestId, ShardId, SubscriptionId};
-use crate::machine::{Refused, Response, Time};
+use crate::time::Time;
 
 /// The longest time in which further sources are polled; at most a tenth of the lease.
 const FILL_WAIT_MAX: Duration = Duration::from_millis(500);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::pull_state::{ActivePull, PullSource};
 use super::{InputContext, Shard};
-use crate::broker::desk::ReplyTo;
+use crate::broker::request::ReplyTo;
 use crate::broker::routing::errands::Leader;
 use crate::ids::{DiskId, RequestId, SubscriptionId};
 

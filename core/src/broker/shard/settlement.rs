@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::peer_request::Location;
 use super::sibling::SiblingPurpose;
 use super::{Completion, InputContext, Shard, check_limit};
-use crate::broker::delivery::AckToken;
-use crate::broker::desk::ReplyTo;
+use crate::broker::request::{AckToken, ReplyTo, Request, Response, Verdict};
 use crate::broker::routing::errands::{Leader, Purpose, Trip};
 use crate::broker::routing::{ROUTE_WAIT, VERDICTS_MAX};
+use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, SubscriptionId};
-use crate::machine::{Refused, Request, Response, Verdict};
 
 /// The settle requests of a shard that have no response yet.
 #[derive(Debug, Default)]

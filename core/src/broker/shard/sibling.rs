@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use super::pull_state::PullSource;
 use super::{InputContext, Shard, check_limit};
-use crate::broker::desk::ReplyTo;
+use crate::broker::event::{Message, ShardEffect};
+use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::FORWARDS_MAX;
+use crate::error::Refused;
 use crate::ids::{RequestId, ShardId};
-use crate::machine::{Message, Refused, Request, Response, ShardEffect};
 
 /// The error beyond [`FORWARDS_MAX`].
 pub(super) const SIBLINGS_OVERLOADED: &str = "16384 requests between shards are in progress";

@@ -1,11 +1,13 @@
 //! Inputs from storage: completed reads and seeks, and changes in free disk space.
 
 use super::{InputContext, Shard};
-use crate::broker::desk::{Asked, Desk, Reading};
+use crate::broker::context::{Asked, Desk, Reading};
+use crate::broker::log::Record;
 use crate::broker::partition::Partition;
-use crate::broker::replica::Record;
+use crate::broker::request::Response;
+use crate::error::{Refused, Unreadable};
 use crate::ids::{Offset, ReadId, SubscriptionId};
-use crate::machine::{DiskSpace, Refused, Response, Unreadable};
+use crate::state_machine::DiskSpace;
 
 impl Shard {
     /// Records the state of the disk, and resumes the work that was deferred while it was full.

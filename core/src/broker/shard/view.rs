@@ -6,11 +6,11 @@ use std::sync::Arc;
 use imbl::ordmap::DiffItem;
 
 use super::{InputContext, Shard};
-use crate::cluster::metadata::{self, View};
+use crate::broker::event::ShardEffect;
+use crate::cluster::metadata;
+use crate::cluster::metadata::View;
 use crate::cluster::subscription::Subscription;
-use crate::ids::{PartitionId, SubscriptionId, TopicName};
-use crate::machine::ShardEffect;
-use crate::node::shard_of;
+use crate::ids::{PartitionId, SubscriptionId, TopicName, shard_of};
 
 /// The leadership differences between two views.
 #[derive(Default)]

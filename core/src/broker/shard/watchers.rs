@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::check_limit;
 use crate::broker::routing::PULLS_MAX;
 use crate::ids::{PartitionId, RequestId, ShardId, SubscriptionId};
-use crate::machine::Time;
+use crate::time::Time;
 
 /// The maximum number of watchers of one subscription in one shard. Beyond it, the watcher that
 /// expires first is evicted with a spurious notification. The limit exceeds the number of pulls,

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use super::Control;
 use crate::cluster::controller::TICK;
+use crate::cluster::event::{ControlEffect, Halt};
 use crate::cluster::message::{ControlMessage, Heartbeat, HeartbeatAnswer, Known};
 use crate::ids::{Boot, DiskId};
-use crate::machine::{ControlEffect, DiskSpace, Halt, Now, Time};
+use crate::state_machine::DiskSpace;
+use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
 /// How often a node says to every voter that it lives.

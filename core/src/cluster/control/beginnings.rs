@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Control;
+use crate::cluster::event::ControlEffect;
 use crate::cluster::message::{BEGUN_MAX, Begun, ControlMessage};
 use crate::cluster::metadata::View;
 use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, DiskId, PartitionId, SubscriptionId};
-use crate::machine::{ControlEffect, Now, Time};
+use crate::time::{Now, Time};
 
 /// After what time a node that has not said where a subscription has begun is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(100);

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use super::wishes::{CREATIONS_MAX, Subscribing, create};
 use super::{CREATE_AGAIN, Control};
 use crate::cluster::creation::CreationPolicy;
+use crate::cluster::event::ControlEffect;
 use crate::cluster::metadata::{Change, RestoredTopic};
 use crate::cluster::pattern::TopicPattern;
+use crate::error::Refused;
 use crate::ids::{SubscriptionId, TopicName};
-use crate::machine::{ControlEffect, Refused};
 
 impl Control {
     /// Replaces the default limits on creating topics and subscriptions.

@@ -6,11 +6,12 @@ use std::time::Duration;
 use super::Control;
 use super::wishes::create;
 use crate::cluster::controller::{Asker, Outcome, already, is_registered};
+use crate::cluster::event::{ControlEffect, Halt};
 use crate::cluster::message::{ControlMessage, JoinAnswer, JoinRefused, Joined};
 use crate::cluster::metadata::{Change, NODES_MAX, Registration};
 use crate::cluster::verdicts::Verdict;
 use crate::ids::{Boot, ClusterId, DiskId};
-use crate::machine::{ControlEffect, Halt, Now, Time};
+use crate::time::{Now, Time};
 
 /// How often a node asks to be registered.
 pub const JOIN_INTERVAL: Duration = Duration::from_millis(500);

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use super::{Control, is_registered};
 use crate::cluster::consensus::RaftChange;
+use crate::cluster::event::{ControlEffect, ControlResponse};
 use crate::cluster::message::{AskLogEnds, ControlMessage, LogEnds};
 use crate::cluster::metadata::{Member, Partition};
 use crate::ids::{PartitionId, RequestId};
-use crate::machine::{ControlEffect, ControlResponse, Now, Time};
+use crate::time::{Now, Time};
 
 /// How long others have to take over.
 pub const FAREWELL_WAIT: Duration = Duration::from_secs(2);

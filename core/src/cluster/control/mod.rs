@@ -29,15 +29,16 @@ use self::replicas::Replicas;
 use self::wishes::{Changing, Early, Subscribing, create, refuse};
 use super::controller::{Controller, is_registered};
 use super::creation::CreationPolicy;
+use super::event::{ControlEffect, ControlInput, ControlResponse};
 use super::message::ControlMessage;
 use super::metadata::{Change, Registration, View};
 use super::time::{ClusterClock, VoterClocks};
 use super::verdicts::Verdicts;
+use crate::digest::Digest;
+use crate::error::Refused;
 use crate::ids::{Boot, ClusterId, DiskId, RequestId, SubscriptionId, TopicName};
-use crate::machine::{
-    Broken, ControlEffect, ControlInput, ControlResponse, Digest, DiskSpace, Machine, Now, Refused,
-    Time, WallTime,
-};
+use crate::state_machine::{Broken, DiskSpace, Machine};
+use crate::time::{Now, Time, WallTime};
 
 /// After what time a topic that is wanted and not made is proposed again.
 const CREATE_AGAIN: Duration = Duration::from_secs(1);

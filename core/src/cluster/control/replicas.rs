@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use super::Control;
 use crate::cluster::controller::{ASKED_MAX, COMPLAINTS_MAX};
+use crate::cluster::event::{ControlEffect, ControlResponse};
 use crate::cluster::message::{AskLogEnds, Complaint, ControlMessage, LogEnds};
 use crate::cluster::metadata::{ADJUSTMENTS_MAX, Adjustment, Change, View};
+use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId};
-use crate::machine::{ControlEffect, ControlResponse, Now, Refused, Time};
+use crate::time::{Now, Time};
 
 /// For how long the first proposal waits for others that come with it, so that one change holds
 /// them: a node that comes back counts for thousands of partitions at once.

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use super::Control;
+use crate::cluster::event::ControlEffect;
 use crate::cluster::metadata::Change;
 use crate::ids::SubscriptionId;
-use crate::machine::{ControlEffect, Now};
+use crate::time::Now;
 
 /// The longest pause between two looks for subscriptions that nobody uses.
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(3_600);

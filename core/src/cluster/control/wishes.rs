@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use super::Control;
+use crate::cluster::event::{
+    ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
+};
 use crate::cluster::metadata::{Asker, Change, Partition, RestoredTopic};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom, Subscription};
 use crate::cluster::topic::{ConfigPatch, Range, TopicConfig};
+use crate::error::Refused;
 use crate::ids::{RequestId, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
-use crate::machine::{
-    ControlEffect, ControlRequest, ControlResponse, ControlStatus, DiskSpace, Now, Refused, Report,
-    Time,
-};
+use crate::state_machine::DiskSpace;
+use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
 /// How long a subscriber waits for its cursors before it is told that nobody knows.

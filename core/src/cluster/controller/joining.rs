@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Controller;
+use crate::cluster::event::ControlEffect;
 use crate::cluster::message::{JoinRefused, Joined, MemberAddress};
 use crate::cluster::metadata::{Change, Registration, Unfit, View};
 use crate::ids::{Boot, ClusterId, DiskId};
-use crate::machine::{ControlEffect, Now, Time};
+use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
 /// How many registrations are under way at most.

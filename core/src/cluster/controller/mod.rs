@@ -24,10 +24,11 @@ use self::joining::Joins;
 use self::sessions::Sessions;
 use self::voters::Peer;
 use super::consensus::{RaftChange, RaftStatus};
+use super::event::{ControlEffect, SessionStatus};
 use super::message::{ControlMessage, Heartbeat};
 use super::metadata::{Change, FEATURE_LEVEL, Leaving, NODES_MAX, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
-use crate::machine::{ControlEffect, Now, SessionStatus, Time, WallTime};
+use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// How old a majority's answer may be for the controller to act.

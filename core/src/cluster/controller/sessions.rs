@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cluster::message::Heartbeat;
 use crate::cluster::metadata::View;
 use crate::ids::{Boot, ChangeIndex, DiskId};
-use crate::machine::{Now, Time, WallTime};
+use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 
 /// How long a node is silent when it counts as failed.

@@ -1,6 +1,7 @@
 //! What nodes say to one another: datagrams, and the two sides of an exchange.
 
 use core::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use super::member::{Incarnation, Load};

@@ -4,21 +4,23 @@
 //! lost, and whoever was named as a seed and is not among the members, is sought by one now and
 //! then, so that two halves of a cluster find each other again.
 
+use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use core::net::SocketAddr;
 
 use super::Gossip;
 use super::counters::Drop;
 use super::datagram::{Answering, Asking, Exchanged, Head, PIECE_MAX, is_plausible_piece};
+use super::event::GossipEffect;
 use super::members::CONTACTS_MAX;
 use super::news::News;
 use super::seal::EXCHANGE_BYTES_MAX;
 use super::spread::Spread;
 use crate::ids::{DiskId, ExchangeId, RequestId};
-use crate::machine::{Broken, GossipEffect, Time};
+use crate::state_machine::Broken;
+use crate::time::Time;
 
 /// How many exchanges a node asks for at once, at most.
 pub const EXCHANGES_MAX: usize = 16;

@@ -1,14 +1,14 @@
 //! One member as a node knows it: who it is, which run of it, how it is, and since when.
 
+use core::net::SocketAddr;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Boot, DiskId, NUMBER_MAX};
-use crate::machine::{Now, Time, WallTime};
+use crate::time::{Now, Time, WallTime};
 
 /// The longest name of a node that is told to others, in bytes.
 pub const MEMBER_NAME_BYTES_MAX: usize = 255;

@@ -4,7 +4,8 @@ use core::net::SocketAddr;
 
 use super::member::{Member, MemberState};
 use crate::ids::{ClusterId, DiskId};
-use crate::wire::{self, BadFrame};
+use crate::wire;
+use crate::wire::BadFrame;
 
 /// How many addresses are kept for the next start.
 pub const CONTACTS_MAX: usize = 64;

@@ -10,7 +10,7 @@
 
 mod counters;
 mod datagram;
-mod dice;
+mod event;
 mod exchange;
 mod member;
 mod members;
@@ -23,14 +23,8 @@ mod suspicion;
 mod table;
 mod thresholds;
 
-use std::hash::Hash;
-use std::sync::Arc;
-use std::time::Duration;
-
-use bytes::Bytes;
-use core::net::SocketAddr;
-
 pub use counters::{Drop, GossipCounters};
+pub use event::{GossipEffect, GossipInput};
 pub use exchange::{EXCHANGE_WAIT, EXCHANGES_MAX};
 pub use member::{
     Description, HISTORY_MAX, Incarnation, Load, MEMBER_NAME_BYTES_MAX, Member, MemberEvent,
@@ -42,17 +36,26 @@ pub use seal::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, GOSSIP_VERSION};
 pub use table::{GRAVES_MAX, MEMBERS_MAX, RETIRED_MAX};
 pub use thresholds::Thresholds;
 
-use self::datagram::{Datagram, Head, Word};
-use self::dice::Dice;
-use self::exchange::Exchanges;
-use self::news::{News, Verdict};
-use self::probe::Probing;
-use self::seal::Seal;
-use self::spread::{Spread, Spreading};
-use self::suspicion::Suspicions;
-use self::table::{Table, Taken};
+use core::net::SocketAddr;
+use datagram::{Datagram, Head, Word};
+use exchange::Exchanges;
+use news::{News, Verdict};
+use probe::Probing;
+use seal::Seal;
+use spread::{Spread, Spreading};
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+use suspicion::Suspicions;
+use table::{Table, Taken};
+
+use bytes::Bytes;
+
+use crate::digest::Digest;
 use crate::ids::{Boot, ClusterId, DiskId};
-use crate::machine::{Broken, Digest, GossipEffect, GossipInput, Machine, Now, Time};
+use crate::rng::Dice;
+use crate::state_machine::{Broken, Machine};
+use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
 /// How late a wake may be before silence proves nothing.

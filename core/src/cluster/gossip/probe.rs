@@ -10,12 +10,14 @@ use core::net::SocketAddr;
 
 use super::Gossip;
 use super::datagram::{Asking, Head, Word};
+use super::event::GossipEffect;
 use super::exchange::Purpose;
 use super::news::News;
 use super::round_trips::RoundTrips;
 use super::table::MEMBERS_MAX;
 use crate::ids::DiskId;
-use crate::machine::{Broken, GossipEffect, Time};
+use crate::state_machine::Broken;
+use crate::time::Time;
 
 /// For how many others a node asks at once, at most.
 pub const RELAYS_MAX: usize = 256;

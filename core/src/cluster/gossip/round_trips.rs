@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::table::MEMBERS_MAX;
 use crate::ids::DiskId;
-use crate::machine::Time;
+use crate::time::Time;
 
 /// The longest round trip that is measured. A later response is taken for a pause of its sender.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);

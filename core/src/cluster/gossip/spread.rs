@@ -11,11 +11,13 @@ use bytes::Bytes;
 
 use super::Gossip;
 use super::datagram::Word;
+use super::event::GossipEffect;
 use super::news::News;
 use super::seal::{DATAGRAM_BYTES_MAX, WRAP_BYTES_MAX};
 use super::table::MEMBERS_MAX;
 use crate::ids::DiskId;
-use crate::machine::{Broken, GossipEffect, Time};
+use crate::state_machine::Broken;
+use crate::time::Time;
 
 /// How many second pushes wait at most: one a push window, and they wait for two windows.
 pub(super) const SECONDS_MAX: usize = 8;

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use super::Gossip;
 use super::datagram::Word;
+use super::event::GossipEffect;
 use super::member::{Incarnation, MemberEventKind, MemberState};
 use super::news::{ACCUSERS_MAX, News};
 use super::probe::PLEA;
 use super::spread::Spread;
 use crate::ids::DiskId;
-use crate::machine::{Broken, GossipEffect, Time};
+use crate::state_machine::Broken;
+use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
 /// A suspicion that waits.

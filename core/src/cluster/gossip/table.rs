@@ -10,7 +10,8 @@ use std::time::Duration;
 use super::member::{Incarnation, Load, Member, MemberEventKind, MemberState};
 use super::news::News;
 use crate::ids::DiskId;
-use crate::machine::{Broken, Now, Time};
+use crate::state_machine::Broken;
+use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
 /// How many members a node knows at most.

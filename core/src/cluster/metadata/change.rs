@@ -5,7 +5,8 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::partitions::Standing;
-use super::settings::{self, SettingUpdate, SettingValue};
+use super::settings;
+use super::settings::{SettingUpdate, SettingValue};
 use crate::cluster::origin::{Origin, StoreMark};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom};
@@ -15,7 +16,7 @@ use crate::ids::{
     SubscriptionId, TopicName,
 };
 use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
-use crate::machine::WallTime;
+use crate::time::WallTime;
 
 /// Who waits for a change: a request to one run of a node.
 pub type Asker = (DiskId, Boot, RequestId);

@@ -8,7 +8,7 @@ use imbl::OrdSet;
 use super::View;
 use crate::cluster::subscription::Subscription;
 use crate::ids::SubscriptionId;
-use crate::machine::WallTime;
+use crate::time::WallTime;
 
 /// The subscriptions that can expire, in two orders. It is derived, and not stored.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use super::View;
-use crate::machine::Digest;
+use crate::digest::Digest;
 
 /// A view and its hash: all of it but what is derived.
 ///

@@ -11,8 +11,8 @@ use std::time::Duration;
 use super::{Leaving, Node, Partition, Retired, Standing, View};
 use crate::cluster::subscription::{Delivery, StartFrom, Subscription, Test};
 use crate::cluster::topic::{Durability, Tier, Topic, TopicConfig};
+use crate::digest::Digest;
 use crate::ids::PartitionId;
-use crate::machine::Digest;
 
 /// Computes the digest of a view. Settings are not covered: they do not exist below level 3.
 pub(super) fn of(view: &View) -> u64 {
@@ -228,7 +228,7 @@ mod tests {
     use crate::cluster::origin::{Home, Origin, StoreMark};
     use crate::cluster::subscription::Filter;
     use crate::ids::{Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, Offset};
-    use crate::machine::WallTime;
+    use crate::time::WallTime;
 
     fn changes() -> Vec<Change> {
         let filter = Filter {

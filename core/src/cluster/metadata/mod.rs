@@ -3,6 +3,7 @@
 //! Every node applies the same changes in the same order and so holds the same [`View`]. A view
 //! shares what did not change with its predecessors, so that showing one costs what changed.
 
+mod candidates;
 mod change;
 mod check;
 mod expiry;
@@ -27,22 +28,23 @@ pub use change::{
     RULINGS_MAX, Registration, RestoredTopic, Ruling, Subscriber,
 };
 pub use fingerprint::Fingerprint;
-pub use settings::{
-    CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX, SettingKey, SettingScope,
-    SettingUpdate, SettingValue, SettingsError,
-};
+pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue};
 pub use snapshot::{BadSnapshot, snapshot_level};
 
 pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, Retired, Unfit};
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::metadata::*;
+pub use candidates::preferred;
+pub use candidates::{is_even, leads};
 pub use partitions::{Member, Partition, REPLICAS_MAX, REPLICATION_LEVEL, Standing};
 
 use self::expiry::ExpiryIndex;
 use super::subscription::Subscription;
 use super::topic::Topic;
 use crate::cluster::origin::StoreMark;
-use crate::ids::{ChangeIndex, ClusterId, DiskId, NodeId, PartitionId};
-use crate::ids::{SubscriptionId, TopicName};
+use crate::ids::{ChangeIndex, ClusterId, DiskId, NodeId, PartitionId, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
 
 /// The metadata after the change at `version`: immutable for whoever it is shown to.

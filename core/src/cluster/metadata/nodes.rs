@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Leaving, Registration, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NAME_BYTES_MAX, NodeId};
-use crate::machine::WallTime;
+use crate::time::WallTime;
 use crate::zoo::{Bug, planted, seat};
 
 /// How many nodes a cluster has at most.

@@ -10,16 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 use crate::cluster::topic::TopicConfig;
+use crate::error::SettingsError;
 use crate::ids::{SettingName, SubscriptionId, TopicName};
 use crate::level::{SETTINGS_LEVEL, Versioned};
+use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::wire;
-
-/// The size of all settings together, in bytes. It keeps snapshots small enough to be sent.
-pub const SETTINGS_BYTES_MAX: usize = 256 << 20;
-/// The size of the settings in one change, in bytes. It keeps Raft entries small enough to be sent.
-pub const CHANGE_SETTINGS_BYTES_MAX: usize = 1 << 20;
-/// The size of one setting with its key, in bytes.
-pub const SETTING_BYTES_MAX: usize = 64 << 10;
 
 /// The owner of a setting. Deleting a topic or a subscription deletes its settings.
 ///
@@ -60,23 +55,6 @@ pub enum SettingValue {
 
 /// A write to the settings map. A value of `None` removes the key.
 pub type SettingUpdate = (SettingKey, Option<SettingValue>);
-
-/// The reason why a change of settings was rejected. A rejected change has no effect.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum SettingsError {
-    /// The change is too large.
-    #[error("a change has {0} bytes of settings; the limit is {CHANGE_SETTINGS_BYTES_MAX}")]
-    ChangeTooLarge(usize),
-    /// A value is too large.
-    #[error("setting '{0}' is larger than {SETTING_BYTES_MAX} bytes")]
-    ValueTooLarge(SettingName),
-    /// The map is full.
-    #[error("the cluster would exceed its limit of {SETTINGS_BYTES_MAX} bytes of settings")]
-    Full,
-    /// The topic or subscription does not exist.
-    #[error("the topic or subscription of setting '{0}' does not exist")]
-    NoOwner(SettingName),
-}
 
 impl Versioned for SettingScope {
     fn level(&self) -> u32 {

@@ -19,8 +19,9 @@ use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::cluster::topic::Topic;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, SubscriptionId};
 use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
-use crate::machine::WallTime;
-use crate::wire::{self, BadFrame};
+use crate::time::WallTime;
+use crate::wire;
+use crate::wire::BadFrame;
 use crate::zoo::{Bug, planted};
 
 /// How many nodes, topics or partitions one piece holds at most.
@@ -368,8 +369,9 @@ impl Restoring {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::{CAPACITY_NORMAL, FEATURE_LEVEL, Leaving, Registration};
-    use crate::cluster::metadata::{Change, SettingScope};
+    use crate::cluster::metadata::{
+        CAPACITY_NORMAL, Change, FEATURE_LEVEL, Leaving, Registration, SettingScope,
+    };
     use crate::cluster::topic::TopicConfig;
     use crate::ids::{Boot, TopicName};
 

@@ -11,7 +11,7 @@ use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom, Subscript
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
-use crate::machine::WallTime;
+use crate::time::WallTime;
 
 impl View {
     pub(super) fn subscribe(

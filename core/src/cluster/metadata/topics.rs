@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use super::{Asker, Change, Member, Partition, RestoredTopic, SettingScope, Subscriber, View};
-use crate::cluster::dht;
 use crate::cluster::origin::Origin;
 use crate::cluster::placement::Candidates;
 use crate::cluster::topic::{ConfigPatch, Durability, PARTITIONS_MAX, Range, Topic, TopicConfig};
 use crate::ids::{Epoch, PartitionId, SubscriptionId, TopicName};
 use crate::level::SETTINGS_LEVEL;
-use crate::machine::WallTime;
+use crate::time::WallTime;
 
 impl View {
     pub(super) fn create_topic(&mut self, name: &TopicName, config: &TopicConfig) {
@@ -39,7 +38,7 @@ impl View {
         config: &Arc<TopicConfig>,
     ) -> PartitionId {
         let (wanted, min_in_sync) = (self.replicas_wanted(config), self.min_in_sync_wanted(config));
-        let key = dht::key(topic, number).slot();
+        let key = crate::cluster::topic::key(topic, number).slot();
         let mut replicas = Candidates::of(self).choose(key, wanted);
         let missing = wanted.saturating_sub(replicas.len());
         if missing > 0 {

@@ -7,16 +7,15 @@
 
 mod moves;
 mod rank;
-mod watch;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::placement::*;
 pub use moves::{Move, moves};
-pub use watch::PlacementWatch;
 
-use super::metadata::{Node, View};
 use crate::ids::DiskId;
 use crate::zoo::{Bug, planted};
 
@@ -87,31 +86,6 @@ impl Candidates {
         let held = nodes.iter().map(|node| node.held).sum();
         let weight = nodes.iter().map(|node| u64::from(node.weight)).sum();
         Self { nodes, held, weight }
-    }
-
-    /// The nodes that take partitions and have room; where none has, all that take partitions;
-    /// where none does, those that are up; and else all.
-    #[must_use]
-    pub fn of(view: &View) -> Self {
-        let has_room = |node: &Node| node.takes_partitions() && !node.is_full;
-        let is_up = |node: &Node| node.down.is_none();
-        for holds in [&has_room as &dyn Fn(&Node) -> bool, &Node::takes_partitions, &is_up] {
-            if view.nodes.values().any(|node| holds(node)) {
-                return Self::which(view, holds);
-            }
-        }
-        Self::which(view, |_| true)
-    }
-
-    /// The nodes of which this holds.
-    #[must_use]
-    pub fn which(view: &View, holds: impl Fn(&Node) -> bool) -> Self {
-        let nodes = view.nodes.iter().filter(|(_, node)| holds(node));
-        let candidate = |(disk, node): (&DiskId, &Arc<Node>)| {
-            let (disk, zone, weight) = (*disk, node.zone.clone(), node.capacity);
-            Candidate { disk, zone, weight, held: view.partitions_held(disk) as u64 }
-        };
-        Self::new(nodes.map(candidate).collect())
     }
 
     fn at(&self, disk: DiskId) -> Option<usize> {
@@ -232,30 +206,4 @@ impl Candidates {
 pub fn are_even(fills: impl Iterator<Item = Fill> + Clone) -> bool {
     let least = fills.clone().min_by(Fill::compare);
     least.is_none_or(|least| !fills.clone().any(|fill| fill.may_give_to(&least)))
-}
-
-/// Whether all who take partitions hold, and lead, as much as is their share, to one more or less.
-#[must_use]
-pub fn is_even(view: &View) -> bool {
-    let places = Candidates::of(view);
-    let leads = leads(view, &places);
-    are_even(places.nodes().iter().map(Candidate::fill)) && are_even(leads.values().copied())
-}
-
-/// How many partitions the candidates lead.
-#[must_use]
-pub fn leads(view: &View, places: &Candidates) -> BTreeMap<DiskId, Fill> {
-    let weights = places.nodes().iter().map(|node| (node.disk, node.weight));
-    let mut fills: BTreeMap<DiskId, Fill> =
-        weights.map(|(disk, weight)| (disk, Fill { held: 0, weight })).collect();
-    for leader in view.partitions.values().filter_map(|partition| partition.led_by()) {
-        fills.entry(leader).and_modify(|fill| fill.held += 1);
-    }
-    fills
-}
-
-/// Who would own the partition with this key if it were placed now: for people, and for moves.
-#[must_use]
-pub fn preferred(view: &View, key: u64, factor: usize) -> Vec<DiskId> {
-    Candidates::of(view).choose(key, factor)
 }

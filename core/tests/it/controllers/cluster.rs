@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
 use sprawl_core::cluster::control::ControlSeed;
+use sprawl_core::cluster::event::{
+    ControlEffect, ControlInput, ControlRequest, ControlResponse, Halt,
+};
 use sprawl_core::cluster::message::ControlMessage;
 use sprawl_core::cluster::metadata::{Change, Node, Registration, View};
 use sprawl_core::cluster::verdicts::{Verdict, Verdicts};
 use sprawl_core::cluster::{ClusterClock, Control};
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::state_machine::Machine;
+use sprawl_core::time::{Now, Time, WallTime};
 
 use crate::world::registration;
 

@@ -1,10 +1,10 @@
 //! Subscribing while the only replica of a partition is down.
 
+use sprawl_core::cluster::event::{ControlInput, ControlRequest, ControlResponse, Report};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
 
 use super::cluster::World;
 use crate::world::topic;

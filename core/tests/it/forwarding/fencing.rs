@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::replica::{Submission, Terms};
+use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::cluster::metadata::{Change, REPLICATION_LEVEL};
 use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::Offset;
-use sprawl_core::machine::{FetchFrom, Refused, Request, Response};
 
 use super::nodes::{Nodes, message, name};
 

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::delivery::AckToken;
+use sprawl_core::broker::request::{AckToken, Request, Response, Verdict};
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
 use sprawl_core::level::SETTINGS_LEVEL;
-use sprawl_core::machine::*;
 
 use super::nodes::{Nodes, name};
 use super::{pull, pulled, settle, subscribe};

@@ -6,16 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::replica::message::ReplicaMessage;
-use sprawl_core::broker::replica::{Record, Submission, Terms};
-use sprawl_core::broker::routing::{Answer, CallFailed, wire};
+use sprawl_core::broker::event::{ShardEffect, ShardInput};
+use sprawl_core::broker::log::{Record, Store, Submission, Terms};
+use sprawl_core::broker::replication::message::ReplicaMessage;
+use sprawl_core::broker::request::{FetchFrom, Request, Response, entry_shard};
+use sprawl_core::broker::routing::wire;
+use sprawl_core::broker::rpc::{Answer, CallFailed};
+use sprawl_core::broker::status::Counters;
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
 use sprawl_core::cluster::message::AskLogEnds;
 use sprawl_core::cluster::metadata::{Change, Partition, View};
 use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::ids::shard_of;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
-use sprawl_core::node::{entry_shard, shard_of};
+use sprawl_core::state_machine::{DiskSpace, Machine};
+use sprawl_core::time::{Now, Time, WallTime};
 
 use crate::world::{draft, registration};
 
@@ -384,7 +389,7 @@ impl Nodes {
 
 pub(super) fn id_of(record: &Record) -> String {
     match record.body() {
-        Ok(sprawl_core::broker::replica::Body::Message(draft)) => draft.envelope.id.to_string(),
+        Ok(sprawl_core::broker::log::Body::Message(draft)) => draft.envelope.id.to_string(),
         other => panic!("a message: {other:?}"),
     }
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::replica::{Body, Submission, Terms};
-use sprawl_core::broker::routing::Routed;
+use sprawl_core::broker::log::{Body, Submission, Terms};
+use sprawl_core::broker::request::{FetchFrom, Request, Response, Routed};
 use sprawl_core::cluster::metadata::{Change, REPLICATION_LEVEL, Ruling};
 use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
+use sprawl_core::time::WallTime;
 
 use super::nodes::{Link, Nodes, message, name};
 use super::{ROUTE_WAIT, pull, pulled, subscribe, three};

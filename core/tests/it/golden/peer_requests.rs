@@ -4,11 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::broker::delivery::{AckToken, Delivered};
-use sprawl_core::broker::replica::{Body, Record, Submission, Terms};
-use sprawl_core::broker::routing::{Answer, Ask, Hops, Routed, wire};
+use sprawl_core::broker::log::{Body, Record, Submission, Terms};
+use sprawl_core::broker::request::{
+    AckToken, Delivered, FetchFrom, Request, Response, Routed, Verdict,
+};
+use sprawl_core::broker::routing::wire;
+use sprawl_core::broker::rpc::{Answer, Ask, Hops};
+use sprawl_core::error::{Refused, Unreadable};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, Source};
-use sprawl_core::machine::{FetchFrom, Refused, Request, Response, Unreadable, Verdict, WallTime};
+use sprawl_core::time::WallTime;
 
 use super::{Forms, draft, header, name};
 

@@ -5,17 +5,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use sprawl_core::broker::replica::message::ReplicaMessage;
-use sprawl_core::broker::replica::{
-    Draft, Duty, Envelope, Images, Note, Record, Recovery, Replica, Replication, Scene, Terms,
-    Thresholds,
-};
+use sprawl_core::broker::log::{Draft, Envelope, Note, Record, Recovery, Replica, Store, Terms};
+use sprawl_core::broker::replication::message::ReplicaMessage;
+use sprawl_core::broker::replication::{Duty, Images, Replication, Scene, Thresholds};
 use sprawl_core::cluster::controller::{Failover, Remedy};
 use sprawl_core::cluster::message::{Complaint, LogEnds};
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::{Durability, TopicConfig};
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::*;
-use sprawl_core::machine::{Store, Time, Unreadable, WallTime};
+use sprawl_core::time::{Time, WallTime};
 
 use super::laws::Laws;
 use crate::world::registration;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use sprawl_core::broker::log::Store;
 use sprawl_core::cluster::metadata::Standing;
 use sprawl_core::cluster::topic::Durability;
 use sprawl_core::ids::*;
-use sprawl_core::machine::Store;
 
 use super::cluster::Cluster;
 

@@ -1,9 +1,10 @@
 //! The object store of a disk of lists, and what is done there.
 
-use sprawl_core::broker::replica::{Compaction, CompactionTerms, Record, Segment};
+use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
+use sprawl_core::broker::log::{Compaction, CompactionTerms, Record, Segment};
 use sprawl_core::cluster::origin::{Home, Origin};
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::*;
-use sprawl_core::machine::*;
 
 use super::Disk;
 

@@ -22,9 +22,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, DB, DBRawIterator, Range};
-use sprawl_core::broker::replica::Record;
+use sprawl_core::broker::log::{Record, Store};
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::machine::{Store, Unreadable, WallTime};
+use sprawl_core::time::WallTime;
 use tokio::time::timeout;
 
 use self::freed::{Freed, Keys};

@@ -7,9 +7,10 @@
 
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions};
-use sprawl_core::broker::replica::Record;
+use sprawl_core::broker::log::Record;
+use sprawl_core::error::Unreadable;
 use sprawl_core::ids::{EntryIndex, Offset, PartitionId};
-use sprawl_core::machine::{Unreadable, WallTime};
+use sprawl_core::time::WallTime;
 
 use super::{log_key, one_line};
 use crate::storage::{ReadError, ReadRange};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 use rocksdb::WriteBatch;
+use sprawl_core::broker::log::Store;
 use sprawl_core::ids::{EntryIndex, NUMBER_MAX, PartitionId};
-use sprawl_core::machine::Store;
 
 use super::log_starts::{Log, LogStarts};
 use super::tuning::{LOG, METADATA, STATE};

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_io::peer::contract::Bench;
 use sprawl_io::peer::{CallError, Lane, Network, NotDelivered, Options, Sockets, Unknown};
+use sprawl_io::testing::network::Bench;
 
 use super::{Loopback, SOON, counted, echo, hello, node, node_at, proxy};
 

@@ -8,8 +8,8 @@ use clap::Subcommand;
 use reqwest::{Method, Url};
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
-use crate::{recover, show};
+use crate::output::{Format, plain};
+use crate::{output, recover, show};
 
 /// For how long a cluster that cannot agree at the moment is asked again.
 const PATIENCE: Duration = Duration::from_secs(30);

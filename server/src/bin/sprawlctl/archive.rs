@@ -9,9 +9,9 @@ use indicatif::ProgressBar;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::client::Client;
-use crate::client::Patient;
-use crate::output::{self, Format, plain};
+use crate::client::{Client, Patient};
+use crate::output;
+use crate::output::{Format, plain};
 
 /// For how long an object store that does not answer is asked again.
 const PATIENCE: Duration = Duration::from_secs(30);

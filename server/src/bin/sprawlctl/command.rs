@@ -9,9 +9,11 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcomm
 use clap_complete::Shell;
 
 use crate::client::Client;
-use crate::output::{self, Format};
-use crate::{administer, archive, bench, dead_letters, diagnose, fetch, publish, show, store};
-use crate::{subscribe, subscriptions, tail, test, topics};
+use crate::output::Format;
+use crate::{
+    administer, archive, bench, dead_letters, diagnose, fetch, output, publish, show, store,
+    subscribe, subscriptions, tail, test, topics,
+};
 
 /// Publishes to Sprawl, subscribes, and looks at its nodes.
 #[derive(Debug, Parser)]

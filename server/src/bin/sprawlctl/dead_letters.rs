@@ -5,11 +5,13 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{Value, json};
-use sprawl_core::cluster::topic::{self, DEAD_LETTERS};
+use sprawl_core::cluster::topic;
+use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, Patient};
-use crate::output::{self, Format, plain};
+use crate::output;
+use crate::output::{Format, plain};
 use crate::reader::Reader;
 use crate::topics::TopicArgument;
 

@@ -8,7 +8,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Answer, Client, Failure};
-use crate::output::{self, Format};
+use crate::output;
+use crate::output::Format;
 
 /// The endpoint that shows the whole cluster.
 const CLUSTER: &str = "/cluster/status";

@@ -7,7 +7,8 @@ use sprawl_core::ids::TopicName;
 use sprawl_server::duration;
 
 use crate::client::Client;
-use crate::output::{self, Format};
+use crate::output;
+use crate::output::Format;
 use crate::reader::Reader;
 
 /// For how long a node that does not answer is asked again.

@@ -3,7 +3,7 @@
 use std::io::{BufRead, Read as _};
 
 use anyhow::{bail, ensure};
-use sprawl_core::broker::replica::PAYLOAD_BYTES_MAX;
+use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 
 /// The non-blank lines of a UTF-8 text, each with its line number and without its line ending.
 pub(crate) struct Lines<R> {

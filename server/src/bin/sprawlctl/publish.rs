@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::lines::Lines;
-use crate::output::{self, Format};
-use crate::{progress, random, values};
+use crate::output::Format;
+use crate::{output, progress, random, values};
 
 /// How many failures are told one by one.
 const FAILURES_TOLD_MAX: u64 = 10;

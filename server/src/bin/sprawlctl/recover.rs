@@ -8,7 +8,8 @@ use sprawl_io::data_dir::{DataDir, IDENTITY_FILE, REFUSED_FILE};
 use sprawl_io::raft::recover::{Remains, recover, survey};
 use sprawl_io::storage::rocks::RocksOptions;
 
-use crate::output::{self, Format};
+use crate::output;
+use crate::output::Format;
 
 /// Which node goes on, and with whom.
 #[derive(Debug, clap::Args)]

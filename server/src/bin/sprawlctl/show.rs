@@ -4,7 +4,8 @@
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
+use crate::output;
+use crate::output::{Format, plain};
 
 /// Lists the topics.
 pub(crate) async fn topics(client: &Client, format: Format) -> anyhow::Result<bool> {

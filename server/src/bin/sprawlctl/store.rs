@@ -7,8 +7,8 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
-use crate::progress;
+use crate::output::{Format, plain};
+use crate::{output, progress};
 
 /// How often it is asked how far a compaction is.
 const LOOK: Duration = Duration::from_millis(200);

@@ -8,8 +8,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Client, Patient};
-use crate::output::{self, Format};
-use crate::random;
+use crate::output::Format;
+use crate::{output, random};
 
 /// How long one request waits for messages.
 const WAIT: Duration = Duration::from_secs(20);

@@ -8,8 +8,8 @@ use serde_json::Value;
 use sprawl_core::ids::SubscriptionId;
 
 use crate::client::Client;
-use crate::output::{self, Format};
-use crate::{show, values};
+use crate::output::Format;
+use crate::{output, show, values};
 
 /// The time for which a failed request is retried.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -11,7 +11,8 @@ use reqwest::Method;
 use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, Patient};
-use crate::output::{self, Format};
+use crate::output;
+use crate::output::Format;
 use crate::reader::Reader;
 use crate::topics::TopicArgument;
 

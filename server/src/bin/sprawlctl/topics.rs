@@ -9,8 +9,8 @@ use serde_json::{Map, Value};
 use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, Patient};
-use crate::output::{self, Format};
-use crate::{show, values};
+use crate::output::Format;
+use crate::{output, show, values};
 
 /// The time for which a failed request is retried.
 const PATIENCE: Duration = Duration::from_secs(30);

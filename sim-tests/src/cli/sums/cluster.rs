@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{pace, quantile, summary};
 use crate::cli::exit;
-use crate::cluster::{Outcome, classes};
+use crate::worlds::cluster::{Outcome, classes};
 
 /// In so many seeds everything happens that is to be shown.
 const SEEDS_FOR_ALL: u64 = 100;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use matrix::Matrix;
 
 use super::exit;
-use crate::case::Ran;
+use crate::search::case::Ran;
 
 use crate::coverage::Phase;
 use crate::plan;
@@ -39,7 +39,7 @@ impl Sums {
             clusters: Default::default(),
             thirds: Default::default(),
             of_nodes: Matrix::new(plan::classes(), &Phase::OF_A_NODE),
-            of_clusters: Matrix::new(crate::cluster::classes(), Phase::OF_A_CLUSTER),
+            of_clusters: Matrix::new(crate::worlds::cluster::classes(), Phase::OF_A_CLUSTER),
         }
     }
 

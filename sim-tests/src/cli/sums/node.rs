@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{pace, quantile, summary};
 use crate::cli::exit;
 use crate::history::KINDS;
-use crate::world::Outcome;
+use crate::worlds::single_node::Outcome;
 
 /// In so many seeds everything happens that clients can make happen.
 const SEEDS_FOR_ALL_KINDS: u64 = 50;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{pace, quantile, summary};
 use crate::cli::exit;
-use crate::cluster::{Class, Outcome, Third as Seen};
+use crate::worlds::cluster::{Class, Outcome, Third as Seen};
 
 /// What many deaths came to.
 #[derive(Default)]

@@ -12,8 +12,8 @@ use search::{Caught, RUNS_MAX, STRIDE, Search};
 
 use super::sweep::side_by_side;
 use super::{exit, span};
-use crate::condition;
-use crate::zoo::{self, Measured, Planted, Record, ZOO};
+use crate::search::zoo::{Measured, Planted, Record, ZOO};
+use crate::search::{condition, zoo};
 
 /// How many times each bug is sought, from other seeds each time, for the median.
 const STARTS: u64 = 10;

@@ -7,7 +7,7 @@ use super::Zoo;
 use super::search::{RUNS_MAX, Search};
 use crate::cli::exit;
 use crate::cli::sweep::side_by_side;
-use crate::zoo::{Planted, Record, ShortSeeds};
+use crate::search::zoo::{Planted, Record, ShortSeeds};
 
 /// Number of retries of a recorded plan that no longer catches its bug.
 const RETRIES: u64 = 4;
@@ -102,9 +102,9 @@ fn describe(hit: Option<Hit>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::case::Case;
     use crate::plan::Plan;
-    use crate::zoo::named;
+    use crate::search::case::Case;
+    use crate::search::zoo::named;
 
     #[test]
     fn stale_seed_falls_back_to_a_search() {

@@ -2,11 +2,11 @@
 
 use sprawl_core::zoo::plant;
 
-use crate::case::{Case, Kind, Origin};
 use crate::cli::determinism::pair;
-use crate::gossip::{self, Profile, Settings};
-use crate::world::apart;
-use crate::zoo::{Planted, World};
+use crate::search::case::{Case, Kind, Origin};
+use crate::search::zoo::{Planted, World};
+use crate::worlds::gossip::{Profile, Settings};
+use crate::worlds::{apart, gossip};
 
 /// Number of runs within which full plans must catch each bug.
 pub(super) const RUNS_MAX: usize = 200;

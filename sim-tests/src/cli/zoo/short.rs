@@ -7,7 +7,7 @@ use super::Zoo;
 use super::search::Search;
 use crate::cli::exit;
 use crate::cli::sweep::side_by_side;
-use crate::zoo::{ShortSeeds, World};
+use crate::search::zoo::{ShortSeeds, World};
 
 /// Default number of runs per bug.
 const RUNS: usize = 20;
@@ -51,7 +51,7 @@ impl Zoo {
         if self.bless {
             let mut seeds = ShortSeeds::read()?;
             seeds.0.extend(caught);
-            seeds.0.retain(|id, _| crate::zoo::named(id).is_ok());
+            seeds.0.retain(|id, _| crate::search::zoo::named(id).is_ok());
             seeds.write()?;
         }
         if count >= required {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, Subscriber, URGENT_RUN_MAX};
 use crate::broker::delivery::priorities::{PRIORITIES, PriorityIndex};
-use crate::broker::replica::CURSOR_RUNS_MAX;
+use crate::broker::log::CURSOR_RUNS_MAX;
 use crate::ids::{Offset, Priority};
 use crate::zoo::{Bug, planted};
 
@@ -190,10 +190,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::broker::replica::Cursor;
+    use crate::broker::log::Cursor;
     use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
     use crate::ids::ChangeIndex;
-    use crate::machine::{Time, WallTime};
+    use crate::time::{Time, WallTime};
 
     fn subscriber(cursor: Cursor) -> Subscriber {
         let subscription = Subscription {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::{Lease, Next, Parked, Subscriber, WINDOW_MESSAGES_MAX};
 use crate::broker::delivery::Moment;
 use crate::broker::delivery::priorities::PriorityIndex;
-use crate::broker::replica::{Attempt, LeaseChange, LeaseState};
+use crate::broker::log::{Attempt, LeaseChange, LeaseState};
 use crate::ids::Offset;
-use crate::machine::WallTime;
+use crate::time::WallTime;
 
 impl Subscriber {
     /// Restores the committed leases and retries, and returns the next step of each retry.

@@ -13,9 +13,10 @@ use super::is_away;
 use super::leads::Leads;
 use super::ruling::{Judge, Wish};
 use crate::cluster::metadata::{Member, Partition, REPLICATION_LEVEL, View};
-use crate::cluster::placement::{self, Candidate, Candidates, moves};
+use crate::cluster::placement;
+use crate::cluster::placement::{Candidate, Candidates, moves};
 use crate::ids::{ChangeIndex, DiskId, PartitionId};
-use crate::machine::{Time, WallTime};
+use crate::time::{Time, WallTime};
 
 /// For how long nodes neither come nor go before anything is moved.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(5);

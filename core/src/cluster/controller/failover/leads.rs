@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::balance::MOVES_MAX;
 use super::ruling::{Judge, Wish};
 use crate::cluster::metadata::Partition;
-use crate::cluster::placement::{self, Candidates, Fill};
+use crate::cluster::placement::{Candidates, Fill};
 use crate::ids::{DiskId, PartitionId};
 
 /// The lead of a partition goes from one node to another.
@@ -37,7 +37,7 @@ impl<'a> Leads<'a> {
         places: &Candidates,
         may_take: &'a dyn Fn(DiskId) -> bool,
     ) -> Self {
-        let fills = placement::leads(judge.view, places);
+        let fills = crate::cluster::metadata::leads(judge.view, places);
         let mut led: BTreeMap<DiskId, Vec<&Partition>> = BTreeMap::new();
         for partition in judge.view.partitions.values().filter(|one| !judge.is_unwell(one)) {
             led.entry(partition.leader).or_default().push(partition);

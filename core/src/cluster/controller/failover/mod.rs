@@ -21,7 +21,7 @@ use crate::cluster::message::{AskLogEnds, LogEnd, LogEnds};
 use crate::cluster::metadata::{Change, Leaving, NODES_MAX, Partition, RULINGS_MAX, Ruling, View};
 use crate::cluster::placement::Candidates;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
-use crate::machine::{Time, WallTime};
+use crate::time::{Time, WallTime};
 
 /// How long the answers to a question are waited for: twice as long after each that was not
 /// answered by all, so that who is far away is heard too.
@@ -65,7 +65,7 @@ type Ends = BTreeMap<DiskId, LogEnd>;
 #[derive(Debug, Default)]
 struct Round {
     number: u64,
-    until: Time,
+    pub(crate) until: Time,
     /// The partitions that it is about because they need a leader.
     about: BTreeSet<PartitionId>,
     /// The versions that all its partitions had: what was said of an earlier one, before a node

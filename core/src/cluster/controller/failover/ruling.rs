@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::{Ends, is_away};
-use crate::cluster::dht;
 use crate::cluster::metadata::{Member, Partition, REPLICAS_MAX, Ruling, Standing, View};
 use crate::cluster::placement::Candidates;
 use crate::ids::{DiskId, PartitionId};
-use crate::machine::WallTime;
+use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
 /// What is wanted of a partition beyond what its state asks for.
@@ -104,7 +103,7 @@ impl Judge<'_> {
 
     /// By which a partition is placed.
     pub(super) fn key(partition: &Partition) -> u64 {
-        dht::key(&partition.topic, partition.number).slot()
+        crate::cluster::topic::key(&partition.topic, partition.number).slot()
     }
 
     /// Who is to hold a partition in the end, of those who have, or are to have, a copy, run and

@@ -8,7 +8,8 @@ use super::Arguments;
 use super::delivery::Delivery;
 use super::schedule::Schedule;
 use super::tally::{Kinds, Latencies, Tally};
-use crate::output::{self, Format};
+use crate::output;
+use crate::output::Format;
 
 /// From which delay of the last turn on the node, or the connections, did not keep up: this part
 /// of the run's length,

@@ -14,8 +14,8 @@ use sprawl_server::duration;
 use self::log::Place;
 use self::sample::Sample;
 use crate::client::{Client, Patient};
-use crate::output::{self, Format};
-use crate::random;
+use crate::output::Format;
+use crate::{output, random};
 
 /// The most messages of one check.
 const COUNT_MAX: u64 = 100_000;

@@ -1,0 +1,162 @@
+//! Delayed messages that outlive the log around them (rule T5).
+//!
+//! A log is only removed from its start. When `retention_bytes` reaches a delayed message, the
+//! leader copies that message into the partition's state, where it keeps its offset. Subscriptions
+//! receive it from there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::entry::{Body, Draft, Envelope, Header, Record, Timing};
+use super::range_set::Runs;
+use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority};
+use crate::time::WallTime;
+
+/// The most bytes of delayed messages that one partition carries outside its log.
+pub const CARRIED_BYTES_MAX: usize = 16 << 20;
+/// The least that a carried message counts for, which bounds their number.
+const MESSAGE_BYTES_MIN: usize = 512;
+
+/// A copy of a delayed message, with its position in the log.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CarriedMessage {
+    epoch: Epoch,
+    index: EntryIndex,
+    offset: Offset,
+    time: WallTime,
+    due: WallTime,
+    expires: Option<WallTime>,
+    priority: Priority,
+    envelope: Envelope,
+    payload: Bytes,
+}
+
+impl CarriedMessage {
+    /// Copies a message. The copy shares no memory with the entries that were read with it.
+    #[must_use]
+    pub fn new(header: &Header, draft: Draft) -> Self {
+        let Header { epoch, index, offset, time, timing, .. } = *header;
+        let Timing { due, expires, priority } = timing;
+        let (envelope, payload) = (draft.envelope, Bytes::copy_from_slice(&draft.payload));
+        Self { epoch, index, offset, time, due, expires, priority, envelope, payload }
+    }
+
+    /// Its share of [`CARRIED_BYTES_MAX`].
+    pub(crate) fn bytes(&self) -> usize {
+        self.draft().bytes_about().max(MESSAGE_BYTES_MIN)
+    }
+
+    pub(super) fn offset(&self) -> Offset {
+        self.offset
+    }
+
+    fn draft(&self) -> Draft {
+        Draft { envelope: self.envelope.clone(), payload: self.payload.clone() }
+    }
+
+    fn record(&self, partition: PartitionId) -> Record {
+        let Self { epoch, index, offset, time, due, expires, priority, .. } = *self;
+        let timing = Timing { due, expires, priority };
+        let header = Header { epoch, index, offset, time, is_message: true, timing };
+        Record::seal(partition, header, &Body::Message(self.draft()))
+    }
+}
+
+/// The carried messages of a partition. All of them lie below the start of its log.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Carried {
+    messages: BTreeMap<Offset, CarriedMessage>,
+    by_due: BTreeSet<(WallTime, Offset)>,
+    bytes: usize,
+}
+
+impl Carried {
+    pub(crate) fn insert(&mut self, message: CarriedMessage) {
+        self.remove(message.offset);
+        self.bytes += message.bytes();
+        self.by_due.insert((message.due, message.offset));
+        self.messages.insert(message.offset, message);
+    }
+
+    pub(super) fn remove(&mut self, offset: Offset) {
+        if let Some(message) = self.messages.remove(&offset) {
+            self.bytes -= message.bytes();
+            self.by_due.remove(&(message.due, offset));
+        }
+    }
+
+    pub(super) fn remove_below(&mut self, below: Offset) {
+        while let Some(first) = self.first().filter(|first| *first < below) {
+            self.remove(first);
+        }
+    }
+
+    pub(super) fn messages(&self) -> impl Iterator<Item = &CarriedMessage> {
+        self.messages.values()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    pub(crate) fn contains(&self, offset: Offset) -> bool {
+        self.messages.contains_key(&offset)
+    }
+
+    pub(crate) fn first(&self) -> Option<Offset> {
+        self.messages.keys().next().copied()
+    }
+
+    /// The first message that was stored at or after `time`.
+    pub(crate) fn first_since(&self, time: WallTime) -> Option<Offset> {
+        self.messages().find(|message| message.time >= time).map(CarriedMessage::offset)
+    }
+
+    /// The earliest due time.
+    pub(crate) fn next_due(&self) -> Option<WallTime> {
+        self.by_due.first().map(|&(due, _)| due)
+    }
+
+    /// The messages that were due at or before `time`.
+    pub(crate) fn due_by(&self, time: WallTime) -> Vec<Offset> {
+        self.by_due.range(..=(time, Offset(u64::MAX))).map(|&(_, offset)| offset).collect()
+    }
+
+    /// The offsets in `from..below` that are not carried.
+    pub(crate) fn gaps(&self, from: Offset, below: Offset) -> Runs {
+        let (mut gaps, mut next) = (Runs::default(), from);
+        for (&offset, _) in self.messages.range(from..below.max(from)) {
+            gaps.cover(next, offset);
+            next = offset.next();
+        }
+        gaps.cover(next, below);
+        gaps
+    }
+
+    /// Reads consecutive messages from `from` on. Returns at least one if `from` is carried.
+    pub(super) fn read(
+        &self,
+        partition: PartitionId,
+        from: Offset,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Vec<Record> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        let messages = (from.0..).map_while(|offset| self.messages.get(&Offset(offset)));
+        for message in messages.take(count_max) {
+            let record = message.record(partition);
+            bytes += record.len();
+            records.push(record);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        records
+    }
+}

@@ -1,0 +1,92 @@
+//! Leases in their stored form: written to the log at a handover, and kept in the checkpoint.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::checkpoint::Parts;
+use super::cursor::Cursor;
+use crate::ids::{Offset, SubscriptionId};
+use crate::time::WallTime;
+use crate::wire;
+use crate::wire::BadFrame;
+
+/// The tag of the checkpoint part that holds the leases.
+const LEASES_TAG: u32 = 16;
+
+/// The new state of one delivery of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LeaseChange {
+    /// The message.
+    pub offset: Offset,
+    /// The number of the delivery; for a rejected message, of the one that would be next.
+    pub attempt: u32,
+    /// The new state.
+    pub state: LeaseState,
+}
+
+/// The state of a delivery that is not acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum LeaseState {
+    /// A consumer holds the message until this cluster time.
+    Held(WallTime),
+    /// No consumer holds the message.
+    Released,
+    /// A consumer rejected the message: it is to become a dead letter.
+    Rejected,
+}
+
+/// Returns `parts` with the leases of all cursors added, if there are any.
+pub(super) fn pack(cursors: &BTreeMap<SubscriptionId, Cursor>, parts: &Parts) -> Parts {
+    let all = cursors.iter().map(|(id, cursor)| (id, cursor.leases().collect::<Vec<_>>()));
+    let all: Vec<_> = all.filter(|(_, leases)| !leases.is_empty()).collect();
+    let mut parts = parts.clone();
+    if !all.is_empty() {
+        parts.insert(LEASES_TAG, wire::encode_state(&all).into());
+    }
+    parts
+}
+
+/// Moves the leases out of `parts` and into their cursors.
+pub(super) fn unpack(
+    cursors: &mut BTreeMap<SubscriptionId, Cursor>,
+    parts: &mut Parts,
+) -> Result<(), BadFrame> {
+    let Some(part) = parts.remove(&LEASES_TAG) else { return Ok(()) };
+    for (id, leases) in wire::decode_state::<Vec<(SubscriptionId, Vec<LeaseChange>)>>(&part)? {
+        if let Some(cursor) = cursors.get_mut(&id) {
+            leases.iter().for_each(|lease| cursor.change_lease(lease));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::log::{Attempt, State};
+    use crate::ids::{ChangeIndex, PartitionId};
+    use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+
+    #[test]
+    fn checkpoint_keeps_leases_until_they_are_settled() {
+        let (id, partition): (SubscriptionId, _) = ("s".parse().expect("a name"), PartitionId(1));
+        let mut cursor = Cursor::at(ChangeIndex(1), Offset(0));
+        for offset in [Offset(0), Offset(1)] {
+            let state = LeaseState::Held(WallTime(9));
+            cursor.change_lease(&LeaseChange { offset, attempt: 1, state });
+        }
+        let mut state = State::default();
+        state.cursors.insert(id.clone(), cursor);
+        let checkpoint = state.checkpoint(partition);
+        assert_eq!(checkpoint.level(), SETTINGS_LEVEL);
+        let (mut opened, _) = State::open(partition, &checkpoint.bytes).expect("it was sealed");
+        assert_eq!(opened.cursors, state.cursors);
+
+        let cursor = opened.cursors.get_mut(&id).expect("a cursor");
+        assert_eq!(cursor.leases().count(), 2);
+        cursor.acknowledge(Offset(0));
+        cursor.attempt(&Attempt { offset: Offset(1), number: 2, due: WallTime(0) });
+        assert_eq!(opened.checkpoint(partition).level(), BASE_LEVEL);
+    }
+}

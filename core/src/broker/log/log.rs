@@ -1,0 +1,159 @@
+//! What a replica does with its log when it does not lead: it takes what the leader sends, cuts
+//! what the leader does not have, and applies what the leader has committed.
+
+use super::delta::{Step, What};
+use super::entry::{BadEntry, Record};
+use super::id_queue::IdQueue;
+use super::producers::Producers;
+use super::{Replica, Role};
+use crate::ids::{EntryIndex, Epoch};
+
+impl Replica {
+    /// The last entry that this node's disk holds.
+    #[must_use]
+    pub fn persisted(&self) -> EntryIndex {
+        self.persisted
+    }
+
+    /// The epoch of the last entry; 0 where there is none.
+    #[must_use]
+    pub fn last_epoch(&self) -> Epoch {
+        self.last_epoch
+    }
+
+    /// The reign is over.
+    pub(crate) fn step_down(&mut self) {
+        self.role = Role::Idle;
+        self.wanted = None;
+        self.damaged = self.damaged.take().or(self.found_damaged.take());
+    }
+
+    /// Takes the next entry, as a leader sealed it; it is nowhere durable here yet.
+    ///
+    /// # Errors
+    ///
+    /// [`BadEntry`] when it does not follow the last one; then nothing was taken.
+    pub(crate) fn take(&mut self, record: &Record) -> Result<(), BadEntry> {
+        let (index, offset, time) = self.next;
+        let header = record.header();
+        if header.index != index
+            || header.offset != offset
+            || header.time < time
+            || header.epoch < self.last_epoch
+        {
+            let found = format!("{header:?} after epoch {} and {:?}", self.last_epoch, self.next);
+            return Err(BadEntry::Malformed(found));
+        }
+        let step = Step::read(record)?;
+        self.note_way(&step);
+        self.next = (index.next(), step.end(), header.time);
+        self.last_epoch = header.epoch;
+        self.checkpointed.bytes_since += record.len();
+        self.steps.push_back(step);
+        self.memory.push(record.clone());
+        Ok(())
+    }
+
+    /// What is known of an entry that waits for its commit.
+    fn note_way(&mut self, step: &Step) {
+        if let What::Message(id, _, sequence) = &step.what {
+            if let Some(known) = self.overlay.push(*id, step.offset) {
+                *known = step.offset;
+            }
+            sequence.iter().for_each(|one| self.numbered.insert(one, step.offset));
+        }
+    }
+
+    /// Forgets the entries behind `last`, which no leader has; gives what they took of the memory.
+    ///
+    /// # Panics
+    ///
+    /// When one of them is known to be committed.
+    pub(crate) fn cut_after(&mut self, last: EntryIndex) -> usize {
+        assert!(last >= self.commit(), "entry {last} is below commit {}", self.commit());
+        let stay = self.steps.partition_point(|step| step.index <= last);
+        self.steps.truncate(stay);
+        self.next = (self.state.applied.next(), self.state.end, self.state.time);
+        self.last_epoch = self.state.epoch;
+        if let Some(step) = self.steps.back() {
+            self.next = (step.index.next(), step.end(), step.time);
+            self.last_epoch = step.epoch;
+        }
+        self.persisted = self.persisted.min(last);
+        self.note_ways();
+        self.memory.cut_after(last)
+    }
+
+    /// What is known of the entries that wait for their commit is what the log has.
+    pub(super) fn note_ways(&mut self) {
+        (self.overlay, self.numbered) = (IdQueue::default(), Producers::default());
+        let steps = std::mem::take(&mut self.steps);
+        steps.iter().for_each(|step| self.note_way(step));
+        self.steps = steps;
+    }
+
+    /// Applies what is committed up to `commit`, as far as this node's disk has it. Whoever leads
+    /// answers clients entry by entry instead.
+    pub fn apply_to(&mut self, commit: EntryIndex) {
+        let commit = commit.min(self.persisted);
+        while self.advance_to(commit).is_some() {}
+    }
+
+    /// The epoch of an entry, where the log or what is remembered of it says so.
+    #[must_use]
+    pub fn epoch_at(&self, index: EntryIndex) -> Option<Epoch> {
+        match index.0.checked_sub(self.commit().0 + 1) {
+            Some(above) => self.steps.get(above as usize).map(|step| step.epoch),
+            None => self.state.epochs.at(index),
+        }
+    }
+
+    /// Where each reign begins in the log, ascending.
+    #[must_use]
+    pub fn epochs(&self) -> Vec<(Epoch, EntryIndex)> {
+        let mut starts = self.state.epochs.to_vec();
+        let mut last = self.state.epoch;
+        let mut at = self.steps.partition_point(|step| step.epoch <= last);
+        while let Some(step) = self.steps.get(at) {
+            starts.push((step.epoch, step.index));
+            last = step.epoch;
+            at = self.steps.partition_point(|step| step.epoch <= last);
+        }
+        let surplus = starts.len().saturating_sub(super::EPOCHS_MAX);
+        starts.split_off(surplus)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::broker::log::{Body, Draft, Envelope, Header, Timing, WINDOW_MILLIS_MAX};
+    use crate::ids::{MessageId, Offset, PartitionId};
+    use crate::time::WallTime;
+
+    #[test]
+    fn an_id_that_came_again_is_known_until_it_is_committed_again() {
+        let (partition, epoch) = (PartitionId(7), Epoch(1));
+        let id = |name: &str| name.parse::<MessageId>().expect("an id");
+        let mut replica = Replica::empty(partition);
+        let later = WINDOW_MILLIS_MAX + 2;
+        for (number, time, name) in [(1, 1, "x"), (2, later, "y"), (3, later, "x")] {
+            let (sequence, headers) = (None, Vec::new());
+            let envelope =
+                Envelope { id: id(name), key: None, sequence, content_type: None, headers };
+            let body = Body::Message(Draft { envelope, payload: Bytes::new() });
+            let (index, offset, time) = (EntryIndex(number), Offset(number - 1), WallTime(time));
+            let timing = Timing::default();
+            let header = Header { epoch, index, offset, time, is_message: true, timing };
+            replica.take(&Record::seal(partition, header, &body)).expect("it follows");
+        }
+        replica.persist(EntryIndex(3));
+        replica.apply_to(EntryIndex(2));
+        assert!(replica.remembers(id("x").hash()), "the window has forgotten it, the log has not");
+        replica.apply_to(EntryIndex(3));
+        assert!(replica.remembers(id("x").hash()));
+        assert_eq!(replica.check(), Ok(()));
+    }
+}

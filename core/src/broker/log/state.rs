@@ -1,0 +1,377 @@
+//! What a partition's committed entries have led to.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+use super::carried::{Carried, CarriedMessage};
+use super::checkpoint::Parts;
+use super::cursor::Cursor;
+use super::dedup::Window;
+use super::delta::{Step, What};
+use super::entry::{Note, Timing};
+use super::epoch_cache::Epochs;
+use super::producers::Producers;
+use super::range_set::Runs;
+use super::remote::{Archive, Seam};
+use super::time_index::Blocks;
+use crate::digest::Digest;
+use crate::ids::{EntryIndex, Epoch, Offset, Priority, SubscriptionId};
+use crate::time::WallTime;
+use crate::zoo::{Bug, planted};
+
+/// How many messages of a partition wait for their delay at most; publishes beyond are refused.
+pub const DELAYED_MAX: usize = 1_000_000;
+/// For how long a message stays from when it is due, though it is too old or too much: so that it
+/// also reaches who was busy at that moment.
+pub const DUE_KEPT: Duration = Duration::from_secs(600);
+/// Of how many messages that have come due a partition knows when that was: of the newest.
+const LATELY_MAX: usize = DELAYED_MAX;
+/// How many messages a partition knows the priority of; beyond, the oldest are as any other.
+pub const RANKED_MAX: usize = 1_000_000;
+/// The most bytes that a range of offsets, an attempt or a delay takes in a checkpoint.
+const ITEM_BYTES_MAX: usize = 24;
+
+/// The state of a partition: changed by committed entries alone, each once, in order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct State {
+    pub(crate) applied: EntryIndex,
+    pub(crate) epoch: Epoch,
+    /// Where each reign begins, up to `applied`.
+    pub(crate) epochs: Epochs,
+    pub(crate) time: WallTime,
+    /// The first offset that is retained.
+    pub(crate) start: Offset,
+    /// The offset that the next message gets.
+    pub(crate) end: Offset,
+    /// The hash chain over all entries up to `applied`.
+    pub(crate) chain: u64,
+    pub(crate) cursors: BTreeMap<SubscriptionId, Cursor>,
+    pub(crate) window: Window,
+    pub(crate) producers: Producers,
+    /// Messages that are not due at `time`, by the time when they are.
+    pub(crate) delayed: BTreeSet<(WallTime, Offset)>,
+    /// Messages that have come due by `time` and not long before, in the order in which they did.
+    pub(crate) lately: VecDeque<(WallTime, Offset)>,
+    /// Delayed messages below `start` that subscriptions still receive.
+    pub(crate) carried: Carried,
+    /// Messages that are not of normal priority, and that some cursor has yet to pass.
+    pub(crate) ranked: BTreeMap<Offset, Priority>,
+    pub(crate) blocks: Blocks,
+    pub(crate) archive: Archive,
+    /// Entries that it was made from are missing in the log: it was given to this replica before
+    /// them.
+    pub(crate) is_hollow: bool,
+    /// State of features above the base level. It is empty until the cluster allows them.
+    pub(crate) parts: Parts,
+}
+
+impl State {
+    /// Applies the next committed entry.
+    pub(crate) fn apply(&mut self, step: &Step) {
+        assert_eq!(step.index, self.applied.next(), "entries are applied in order");
+        assert!(step.epoch >= self.epoch, "epochs do not fall: {step:?} after {}", self.epoch);
+        assert_eq!(step.offset, self.end, "offsets are dense: {step:?}");
+        self.applied = step.index;
+        if step.epoch > self.epoch {
+            self.epoch = step.epoch;
+            self.epochs.push(step.epoch, step.index);
+        }
+        // Entry times repeat while they are ahead of cluster time, and then make nothing due.
+        let has_advanced = step.time > self.time;
+        self.time = step.time;
+        let mut chain = Digest::default();
+        // The chain is stored and compared between nodes, so it does not go through `Hash`.
+        for word in [self.chain, step.epoch.0, step.index.0, step.checksum.into()] {
+            chain.write_u64(word);
+        }
+        self.chain = chain.finish();
+        self.blocks.add(step.index, step.offset, step.time, step.bytes.into());
+        self.archive.committed(step.bytes.into());
+        self.window.remember(step);
+        match &step.what {
+            What::Message(_, timing, sequence) => {
+                self.end = step.offset.next();
+                self.blocks.has_message(step.time);
+                sequence.iter().for_each(|one| self.producers.insert(one, step.offset));
+                self.producers.forget();
+                self.schedule(step.offset, timing);
+            }
+            What::Note(note) => self.note(note),
+        }
+        while let Some(&(due, offset)) = self.delayed.first()
+            && due <= step.time
+            && has_advanced
+        {
+            self.delayed.pop_first();
+            self.lately.push_back((due, offset));
+        }
+        let kept = step.time.0.saturating_sub(DUE_KEPT.as_millis() as u64);
+        let is_over = |lately: &VecDeque<_>| match lately.front() {
+            Some(&(due, _)) => lately.len() > LATELY_MAX || due <= WallTime(kept),
+            None => false,
+        };
+        while is_over(&self.lately) {
+            self.lately.pop_front();
+        }
+    }
+
+    /// The messages that came due after `since` and by `now`, in no particular order.
+    pub(crate) fn due_between(
+        &self,
+        since: WallTime,
+        now: WallTime,
+    ) -> impl Iterator<Item = Offset> {
+        let not_noted = self.delayed.range(..=(now, Offset(u64::MAX)));
+        let all = self.lately.iter().chain(not_noted);
+        all.filter(move |(due, _)| *due > since).map(|&(_, offset)| offset)
+    }
+
+    /// The first offset that a subscription can receive: a carried message, or the log's start.
+    pub(crate) fn first_deliverable(&self) -> Offset {
+        self.carried.first().unwrap_or(self.start)
+    }
+
+    /// The offsets that a trim removed, given the log's start before it and the carried messages
+    /// that it dropped.
+    pub(crate) fn removed_since(&self, start: Offset, dropped: &[Offset]) -> Runs {
+        let mut removed = self.carried.gaps(start, self.start);
+        dropped.iter().for_each(|offset| removed.cover(*offset, offset.next()));
+        removed
+    }
+
+    fn schedule(&mut self, offset: Offset, timing: &Timing) {
+        if timing.due != WallTime(0) && timing.due != self.time {
+            self.delayed.insert((timing.due, offset));
+        }
+        if timing.priority != Priority::NORMAL {
+            self.ranked.insert(offset, timing.priority);
+            if self.ranked.len() > RANKED_MAX {
+                self.ranked.pop_first();
+            }
+        }
+    }
+
+    fn note(&mut self, note: &Note) {
+        match note {
+            Note::Start { .. } => {}
+            Note::CursorFixed { subscription, created, at } => {
+                // What it was to begin with may have been removed before this was committed.
+                // Whoever leads knows which subscription there is: after a cluster has gone on
+                // without a majority that may be an older one.
+                let fixed = || {
+                    let mut cursor = Cursor::at(*created, *at);
+                    let removed = self.carried.gaps(*at, self.start);
+                    removed.iter().for_each(|(first, end)| cursor.cover(first, end));
+                    cursor
+                };
+                let cursor = self.cursors.entry(subscription.clone()).or_insert_with(fixed);
+                if cursor.created() != *created {
+                    *cursor = fixed();
+                }
+            }
+            Note::CursorDropped { subscription } => {
+                self.cursors.remove(subscription);
+            }
+            Note::Progress { subscription, acked } => {
+                if let Some(cursor) = self.cursors.get_mut(subscription) {
+                    acked.iter().for_each(|&(first, end)| cursor.cover(first, end));
+                }
+                self.unrank();
+            }
+            Note::Attempts { subscription, attempts } => {
+                if let Some(cursor) = self.cursors.get_mut(subscription) {
+                    attempts.iter().for_each(|attempt| cursor.attempt(attempt));
+                }
+            }
+            Note::Leases { subscription, changes } => {
+                if let Some(cursor) = self.cursors.get_mut(subscription) {
+                    changes.iter().for_each(|change| cursor.change_lease(change));
+                }
+            }
+            Note::Trim { below } if *below >= self.end && planted(Bug::EmptiedLogBeginsAnew) => {
+                self.applied = EntryIndex(0);
+            }
+            Note::Trim { below } => self.trim(*below),
+            Note::TrimCarrying { below, carried, dropped } => {
+                self.trim_carrying(*below, carried, dropped);
+            }
+            // What a new segment holds may have been removed while it was put there.
+            Note::Archived { segment } => {
+                let retained = self.blocks.first().unwrap_or(EntryIndex(1));
+                self.archive.add(segment, self.epoch, retained);
+                self.archive.trim(self.start, self.time, self.blocks.bytes());
+            }
+            Note::Released { .. } if planted(Bug::ReleasesWhatIsOld) => {
+                let (first, offset, time) = (self.applied.next(), self.end, self.time);
+                self.archive.begin_at(Seam { first, offset, time });
+            }
+            Note::Released { below } => self.archive.release(*below),
+            Note::Forgotten { until } => self.archive.forget(*until),
+            Note::Compacted { segments } => {
+                self.archive.replace(segments, self.epoch, self.time);
+                self.archive.trim(self.start, self.time, self.blocks.bytes());
+            }
+        }
+    }
+
+    pub(crate) fn trim(&mut self, below: Offset) {
+        let below = below.min(self.end);
+        if below <= self.first_deliverable() {
+            return;
+        }
+        self.advance_start(below);
+        self.carried.remove_below(below);
+        self.delayed.retain(|&(_, offset)| offset >= below);
+        self.lately.retain(|&(_, offset)| offset >= below);
+        self.cursors.values_mut().for_each(|cursor| cursor.cover(Offset(0), below));
+        self.ranked = self.ranked.split_off(&below);
+    }
+
+    pub(crate) fn trim_carrying(
+        &mut self,
+        below: Offset,
+        carried: &[CarriedMessage],
+        dropped: &[Offset],
+    ) {
+        let (start, below) = (self.start, below.min(self.end));
+        // A purge that was appended after the leader read a message has removed it for good.
+        let carried = carried.iter().filter(|message| (start..below).contains(&message.offset()));
+        carried.for_each(|message| self.carried.insert(message.clone()));
+        dropped.iter().for_each(|offset| self.carried.remove(*offset));
+        self.advance_start(below);
+        let removed = self.removed_since(start, dropped);
+        for cursor in self.cursors.values_mut() {
+            removed.iter().for_each(|(first, end)| cursor.cover(first, end));
+        }
+        // Only named messages leave `delayed`, so `check_carried` notices one that was left behind.
+        if !dropped.is_empty() {
+            let dropped: BTreeSet<&Offset> = dropped.iter().collect();
+            self.delayed.retain(|(_, offset)| !dropped.contains(offset));
+        }
+        self.lately.retain(|(_, offset)| removed.at(*offset).is_none());
+        self.ranked.retain(|offset, _| removed.at(*offset).is_none());
+    }
+
+    fn advance_start(&mut self, below: Offset) {
+        if below > self.start {
+            self.start = below;
+            self.blocks.trim(below);
+            self.archive.trim(below, self.time, self.blocks.bytes());
+        }
+    }
+
+    /// Checks rule T5: a message that is not due yet is in the log or is carried.
+    pub(super) fn check_carried(&self) -> Result<(), String> {
+        let is_lost = |offset: &Offset| *offset < self.start && !self.carried.contains(*offset);
+        match self.delayed.iter().map(|&(_, offset)| offset).find(is_lost) {
+            Some(offset) => Err(format!("delayed message {offset} was trimmed and not carried")),
+            None => Ok(()),
+        }
+    }
+
+    /// An upper estimate of the checkpoint's size, counting the parts that can grow large.
+    pub(super) fn bytes_estimate(&self) -> usize {
+        let items = |cursor: &Cursor| 16 + cursor.runs_len() + cursor.tried().size_hint().0;
+        let cursors: usize = self.cursors.values().map(items).sum();
+        let items = cursors + self.delayed.len() + self.lately.len() + self.ranked.len();
+        items * ITEM_BYTES_MAX + self.carried.bytes()
+    }
+
+    /// Forgets the priority of what every cursor has passed.
+    fn unrank(&mut self) {
+        let Some(&first) = self.ranked.keys().next() else { return };
+        // Progress is written in the order of the ids, so the last cursor is the last to move.
+        if self.cursors.values().rev().all(|cursor| cursor.floor() > first)
+            && let Some(floor) = self.cursors.values().map(Cursor::floor).min()
+        {
+            self.ranked = self.ranked.split_off(&floor);
+        }
+    }
+
+    /// How many bytes of the entries that are retained gave way to newer messages, about.
+    pub(crate) fn superseded_bytes(&self) -> u64 {
+        if self.archive.compacted() == EntryIndex(0) {
+            return 0;
+        }
+        self.blocks.bytes().saturating_sub(self.archive.retained_bytes(self.start))
+    }
+
+    /// The first entry that is retained on the disks.
+    pub(crate) fn first_kept(&self) -> Option<EntryIndex> {
+        first_kept(&self.blocks, &self.archive)
+    }
+
+    /// The offset of the first message that is retained on the disks, or of the next one.
+    pub(crate) fn start_kept(&self) -> Offset {
+        self.archive.seam().map_or(self.start, |seam| seam.offset.max(self.start))
+    }
+
+    /// The first entry that a replica has that lacks nothing: what is retained on the disks, and
+    /// what the window is read back from.
+    pub(crate) fn begins(&self) -> EntryIndex {
+        let first = [self.first_kept(), self.window.first()].into_iter().flatten().min();
+        first.unwrap_or(self.applied.next())
+    }
+
+    pub(crate) fn digest(&self, hash: &mut Digest) {
+        (self.applied, self.epoch, self.time, self.start, self.end, self.chain).hash(hash);
+        self.cursors.hash(hash);
+        (self.delayed.len(), self.lately.len(), self.ranked.len()).hash(hash);
+        self.blocks.bytes().hash(hash);
+        (self.window.len(), self.producers.len()).hash(hash);
+        self.archive.hash(hash);
+        self.carried.messages().for_each(|message| message.offset().hash(hash));
+    }
+}
+
+/// The first entry that is retained and not in the object store alone.
+pub(super) fn first_kept(blocks: &Blocks, archive: &Archive) -> Option<EntryIndex> {
+    blocks.first().max(archive.seam().map(|seam| seam.first))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::log::Segment;
+    use crate::ids::ChangeIndex;
+
+    #[test]
+    fn a_subscription_begins_at_nothing_that_was_removed_meanwhile() {
+        let subscription: SubscriptionId = "s".parse().expect("a name");
+        let mut state = State { start: Offset(3), end: Offset(9), ..State::default() };
+        let at = |at| Note::CursorFixed {
+            subscription: subscription.clone(),
+            created: ChangeIndex(at),
+            at: Offset(at),
+        };
+        for (asked, floor) in [(2, 3), (5, 5)] {
+            state.note(&at(asked));
+            assert_eq!(state.cursors[&subscription].floor(), Offset(floor));
+        }
+    }
+
+    #[test]
+    fn what_is_compacted_to_smaller_segments_ends_where_messages_are_retained() {
+        let (epoch, time) = (Epoch(1), WallTime(1));
+        let segment = |from: u64, until: u64, compaction| Segment {
+            epoch,
+            first: EntryIndex(from + 1),
+            last: EntryIndex(until),
+            start: Offset(from),
+            end: Offset(until),
+            from: time,
+            to: time,
+            log_bytes: 1_000,
+            object_bytes: 300,
+            messages: until - from,
+            compaction,
+        };
+        let (start, end) = (Offset(15), Offset(30));
+        let mut state = State { epoch, start, end, ..State::default() };
+        state.note(&Note::Archived { segment: segment(0, 30, 0).into() });
+        state.note(&Note::Compacted { segments: vec![segment(0, 10, 5), segment(10, 30, 5)] });
+        assert_eq!(state.archive.segments().collect::<Vec<_>>(), [&segment(10, 30, 5)]);
+        assert_eq!((state.archive.held(start).messages, state.archive.superseded(start)), (15, 0));
+    }
+}

@@ -1,0 +1,134 @@
+//! Maps a request to its partition and to the shard that should receive it.
+
+use super::Request;
+use crate::broker::log::{Envelope, Submission};
+use crate::cluster::metadata::View;
+use crate::ids::{ChangeIndex, IdHash, PartitionId, ShardId, TopicName, shard_of};
+
+/// The shard to hand a request to. Any shard may take any request; this one spares a forward.
+#[must_use]
+pub fn entry_shard(view: &View, shards: u16, request: &Request) -> ShardId {
+    target(view, request).map_or(ShardId(0), |partition| shard_of(partition, shards))
+}
+
+/// The partition whose shard a request is for; `None` when any shard will do.
+#[must_use]
+pub fn target(view: &View, request: &Request) -> Option<PartitionId> {
+    match request {
+        Request::Publish(submission) => target_of(view, submission),
+        Request::PublishBatch(items, _) => items.first().and_then(|item| target_of(view, item)),
+        Request::Fetch { topic, partition, .. } | Request::Trim { topic, partition, .. } => {
+            view.partition_number(topic, *partition).map(|partition| partition.id)
+        }
+        Request::Pull { subscription, .. } | Request::Await { subscription, .. } => {
+            let subscription = view.subscriptions.get(subscription)?;
+            view.partitions_of(subscription).next().map(|partition| partition.id)
+        }
+        Request::Settle { tokens, .. } => tokens.first().map(|token| token.partition),
+        Request::Describe => None,
+    }
+}
+
+/// Where the messages of a batch go, by one version of the view: who has the same need not look
+/// again. By default, nobody has looked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Routed {
+    /// The version.
+    pub version: ChangeIndex,
+    /// The partition of each message; `None` where its topic does not exist.
+    pub partitions: Vec<Option<PartitionId>>,
+}
+
+impl Routed {
+    /// Where these messages go by this view. A topic of one partition is looked up once for as many
+    /// messages as follow one another to it.
+    #[must_use]
+    pub fn by(view: &View, items: &[Submission]) -> Self {
+        let mut last: Option<(&TopicName, PartitionId)> = None;
+        let partitions = items.iter().map(|item| {
+            let Submission { topic, draft, .. } = item;
+            if let Some((same, partition)) = last
+                && same == topic
+            {
+                return Some(partition);
+            }
+            let mut by_slot = false;
+            let partition = view.partition_at(topic, || {
+                by_slot = true;
+                slot(&draft.envelope)
+            })?;
+            last = (!by_slot).then_some((topic, partition));
+            Some(partition)
+        });
+        Self { version: view.version, partitions: partitions.collect() }
+    }
+
+    /// The partition of the message at this place, where the view is the one that was looked at.
+    pub(crate) fn of(&self, view: &View, at: u32) -> Option<PartitionId> {
+        let partitions = (self.version == view.version).then_some(&self.partitions)?;
+        partitions.get(at as usize).copied().flatten()
+    }
+}
+
+/// The partition that a message is for, if its topic exists.
+#[must_use]
+pub fn target_of(view: &View, submission: &Submission) -> Option<PartitionId> {
+    let Submission { topic, draft, .. } = submission;
+    view.partition_at(topic, || slot(&draft.envelope))
+}
+
+/// Where a message falls in the key-hash space: by its key, without one by its producer, so that
+/// all of a producer's numbers meet, and without either by its id.
+#[must_use]
+pub fn slot(envelope: &Envelope) -> u64 {
+    match (&envelope.key, &envelope.sequence) {
+        (Some(key), _) => IdHash::of(key.as_bytes()).slot(),
+        (None, Some(sequence)) => IdHash::of(sequence.producer.as_str().as_bytes()).slot(),
+        (None, None) => envelope.id.hash().slot(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::broker::log::{Draft, Terms};
+    use crate::cluster::metadata::{Change, founded};
+    use crate::cluster::topic::TopicConfig;
+    use crate::ids::Source;
+
+    fn view(topics: &[(&str, u32)]) -> View {
+        let mut view = founded();
+        for &(name, partitions) in topics {
+            let config = TopicConfig { partitions, ..TopicConfig::default() };
+            let change = Change::CreateTopic { name: name.parse().expect("a name"), config };
+            view.apply(view.version.next(), &change);
+        }
+        view
+    }
+
+    fn submission((number, topic): (usize, &str)) -> Submission {
+        let id = number.to_string().parse().expect("an id");
+        let envelope =
+            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
+        let draft = Draft { envelope, payload: Bytes::new() };
+        let topic = topic.parse().expect("a name");
+        Submission { source: Source(1), topic, draft, terms: Terms::default() }
+    }
+
+    #[test]
+    fn a_batch_is_routed_as_its_messages_are_one_by_one() {
+        let view = view(&[("one", 1), ("other", 1), ("many", 16)]);
+        let topics = ["one", "one", "many", "many", "many", "one", "none", "one", "other", "other"];
+        let topics = topics.into_iter().chain(["many"; 50]);
+        let items: Vec<Submission> = topics.enumerate().map(submission).collect();
+        let wanted: Vec<_> = items.iter().map(|item| target_of(&view, item)).collect();
+        let routed = Routed::by(&view, &items);
+        assert_eq!(routed.partitions, wanted);
+        assert!((0..).zip(wanted).all(|(at, one)| routed.of(&view, at) == one));
+        let mut newer = view;
+        newer.version = newer.version.next();
+        assert!((0..60).all(|at| routed.of(&newer, at).is_none()), "another view is asked anew");
+    }
+}

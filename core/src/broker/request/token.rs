@@ -1,0 +1,148 @@
+//! What a client gives back to acknowledge a message.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::broker::log::Record;
+use crate::cluster::metadata::View;
+use crate::ids::{IdHash, Offset, PartitionId, SubscriptionId, TopicName};
+use crate::level::SETTINGS_LEVEL;
+
+/// Names one delivery of one message; to clients it is opaque text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct AckToken {
+    /// The partition that holds the message.
+    pub partition: PartitionId,
+    /// The message.
+    pub offset: Offset,
+    /// Which delivery of it, from 1.
+    pub attempt: u32,
+}
+
+/// Identifies the subscription that a token was issued to. A subscription that is deleted and
+/// created again gets another scope. It guards against mistakes, and is no secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TokenScope(u32);
+
+impl TokenScope {
+    /// The scope of the subscription that has this id in `view`.
+    #[must_use]
+    pub fn of(view: &View, id: &SubscriptionId) -> Self {
+        let cluster = view.cluster.map_or(0, |cluster| cluster.0);
+        let created = view.subscriptions.get(id).map_or(0, |held| held.created.0);
+        Self(IdHash::of(format!("{cluster} {created} {id}").as_bytes()).0 as u32)
+    }
+
+    /// The scope to put into new tokens; `None` while some node may be unable to parse one.
+    #[must_use]
+    pub fn to_issue(view: &View, id: &SubscriptionId) -> Option<Self> {
+        (view.level >= SETTINGS_LEVEL).then(|| Self::of(view, id))
+    }
+}
+
+impl fmt::Display for TokenScope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}", self.0)
+    }
+}
+
+/// A token as clients see it. Front ends check the scope, and pass on the [`AckToken`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClientToken {
+    /// The delivery.
+    pub token: AckToken,
+    /// The subscription; `None` in the short form, which release 0.1.0 issues.
+    pub scope: Option<TokenScope>,
+}
+
+impl fmt::Display for ClientToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.scope {
+            Some(scope) => write!(f, "{}-{scope}", self.token),
+            None => self.token.fmt(f),
+        }
+    }
+}
+
+impl FromStr for ClientToken {
+    type Err = BadToken;
+    fn from_str(text: &str) -> Result<Self, BadToken> {
+        let Some((at, _)) = text.match_indices('-').nth(2) else {
+            return Ok(Self { token: text.parse()?, scope: None });
+        };
+        let scope = &text[at + 1..];
+        if scope.len() != 8 || !scope.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(BadToken);
+        }
+        let scope = u32::from_str_radix(scope, 16).map_err(|_| BadToken)?;
+        Ok(Self { token: text[..at].parse()?, scope: Some(TokenScope(scope)) })
+    }
+}
+
+/// A message on its way to a subscriber.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Delivered {
+    /// The topic.
+    pub topic: TopicName,
+    /// The number of the partition within the topic.
+    pub partition: u32,
+    /// The message.
+    pub record: Record,
+    /// What acknowledges it.
+    pub token: AckToken,
+}
+
+/// The text is no token that a node gave out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not an ack_token: give back, unaltered, the one that came with the message")]
+pub struct BadToken;
+
+impl fmt::Display for AckToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}-{:x}-{:x}", self.partition.0, self.offset.0, self.attempt)
+    }
+}
+
+impl FromStr for AckToken {
+    type Err = BadToken;
+    fn from_str(text: &str) -> Result<Self, BadToken> {
+        let mut parts = text.split('-').map(|part| {
+            let plain = part.bytes().all(|b| b.is_ascii_hexdigit());
+            if plain { u64::from_str_radix(part, 16).map_err(|_| BadToken) } else { Err(BadToken) }
+        });
+        let mut part = || parts.next().ok_or(BadToken)?;
+        let token = Self {
+            partition: PartitionId(part()?),
+            offset: Offset(part()?),
+            attempt: u32::try_from(part()?).map_err(|_| BadToken)?,
+        };
+        if parts.next().is_some() { Err(BadToken) } else { Ok(token) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_survives_its_text_and_nothing_else_is_one() {
+        let token =
+            AckToken { partition: PartitionId(7), offset: Offset(u64::MAX), attempt: u32::MAX };
+        assert_eq!(token.to_string().parse(), Ok(token));
+        for bad in ["", "1-2", "1-2-3-4", "1-2-x", "+1-2-3", "1--3", "1-2-100000000"] {
+            assert_eq!(bad.parse::<AckToken>(), Err(BadToken), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn client_token_parses_with_and_without_a_scope() {
+        let token = AckToken { partition: PartitionId(1), offset: Offset(26), attempt: 3 };
+        for (text, scope) in [("1-1a-3", None), ("1-1a-3-000000ff", Some(TokenScope(255)))] {
+            assert_eq!(text.parse(), Ok(ClientToken { token, scope }));
+            assert_eq!(ClientToken { token, scope }.to_string(), text);
+        }
+        for bad in ["1-2-3-", "1-2-3-4", "1-2-3-+0000000", "1-2-3-00000000-5", "1-x-3-00000000"] {
+            assert_eq!(bad.parse::<ClientToken>(), Err(BadToken), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! The address that one boot of a node advertises.
+
+use std::net::SocketAddr;
+
+use serde::Deserialize;
+use serde::Serialize;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{Boot, DiskId};
+
+/// One boot of a node, and its advertised address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Location {
+    pub(crate) disk: DiskId,
+    pub(crate) boot: Boot,
+    pub(crate) address: SocketAddr,
+}
+
+impl Location {
+    /// Whether this is a later boot than the registered one, at another address.
+    pub(crate) fn is_new(&self, view: &View) -> bool {
+        let registered = view.nodes.get(&self.disk);
+        !view.retired.contains_key(&self.disk)
+            && registered.is_none_or(|node| node.boot < self.boot && node.address != self.address)
+    }
+}

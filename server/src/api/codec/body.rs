@@ -1,0 +1,119 @@
+//! Reading a request's body: bounded in bytes, in time, and over all requests together.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt as _;
+
+use crate::api::connection;
+use crate::problem::{Kind, Problem};
+use crate::service::quota::{ClientQuota, Reservation};
+use crate::service::{Service, ServiceError};
+
+/// How many bytes of a body that is too large are read and dropped, so that the client, which
+/// still writes, gets to read the answer.
+const DISCARDED_BYTES_MAX: usize = 64 << 20;
+
+/// A body, and its share of the budget for as long as it is held.
+pub(crate) struct Held {
+    pub(crate) bytes: Bytes,
+    _share: Reservation,
+}
+
+/// Reads a whole body.
+///
+/// # Errors
+///
+/// 413 above the limit, 415 when it is compressed, 408 when it takes too long, 429 when the
+/// client has its share of all bodies, 400 when it breaks off.
+pub(crate) async fn read(service: &Service, request: Request) -> Result<Held, Problem> {
+    let wait = service.limits().body_wait_max;
+    let seconds = wait.as_secs();
+    tokio::time::timeout(wait, gather(service, request)).await.unwrap_or_else(|_| {
+        let detail = format!("the body did not arrive within {seconds} s");
+        Err(Problem::new(Kind::TooSlow, detail))
+    })
+}
+
+async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
+    let limit = service.limits().body_bytes_max;
+    let quota = connection(request.extensions()).quota.clone();
+    let waits_for_leave = request.headers().contains_key(EXPECT);
+    let announced = request.headers().get(CONTENT_LENGTH);
+    let announced = announced.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let encoding = request.headers().get(CONTENT_ENCODING);
+    let encoding = encoding.filter(|one| !one.as_bytes().eq_ignore_ascii_case(b"identity"));
+    let encoding = encoding.map(|one| String::from_utf8_lossy(one.as_bytes()).into_owned());
+    let mut body = request.into_body();
+    if announced.is_some_and(|length| length > limit) {
+        if !waits_for_leave {
+            discard(&mut body).await;
+        }
+        return Err(too_large(limit));
+    }
+    if let Some(encoding) = encoding {
+        if !waits_for_leave {
+            discard(&mut body).await;
+        }
+        let detail = format!(
+            "the body is encoded by '{encoding}'; send it as it is, or as a payload in base64"
+        );
+        return Err(Problem::new(Kind::Encoded, detail));
+    }
+    let mut share = quota.reserve(0)?;
+    let mut first = Bytes::new();
+    let mut all = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame
+            .map_err(|_| Problem::new(Kind::Malformed, "the body broke off before its end"))?;
+        let Ok(part) = frame.into_data() else { continue };
+        if first.len() + all.len() + part.len() > limit {
+            discard(&mut body).await;
+            return Err(too_large(limit));
+        }
+        if !share.grow(part.len()) {
+            discard(&mut body).await;
+            return Err(ServiceError::OverQuota.into());
+        }
+        // A body of one part, as small ones are, is not copied.
+        if first.is_empty() && all.is_empty() {
+            first = part;
+            continue;
+        }
+        if all.is_empty() {
+            all.reserve(announced.unwrap_or(2 * (first.len() + part.len())));
+            all.extend_from_slice(&first);
+            first = Bytes::new();
+        }
+        all.extend_from_slice(&part);
+    }
+    let bytes = if all.is_empty() { first } else { all.freeze() };
+    Ok(Held { bytes, _share: share })
+}
+
+/// Holds a body that is there already.
+///
+/// # Errors
+///
+/// 429 when the client has its share of all bodies.
+pub(crate) fn hold_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<Held, Problem> {
+    let share = quota.reserve(bytes.len())?;
+    Ok(Held { bytes, _share: share })
+}
+
+fn too_large(limit: usize) -> Problem {
+    Problem::new(Kind::TooLarge, format!("a body has at most {limit} bytes; send less at once"))
+}
+
+async fn discard(body: &mut Body) {
+    let mut discarded = 0;
+    while let Some(Ok(frame)) = body.frame().await {
+        discarded += frame.data_ref().map_or(0, Bytes::len);
+        if discarded > DISCARDED_BYTES_MAX {
+            return;
+        }
+    }
+}

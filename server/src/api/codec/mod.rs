@@ -1,0 +1,9 @@
+//! Bounded decoding of request bodies and queries, and the value types that all routes share.
+
+pub(crate) mod body;
+pub(crate) mod bounded_list;
+pub(crate) mod byte_size;
+pub(crate) mod decode;
+pub(crate) mod integer;
+pub(crate) mod query;
+pub(crate) mod schema;

@@ -1,0 +1,185 @@
+//! Reading paths and query strings, with bounds, so that what is wrong is said by name.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::extract::{FromRequestParts, RawPathParams};
+use axum::http::request::Parts;
+use sprawl_core::ids::Offset;
+
+use crate::problem::{Kind, Problem};
+use crate::service::fetch::{WAIT_MAX, check_count};
+use crate::{duration, text};
+
+/// How many messages a read gives when it does not say.
+pub(crate) const MESSAGES_DEFAULT: usize = 100;
+/// The most parameters in a query string; far more than any endpoint has.
+const PARAMETERS_MAX: usize = 64;
+
+/// The one parameter that a path has, decoded.
+pub(crate) struct Named(pub(crate) String);
+
+impl<S: Send + Sync> FromRequestParts<S> for Named {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        let params = RawPathParams::from_request_parts(parts, state).await.map_err(|_| {
+            Problem::new(Kind::Malformed, "the path is not UTF-8 when it is decoded")
+        })?;
+        let named = params.iter().next().map(|(_, value)| value.to_owned());
+        named.map(Self).ok_or_else(|| Problem::new(Kind::NoEndpoint, "the path names nothing"))
+    }
+}
+
+impl Named {
+    /// The name as an id of the kind that is wanted.
+    ///
+    /// # Errors
+    ///
+    /// 422, which says which rule for names it breaks.
+    pub(crate) fn parse<T>(&self) -> Result<T, Problem>
+    where
+        T: std::str::FromStr<Err: std::fmt::Display>,
+    {
+        let Self(name) = self;
+        name.parse().map_err(|error| Problem::new(Kind::Impossible, format!("'{name}': {error}")))
+    }
+}
+
+/// The parameters of a query string, taken one by one; what is left over at the end is unknown.
+pub(crate) struct Query(Vec<(String, String)>);
+
+impl<S: Send + Sync> FromRequestParts<S> for Query {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        if parts.uri.query().is_some_and(|query| query.split('&').count() > PARAMETERS_MAX) {
+            let detail = format!("the query string has more than {PARAMETERS_MAX} parameters");
+            return Err(Problem::new(Kind::Malformed, detail));
+        }
+        let pairs = axum::extract::Query::<Vec<(String, String)>>::from_request_parts(parts, state);
+        let pairs = pairs.await.map_err(|error| {
+            Problem::new(Kind::Malformed, format!("the query string: {}", error.body_text()))
+        })?;
+        let mut names = BTreeSet::new();
+        if let Some((name, _)) = pairs.0.iter().find(|(name, _)| !names.insert(name.as_str())) {
+            let detail = format!("{name}: the parameter is there twice");
+            return Err(Problem::new(Kind::Malformed, detail));
+        }
+        Ok(Self(pairs.0))
+    }
+}
+
+/// No parameters at all: the first that a query string has is refused by its name.
+pub(crate) struct NoQuery;
+
+impl<S: Send + Sync> FromRequestParts<S> for NoQuery {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        Query::from_request_parts(parts, state).await?.end("")?;
+        Ok(Self)
+    }
+}
+
+impl Query {
+    /// The value of a parameter.
+    pub(crate) fn take(&mut self, name: &str) -> Option<String> {
+        let at = self.0.iter().position(|(key, _)| key == name)?;
+        Some(self.0.swap_remove(at).1)
+    }
+
+    /// A boolean; false if it is absent.
+    ///
+    /// # Errors
+    ///
+    /// 422 for any other word.
+    pub(crate) fn boolean(&mut self, name: &str) -> Result<bool, Problem> {
+        let Some(value) = self.take(name) else { return Ok(false) };
+        text::boolean(&value).ok_or_else(|| {
+            Problem::new(Kind::Impossible, format!("{name}: '{value}' is neither true nor false"))
+        })
+    }
+
+    /// A number, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// 400 for what is no number.
+    pub(crate) fn optional<T: std::str::FromStr>(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<T>, Problem> {
+        let Some(value) = self.take(name) else { return Ok(None) };
+        let number = value.parse().map_err(|_| {
+            let detail = format!("{name}: '{value}' is not a whole number that fits");
+            Problem::new(Kind::Malformed, detail)
+        })?;
+        Ok(Some(number))
+    }
+
+    /// A position in a partition, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// 400 for what is no number, 422 for one that no node reaches.
+    pub(crate) fn position(&mut self, name: &str) -> Result<Option<Offset>, Problem> {
+        let offset = self.optional::<u64>(name)?.map(Offset::try_from).transpose();
+        offset.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
+    }
+
+    /// A number; `default` when there is none.
+    ///
+    /// # Errors
+    ///
+    /// 400 for what is no number.
+    pub(crate) fn number<T: std::str::FromStr>(
+        &mut self,
+        name: &str,
+        default: T,
+    ) -> Result<T, Problem> {
+        Ok(self.optional(name)?.unwrap_or(default))
+    }
+
+    /// `max`: how many messages, from 1 to [`MESSAGES_MAX`](super::MESSAGES_MAX).
+    pub(crate) fn max(&mut self) -> Result<usize, Problem> {
+        let max = self.number("max", MESSAGES_DEFAULT)?;
+        check_count(max)?;
+        Ok(max)
+    }
+
+    /// `wait`: how long to wait for the first message, up to [`WAIT_MAX`]; not at all by default.
+    pub(crate) fn wait(&mut self) -> Result<Duration, Problem> {
+        let Some(value) = self.take("wait") else { return Ok(Duration::ZERO) };
+        let wait = duration::parse(&value)
+            .map_err(|error| Problem::new(Kind::Malformed, format!("wait: {error}")))?;
+        if wait <= WAIT_MAX {
+            return Ok(wait);
+        }
+        let detail = format!("wait: '{value}' is longer than {} s", WAIT_MAX.as_secs());
+        Err(Problem::new(Kind::Impossible, detail))
+    }
+
+    /// Refuses what does not go together with the parameter `with`.
+    ///
+    /// # Errors
+    ///
+    /// 422, which names the first of them.
+    pub(crate) fn alone(self, with: &str, known: &str) -> Result<(), Problem> {
+        let Some((name, _)) = self.0.first() else { return Ok(()) };
+        let detail = format!("{name}: together with '{with}' there is no such; there is: {known}");
+        Err(Problem::new(Kind::Impossible, detail))
+    }
+
+    /// Refuses what nobody took.
+    ///
+    /// # Errors
+    ///
+    /// 400, which names the first parameter that this version does not have.
+    pub(crate) fn end(self, known: &str) -> Result<(), Problem> {
+        let Some((name, _)) = self.0.first() else { return Ok(()) };
+        let known = if known.is_empty() { "none" } else { known };
+        let detail = format!("this version does not have the parameter '{name}'; it has: {known}");
+        Err(Problem::new(Kind::Malformed, detail))
+    }
+}

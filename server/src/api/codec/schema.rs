@@ -1,0 +1,174 @@
+//! The forms of texts and spans, as the description of the API says them: what has the form may
+//! still be impossible (422), what has not is malformed (400) or breaks a rule for names.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use sprawl_core::ids::{MESSAGE_ID_BYTES_MAX, NAME_BYTES_MAX, NUMBER_MAX};
+use utoipa::openapi::schema::{AnyOfBuilder, KnownFormat, ObjectBuilder, Schema, SchemaFormat};
+use utoipa::openapi::{RefOr, Type};
+use utoipa::{PartialSchema, ToSchema};
+
+use crate::duration;
+use crate::service::topic_settings::RETENTION_BYTES;
+
+/// What a topic or a subscription is called.
+pub(crate) enum Name {}
+/// A topic's name, or a pattern of them.
+pub(crate) enum Pattern {}
+/// What a message is called.
+pub(crate) enum Id {}
+/// A message id in a body, where an integer stands for its decimal text.
+pub(crate) enum IdOrInteger {}
+/// A key or a header value, where an integer stands for its decimal text.
+pub(crate) enum TextOrInteger {}
+/// The headers of a published message.
+pub(crate) enum Headers {}
+/// A span as text.
+pub(crate) enum SpanText {}
+/// A span as text, or as a number of seconds.
+pub(crate) enum Span {}
+/// A position in a partition, or in a log.
+pub(crate) enum Position {}
+/// How many bytes are retained.
+pub(crate) enum Retained {}
+/// A node's or a cluster's identity.
+pub(crate) enum Hexadecimal {}
+/// What acknowledges a message.
+pub(crate) enum Token {}
+/// Where a subscription begins.
+pub(crate) enum Beginning {}
+
+fn text(pattern: &str) -> ObjectBuilder {
+    ObjectBuilder::new().schema_type(Type::String).pattern(Some(pattern))
+}
+
+fn integer() -> ObjectBuilder {
+    ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(i64::MIN)).maximum(Some(u64::MAX))
+}
+
+macro_rules! form {
+    ($name:ident, $schema:expr) => {
+        impl PartialSchema for $name {
+            fn schema() -> RefOr<Schema> {
+                RefOr::T($schema.into())
+            }
+        }
+        impl ToSchema for $name {}
+    };
+}
+
+form!(
+    Name,
+    text(r"^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$")
+        .min_length(Some(1))
+        .max_length(Some(NAME_BYTES_MAX))
+);
+form!(
+    Pattern,
+    text(r"^(>|([A-Za-z0-9_-]+|\*)(\.([A-Za-z0-9_-]+|\*))*(\.>)?)$")
+        .min_length(Some(1))
+        .max_length(Some(NAME_BYTES_MAX))
+);
+form!(
+    Id,
+    text(r"^[^\x00-\x1f\x7f-\x9f]+$").min_length(Some(1)).max_length(Some(MESSAGE_ID_BYTES_MAX))
+);
+form!(IdOrInteger, AnyOfBuilder::new().item(Id::schema()).item(integer()));
+form!(
+    TextOrInteger,
+    AnyOfBuilder::new().item(ObjectBuilder::new().schema_type(Type::String)).item(integer())
+);
+form!(
+    Headers,
+    ObjectBuilder::new()
+        .schema_type(Type::Object)
+        .additional_properties(Some(TextOrInteger::schema()))
+);
+form!(
+    SpanText,
+    text(concat!(
+        "^([0-9]{1,12}(\\.[0-9]{1,9})?ms",
+        "|[0-9]{1,9}(\\.[0-9]{1,9})?s?",
+        "|[0-9]{1,7}(\\.[0-9]{1,9})?m",
+        "|[0-9]{1,5}(\\.[0-9]{1,9})?h",
+        "|[0-9]{1,4}(\\.[0-9]{1,9})?d",
+        "|([0-9]{1,3}w)?([0-9]{1,4}d)?([0-9]{1,4}h)?([0-9]{1,6}m)?[0-9]{1,7}s",
+        "|([0-9]{1,3}w)?([0-9]{1,4}d)?([0-9]{1,4}h)?[0-9]{1,6}m",
+        "|([0-9]{1,3}w)?([0-9]{1,4}d)?[0-9]{1,4}h",
+        "|[0-9]{1,3}w([0-9]{1,4}d)?",
+        "|P[0-9]{1,3}W|P[0-9]{1,4}D",
+        "|P([0-9]{1,4}D)?T([0-9]{1,4}H)?([0-9]{1,6}M)?[0-9]{1,7}(\\.[0-9]{1,9})?S",
+        "|P([0-9]{1,4}D)?T([0-9]{1,4}H|([0-9]{1,4}H)?[0-9]{1,6}M))$",
+    ))
+);
+form!(
+    Span,
+    AnyOfBuilder::new().item(SpanText::schema()).item(
+        ObjectBuilder::new()
+            .schema_type(Type::Number)
+            .minimum(Some(0))
+            .maximum(Some(duration::SPAN_MAX.as_secs()))
+    )
+);
+form!(
+    Position,
+    ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(0)).maximum(Some(NUMBER_MAX))
+);
+form!(
+    Retained,
+    ObjectBuilder::new()
+        .schema_type(Type::Integer)
+        .minimum(Some(*RETENTION_BYTES.start()))
+        .maximum(Some(*RETENTION_BYTES.end()))
+);
+form!(Hexadecimal, text("^[0-9a-f]{32}$"));
+form!(Token, text("^[0-9a-f]{1,16}-[0-9a-f]{1,16}-[0-9a-f]{1,8}(-[0-9a-f]{8})?$"));
+form!(
+    Beginning,
+    AnyOfBuilder::new()
+        .item(
+            ObjectBuilder::new()
+                .schema_type(Type::String)
+                .enum_values(Some(["latest", "earliest"]))
+        )
+        .item(Position::schema())
+        .item(
+            ObjectBuilder::new()
+                .schema_type(Type::String)
+                .format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime)))
+        )
+        .item(
+            ObjectBuilder::new()
+                .schema_type(Type::String)
+                .format(Some(SchemaFormat::KnownFormat(KnownFormat::Date)))
+        )
+        .item(ObjectBuilder::new().schema_type(Type::Null))
+);
+
+/// `null` is a value; a field that is not there is none.
+pub(crate) fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Option<T>>, D::Error> {
+    Option::<T>::deserialize(from).map(Some)
+}
+
+/// Unwraps a duration field that may be omitted or `null`.
+pub(crate) fn nullable_duration(field: Option<Option<duration::Span>>) -> Option<Option<Duration>> {
+    field.map(|value| value.map(|span| span.0))
+}
+
+/// Something is gone.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Deleted {
+    /// Always `deleted`.
+    status: &'static str,
+    /// What was deleted.
+    id: String,
+}
+
+impl Deleted {
+    pub(crate) fn named(id: impl ToString) -> Self {
+        Self { status: "deleted", id: id.to_string() }
+    }
+}

@@ -1,0 +1,115 @@
+//! POST /publish/batch: many messages in, what became of each out.
+
+use axum::extract::{Request as HttpRequest, State};
+use axum::http::HeaderValue;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
+
+use super::publish::{Published, outcome};
+use super::submission;
+use super::submission::Publish;
+use crate::api::codec::body::Held;
+use crate::api::codec::query::Query;
+use crate::api::codec::{body, decode};
+use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::service::admission::Permit;
+use crate::service::{Caller, Service};
+
+/// About how long one answer is.
+const ANSWER_BYTES: usize = 192;
+
+/// What became of one message.
+type Outcome = Result<Published, Problem>;
+
+/// Stores many messages durably, each as if it had come alone.
+#[utoipa::path(
+    post, path = "/publish/batch", tag = "messages",
+    request_body(content = Vec<Publish>, description =
+        "At most 10 000 messages, in a JSON array or one after another (NDJSON, or indented)"),
+    responses(
+        (status = 200, description = "All are on the disk; one answer each, in order",
+            body = Vec<Published>),
+        (status = 207, description = "One answer or problem document each, in order",
+            body = Vec<serde_json::Value>),
+        (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
+        (status = 503, description = "Nothing was stored; try again", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn publish_batch(
+    State(service): State<Service>,
+    caller: Caller,
+    query: Result<Query, Problem>,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let whole = |problem: Problem| problem.of_publish(None, Stored::No);
+    query.and_then(|query| query.end("")).map_err(whole)?;
+    let held = body::read(&service, request).await.map_err(whole)?;
+    let permit = service.admit(&caller, held.bytes.len()).await;
+    let permit = permit.map_err(Problem::from).map_err(whole)?;
+    let parts = decode::split_batch(&held.bytes, BATCH_ITEMS_MAX).map_err(whole)?;
+    let outcomes = store(&service, &caller, &permit, &held, &parts).await.map_err(whole)?;
+    Ok(answer(&outcomes))
+}
+
+/// Stores what can be read; what cannot, has its problem at once.
+async fn store(
+    service: &Service,
+    caller: &Caller,
+    permit: &Permit,
+    held: &Held,
+    parts: &[&[u8]],
+) -> Result<Vec<Outcome>, Problem> {
+    let mut outcomes: Vec<Option<Outcome>> = Vec::with_capacity(parts.len());
+    let mut asked: Vec<usize> = Vec::with_capacity(parts.len());
+    let mut items = Vec::with_capacity(parts.len());
+    for (at, json) in parts.iter().enumerate() {
+        match submission::read(service, caller, &held.bytes, json) {
+            Ok(item) => {
+                asked.push(at);
+                items.push(item);
+                outcomes.push(None);
+            }
+            Err(problem) => {
+                let id = submission::id_of(json, service);
+                let problem = match problem.kind() {
+                    Kind::Malformed => problem.about(&format!("message {}", at + 1)),
+                    _ => problem,
+                };
+                outcomes.push(Some(Err(problem.of_publish(id, Stored::No))));
+            }
+        }
+    }
+    let responses = service.publish_batch(permit, items).await?;
+    for (at, response) in asked.into_iter().zip(responses) {
+        outcomes[at] = Some(outcome(response));
+    }
+    Ok(outcomes.into_iter().map(|one| one.expect("each message was read or refused")).collect())
+}
+
+/// All answers in one document, written without a tree between.
+fn answer(outcomes: &[Outcome]) -> Response {
+    let mut written = Vec::with_capacity(outcomes.len() * ANSWER_BYTES);
+    let mut all_stored = true;
+    written.push(b'[');
+    for (at, one) in outcomes.iter().enumerate() {
+        if at > 0 {
+            written.push(b',');
+        }
+        let result = match one {
+            Ok(published) => serde_json::to_writer(&mut written, published),
+            Err(problem) => {
+                all_stored = false;
+                serde_json::to_writer(&mut written, &problem.document())
+            }
+        };
+        result.expect("text and numbers have a JSON form, and memory takes it");
+    }
+    written.push(b']');
+    let status = if all_stored { StatusCode::OK } else { StatusCode::MULTI_STATUS };
+    let mut response = (status, written).into_response();
+    let json = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(CONTENT_TYPE, json);
+    response
+}

@@ -1,0 +1,235 @@
+//! POST /publish: one message in, its place out. POST /topics/{topic}/messages: the same with the
+//! body as the payload.
+
+use std::time::Duration;
+
+use axum::extract::{Request as HttpRequest, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::Response;
+use serde::Serialize;
+use sprawl_core::ids::{MessageId, Offset, TopicName};
+use utoipa::ToSchema;
+
+use super::submission;
+use super::submission::Publish;
+use crate::api::codec::body::Held;
+use crate::api::codec::query::{Named, Query};
+use crate::api::codec::{body, schema};
+use crate::api::json;
+use crate::duration;
+use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::service::publish::{NewMessage, PublishOutcome, parse_priority, parse_sequence};
+use crate::service::{Caller, Service};
+
+/// A message is stored.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Published {
+    /// Always `published`.
+    status: &'static str,
+    /// The id of the message.
+    #[schema(value_type = String)]
+    id: MessageId,
+    /// Its topic.
+    #[schema(value_type = String)]
+    topic: TopicName,
+    /// The number of its partition within the topic.
+    partition: u32,
+    /// Its offset in the partition.
+    offset: u64,
+    /// Whether the id was known, so that this is where the first one stands.
+    duplicate: bool,
+    /// Always `yes`.
+    stored: Stored,
+}
+
+/// Stores one message durably.
+#[utoipa::path(
+    post, path = "/publish", tag = "messages", request_body = Publish,
+    responses(
+        (status = 200, description = "The message is on the disk", body = Published),
+        (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
+        (status = 503, description = "Nothing was stored; try again", body = ProblemDocument),
+        (status = 504, description = "Not known; publish again under the same id",
+            body = ProblemDocument),
+    )
+)]
+pub(crate) async fn publish(
+    State(service): State<Service>,
+    caller: Caller,
+    query: Result<Query, Problem>,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    query.and_then(|query| query.end("")).map_err(not_stored)?;
+    let held = body::read(&service, request).await.map_err(not_stored)?;
+    Ok(json(StatusCode::OK, &store(&service, &caller, &held).await?))
+}
+
+/// What to say of a publish that could not be read.
+fn not_stored(problem: Problem) -> Problem {
+    problem.of_publish(None, Stored::No)
+}
+
+/// Stores the message that this body spells, by whichever way it came.
+pub(crate) async fn store(
+    service: &Service,
+    caller: &Caller,
+    held: &Held,
+) -> Result<Published, Problem> {
+    store_after(service, caller, held, async {}).await
+}
+
+/// Like [`store`], but enqueues the message only in the poll in which `turn` completes.
+pub(crate) async fn store_after(
+    service: &Service,
+    caller: &Caller,
+    held: &Held,
+    turn: impl Future<Output = ()>,
+) -> Result<Published, Problem> {
+    let body = &held.bytes;
+    let permit = service.admit(caller, body.len()).await;
+    turn.await;
+    let refused =
+        |problem: Problem| problem.of_publish(submission::id_of(body, service), Stored::No);
+    let permit = permit.map_err(Problem::from).map_err(refused)?;
+    let message = submission::read(service, caller, body, body).map_err(refused)?;
+    outcome(service.publish(&permit, message).await)
+}
+
+/// What became of a message.
+pub(crate) fn outcome(
+    PublishOutcome { id, topic, result }: PublishOutcome,
+) -> Result<Published, Problem> {
+    match result {
+        Ok(place) => Ok(Published {
+            status: "published",
+            id,
+            topic,
+            partition: place.partition,
+            offset: place.offset.0,
+            duplicate: place.duplicate,
+            stored: Stored::Yes,
+        }),
+        Err(error) => {
+            let stored = if error.may_be_stored() { Stored::Unknown } else { Stored::No };
+            Err(Problem::from(error).of_publish(Some(id.to_string()), stored))
+        }
+    }
+}
+
+/// Stores the body as one message, whatever it is.
+#[utoipa::path(
+    post, path = "/topics/{topic}/messages", tag = "messages",
+    params(
+        ("topic" = inline(schema::Name), Path,
+            description = "The topic; it is made when it does not exist"),
+        ("Sprawl-Id" = inline(Option<schema::Id>), Header, description = "The message's id"),
+        ("Sprawl-Key" = Option<String>, Header, description = "Its key"),
+        ("Sprawl-Ttl" = inline(Option<schema::SpanText>), Header, description = "Its ttl"),
+        ("Sprawl-Delay" = inline(Option<schema::SpanText>), Header, description = "Its delay"),
+        ("Sprawl-Priority" = Option<u8>, Header, minimum = 0, maximum = 9,
+            description = "Its priority"),
+        ("Sprawl-Producer" = inline(Option<schema::Name>), Header,
+            description = "Who numbers its messages"),
+        ("Sprawl-Sequence" = inline(Option<schema::Position>), Header,
+            description = "Its number, with a producer"),
+        ("Sprawl-Expected-Offset" = inline(Option<schema::Position>), Header,
+            description = "Its only offset"),
+    ),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(
+        (status = 200, description = "The message is on the disk", body = Published),
+        (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
+        (status = 503, description = "Nothing was stored; try again", body = ProblemDocument),
+        (status = 504, description = "Not known; publish again under the same id",
+            body = ProblemDocument),
+    )
+)]
+pub(crate) async fn publish_raw(
+    State(service): State<Service>,
+    caller: Caller,
+    topic: Result<Named, Problem>,
+    query: Result<Query, Problem>,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let headers = request.headers().clone();
+    let given = text_of(&headers, "sprawl-id").map_err(not_stored)?;
+    let refused = |problem: Problem| problem.of_publish(given.clone(), Stored::No);
+    let topic = topic.map_err(refused)?;
+    query.and_then(|query| query.end("")).map_err(refused)?;
+    let held = body::read(&service, request).await.map_err(refused)?;
+    let permit = service.admit(&caller, held.bytes.len()).await;
+    let permit = permit.map_err(Problem::from).map_err(refused)?;
+    let message = described(&headers).map_err(refused)?;
+    let (topic, id, payload) = (topic.0, given.clone(), held.bytes.clone());
+    let message = service.prepare(&caller, NewMessage { topic, id, payload, ..message });
+    let message = message.map_err(Problem::from).map_err(refused)?;
+    Ok(json(StatusCode::OK, &outcome(service.publish(&permit, message).await)?))
+}
+
+/// The text of a header.
+fn text_of(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
+    let text = |value: &HeaderValue| {
+        std::str::from_utf8(value.as_bytes())
+            .map(str::to_owned)
+            .map_err(|_| Problem::new(Kind::Malformed, format!("{name}: the header is not UTF-8")))
+    };
+    let mut all = headers.get_all(name).iter();
+    let first = all.next().map(text).transpose()?;
+    if all.next().is_some() {
+        return Err(Problem::new(Kind::Malformed, format!("{name}: the header is there twice")));
+    }
+    Ok(first)
+}
+
+/// What the `Sprawl-*` headers say of a message. Other headers than those known are the message's
+/// own when they begin with `Sprawl-Header-`, and a mistake when they begin with `Sprawl-`.
+fn described(headers: &HeaderMap) -> Result<NewMessage, Problem> {
+    let mut message = NewMessage::default();
+    for name in headers.keys() {
+        let Some(field) = name.as_str().strip_prefix("sprawl-") else { continue };
+        let value = text_of(headers, name.as_str())?.unwrap_or_default();
+        match field {
+            "id" => {}
+            "key" => message.key = Some(value),
+            "ttl" => message.ttl = Some(span(name, &value)?),
+            "delay" => message.delay = span(name, &value)?,
+            "priority" => message.priority = Some(priority(name, &value)?),
+            "producer" => message.producer = Some(value),
+            "sequence" => message.sequence = Some(number(name, &value)?),
+            "expected-offset" => message.expected_offset = Some(expected(name, &value)?.0),
+            other => match other.strip_prefix("header-").filter(|name| !name.is_empty()) {
+                Some(name) => message.headers.push((name.to_owned(), value)),
+                None => {
+                    let detail = format!("this version does not have the header '{name}'");
+                    return Err(Problem::new(Kind::Malformed, detail));
+                }
+            },
+        }
+    }
+    message.content_type = text_of(headers, CONTENT_TYPE.as_str())?;
+    // Errors in these headers are reported before an invalid id.
+    parse_sequence(message.producer.as_deref(), message.sequence)?;
+    Ok(message)
+}
+
+fn span(name: &HeaderName, value: &str) -> Result<Duration, Problem> {
+    duration::parse(value)
+        .map_err(|error| Problem::new(Kind::Malformed, format!("{name}: {error}")))
+}
+
+fn number(name: &HeaderName, value: &str) -> Result<u64, Problem> {
+    value.parse().map_err(|_| {
+        let detail = format!("{name}: '{value}' is not a whole number that fits");
+        Problem::new(Kind::Malformed, detail)
+    })
+}
+
+fn expected(name: &HeaderName, value: &str) -> Result<Offset, Problem> {
+    let offset = Offset::try_from(number(name, value)?);
+    offset.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
+}
+
+fn priority(name: &HeaderName, value: &str) -> Result<u64, Problem> {
+    Ok(parse_priority(number(name, value)?)?.number().into())
+}

@@ -1,0 +1,218 @@
+//! A message as clients write it, and as the core takes it.
+
+use std::fmt::Display;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+use sprawl_core::ids::MESSAGE_ID_BYTES_MAX;
+use utoipa::ToSchema;
+
+use crate::api::codec::{decode, integer, schema};
+use crate::duration::Span;
+use crate::message::{Headers, TextOrInteger};
+use crate::problem::{Kind, Problem};
+use crate::service::publish::{NewMessage, PreparedMessage};
+use crate::service::{Caller, Service};
+
+/// A message to publish.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Publish<'a> {
+    /// The topic; it is made when it does not exist.
+    #[schema(value_type = schema::Name, inline)]
+    topic: String,
+    /// The payload: a string as it is, any other JSON value as its text. Or `payload_base64`.
+    /// A message with a `key` may have neither: it is empty, and on a compacted topic a tombstone.
+    #[serde(borrow, default, deserialize_with = "given")]
+    #[schema(value_type = Option<serde_json::Value>)]
+    payload: Option<&'a RawValue>,
+    /// The payload's bytes in base64: standard or URL-safe, padding and line breaks optional.
+    #[serde(borrow, default)]
+    #[schema(value_type = Option<String>)]
+    payload_base64: Option<&'a RawValue>,
+    /// What names the message: the same id again is the same message. The node makes one if none.
+    #[serde(default)]
+    #[schema(value_type = Option<schema::IdOrInteger>, inline)]
+    id: Option<TextOrInteger>,
+    /// Messages of one key stay in order.
+    #[serde(default)]
+    #[schema(value_type = Option<schema::TextOrInteger>, inline)]
+    key: Option<TextOrInteger>,
+    /// The media type of the payload.
+    #[serde(default)]
+    content_type: Option<String>,
+    /// Names and texts that travel with the message.
+    #[serde(default)]
+    #[schema(value_type = Option<schema::Headers>, inline)]
+    headers: Option<Headers>,
+    /// After how long it is not delivered any more; without it, the topic's own.
+    #[serde(default)]
+    #[schema(value_type = Option<schema::Span>, inline)]
+    ttl: Option<Span>,
+    /// For how long subscriptions do not receive it.
+    #[serde(default)]
+    #[schema(value_type = Option<schema::Span>, inline)]
+    delay: Option<Span>,
+    /// How urgent it is to subscriptions, 0 to 9; 4 without it.
+    #[serde(default, deserialize_with = "integer::whole")]
+    #[schema(minimum = 0, maximum = 9)]
+    priority: Option<u64>,
+    /// Who numbers its messages: a name of the client's choice. Goes with
+    /// `sequence`: both are given, or neither.
+    #[serde(default)]
+    #[schema(value_type = Option<schema::Name>, inline)]
+    producer: Option<String>,
+    /// The message's number among its producer's, which rise: the same again is the same message.
+    #[serde(default, deserialize_with = "integer::whole")]
+    #[schema(value_type = Option<schema::Position>, inline)]
+    sequence: Option<u64>,
+    /// The only offset at which it is to be stored: 409 when the next one is another.
+    #[serde(default, deserialize_with = "integer::whole")]
+    #[schema(value_type = Option<schema::Position>, inline)]
+    expected_offset: Option<u64>,
+}
+
+/// `null` is a JSON value like any other; a payload that is not there is not one.
+fn given<'de: 'a, 'a, D: Deserializer<'de>>(from: D) -> Result<Option<&'a RawValue>, D::Error> {
+    <&RawValue>::deserialize(from).map(Some)
+}
+
+fn impossible(field: &str, why: &dyn Display) -> Problem {
+    Problem::new(Kind::Impossible, format!("{field}: {why}"))
+}
+
+/// Reads a message. What needs no unescaping of its payload is a slice of `body`, of which `json`
+/// is a part.
+pub(crate) fn read(
+    service: &Service,
+    caller: &Caller,
+    body: &Bytes,
+    json: &[u8],
+) -> Result<PreparedMessage, Problem> {
+    let publish: Publish<'_> = decode::parse_with_raw_fields(json, &["payload", "payload_base64"])?;
+    let payload = match (publish.payload, publish.payload_base64) {
+        (Some(value), None) => text(body, value)?,
+        (None, Some(value)) => decoded(value)?,
+        (Some(_), Some(_)) => {
+            let detail = "payload and payload_base64 are both given; give one";
+            return Err(Problem::new(Kind::Impossible, detail));
+        }
+        // A tombstone, if the topic is compacted.
+        (None, None) if publish.key.is_some() => Bytes::new(),
+        (None, None) => {
+            let detail = "a message has a payload or a payload_base64; it may be empty";
+            return Err(Problem::new(Kind::Impossible, detail));
+        }
+    };
+    let message = NewMessage {
+        topic: publish.topic,
+        payload,
+        id: publish.id.map(|id| id.0),
+        key: publish.key.map(|key| key.0),
+        content_type: publish.content_type,
+        headers: publish.headers.unwrap_or_default().0,
+        ttl: publish.ttl.map(|span| span.0),
+        delay: publish.delay.map(|span| span.0).unwrap_or_default(),
+        priority: publish.priority,
+        producer: publish.producer,
+        sequence: publish.sequence,
+        expected_offset: publish.expected_offset,
+    };
+    Ok(service.prepare(caller, message)?)
+}
+
+/// The bytes of a payload given as JSON: what a string says, or the text of any other value. What
+/// needs no unescaping is a slice of the body.
+fn text(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
+    let raw = value.get();
+    let Some(inner) = raw.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+        return Ok(body.slice_ref(raw.as_bytes()));
+    };
+    if !inner.contains('\\') {
+        return Ok(body.slice_ref(inner.as_bytes()));
+    }
+    let unescaped = decode::string(value).ok_or_else(|| {
+        Problem::new(Kind::Malformed, "payload: the string has an escape that spells no character")
+    })?;
+    Ok(Bytes::from(unescaped))
+}
+
+fn decoded(value: &RawValue) -> Result<Bytes, Problem> {
+    let mut text = decode::string(value)
+        .ok_or_else(|| Problem::new(Kind::Malformed, "payload_base64 is not a string"))?;
+    let bytes = STANDARD.decode(&text).or_else(|_| {
+        // Spaces stay invalid: they may be `+` signs that URL decoding has replaced.
+        text.retain(|c| c != '\r' && c != '\n');
+        match (text.contains(['-', '_']), text.ends_with('=')) {
+            (false, true) => STANDARD.decode(&text),
+            (false, false) => STANDARD_NO_PAD.decode(&text),
+            (true, true) => URL_SAFE.decode(&text),
+            (true, false) => URL_SAFE_NO_PAD.decode(&text),
+        }
+    });
+    let bytes = bytes.map_err(|error| match error {
+        base64::DecodeError::InvalidByte(_, byte) => {
+            let why = format!("it is not base64: '{}' is out of place", byte.escape_ascii());
+            impossible("payload_base64", &why)
+        }
+        _ => impossible("payload_base64", &"it is not base64, or its end is cut off"),
+    })?;
+    Ok(Bytes::from(bytes))
+}
+
+/// The id of a message that was refused: the client's where one can be read, a new one where the
+/// text is an object without one, none where it says nothing.
+pub(crate) fn id_of(json: &[u8], service: &Service) -> Option<String> {
+    let (id, is_object) = decode::message_id(json);
+    let id = id.filter(|id| id.len() <= MESSAGE_ID_BYTES_MAX);
+    id.or_else(|| is_object.then(|| service.generate_id()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn payload(json: &'static str) -> Option<Bytes> {
+        let body = Bytes::from_static(json.as_bytes());
+        let publish: Publish<'_> = serde_json::from_slice(&body).expect("a publish");
+        publish.payload.map(|value| text(&body, value).expect("a payload"))
+    }
+
+    #[test]
+    fn payloads_are_strings_or_the_text_of_json() {
+        for (json, wanted) in [
+            (r#"{"topic":"t","payload":"plain"}"#, Some("plain")),
+            (r#"{"topic":"t","payload":""}"#, Some("")),
+            (r#"{"topic":"t","payload":"a\n\u00e9\"b"}"#, Some("a\né\"b")),
+            (r#"{"topic":"t","payload":"ends in \\"}"#, Some("ends in \\")),
+            (r#"{"topic":"t","payload":{ "a": [1, 2.50] }}"#, Some(r#"{ "a": [1, 2.50] }"#)),
+            (r#"{"topic":"t","payload":null}"#, Some("null")),
+            (r#"{"topic":"t","payload":17}"#, Some("17")),
+            (r#"{"topic":"t"}"#, None),
+        ] {
+            assert_eq!(payload(json).as_deref(), wanted.map(str::as_bytes), "{json}");
+        }
+    }
+
+    #[test]
+    fn base64_is_read_as_tools_write_it() {
+        let decode = |json: &str| decoded(serde_json::from_str(json).expect("JSON"));
+        for json in [r#""+/8=""#, r#""+/\r\n8=\n""#, r#""+/8""#, r#""-_8=""#, r#""-_8""#] {
+            assert_eq!(decode(json), Ok(Bytes::from_static(b"\xfb\xff")), "{json}");
+        }
+        for json in [r#"" /8=""#, r#""+_8=""#, r#""aGVsb""#, r#""aGVsbG8=aA==""#] {
+            assert!(decode(json).expect_err(json).detail().contains("not base64"), "{json}");
+        }
+    }
+
+    #[test]
+    fn a_plain_payload_is_a_slice_of_the_body() {
+        let body = Bytes::from_static(br#"{"topic":"t","payload":"plain"}"#);
+        let publish: Publish<'_> = serde_json::from_slice(&body).expect("a publish");
+        let payload = text(&body, publish.payload.expect("a payload")).expect("text");
+        assert!(body.as_ptr_range().contains(&payload.as_ptr()));
+    }
+}

@@ -1,0 +1,55 @@
+//! The delivery settings of a subscription, as POST /subscribe and PATCH /subscriptions/{id} take
+//! them.
+
+use serde::Deserialize;
+use sprawl_core::cluster::subscription::BACKOFF_STEPS_MAX;
+use utoipa::ToSchema;
+
+use super::filter::Filter;
+use crate::api::codec::bounded_list::BoundedList;
+use crate::api::codec::schema::{given, nullable_duration};
+use crate::api::codec::{integer, schema};
+use crate::duration::Span;
+use crate::service::delivery_settings::DeliverySettings;
+
+/// The pauses before redeliveries.
+pub(crate) type Backoff = BoundedList<Span, BACKOFF_STEPS_MAX>;
+
+/// Changes to a subscription. An omitted field stays as it is.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SubscriptionPatch {
+    /// The time within which a delivered message must be acknowledged; `null` is the default, 30s.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(value_type = Option<schema::Span>, inline)]
+    pub(crate) ack_wait: Option<Option<Span>>,
+    /// The number of deliveries before a message becomes a dead letter; `null` is the default, 5.
+    #[serde(default, deserialize_with = "integer::whole_or_null")]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 10_000)]
+    pub(crate) max_deliver: Option<Option<u64>>,
+    /// The pauses before the second delivery, the third, and so on; `null` removes them.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(value_type = Option<Vec<schema::Span>>, inline)]
+    pub(crate) backoff: Option<Option<Backoff>>,
+    /// Replaces the whole filter; `null` removes it.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(value_type = Option<Filter>)]
+    pub(crate) filter: Option<Option<Filter>>,
+    /// The idle time after which the subscription is removed; `null` is never.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(value_type = Option<schema::Span>, inline)]
+    pub(crate) expires: Option<Option<Span>>,
+}
+
+impl From<SubscriptionPatch> for DeliverySettings {
+    fn from(patch: SubscriptionPatch) -> Self {
+        let delays = |BoundedList(spans): Backoff| spans.into_iter().map(|span| span.0).collect();
+        Self {
+            ack_wait: nullable_duration(patch.ack_wait),
+            max_deliver: patch.max_deliver,
+            backoff: patch.backoff.map(|backoff| backoff.map(delays)),
+            filter: patch.filter.map(|filter| filter.map(Into::into)),
+            expires: nullable_duration(patch.expires),
+        }
+    }
+}

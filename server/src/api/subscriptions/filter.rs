@@ -1,0 +1,206 @@
+//! Filters as clients write them: `{"key": …, "headers": {"name": …}}`, where `…` is a text, a list
+//! of texts, `{"prefix": "…"}` or `{"exists": true}`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use sprawl_core::cluster::subscription;
+use sprawl_core::cluster::subscription::FILTER_TEXTS_MAX;
+use utoipa::ToSchema;
+
+use crate::api::codec::bounded_list;
+
+/// The forms that a test may have.
+const TEST_FORMS: &str = r#"a text, a list of texts, {"prefix": "…"} or {"exists": true}"#;
+
+/// Which messages a subscription wants: those that pass every test.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Filter {
+    /// What the key must be.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key: Option<Test>,
+    /// Tests of headers, by name. The case of a name does not matter.
+    #[serde(
+        default,
+        deserialize_with = "header_tests",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    headers: BTreeMap<String, Test>,
+}
+
+/// What a text must be.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(untagged, deny_unknown_fields)]
+enum Test {
+    /// This.
+    Is(String),
+    /// One of these.
+    OneOf(Vec<String>),
+    /// Something that begins so.
+    #[schema(max_properties = 1)]
+    Prefix {
+        /// How it begins.
+        prefix: String,
+    },
+    /// There, or not there.
+    #[schema(max_properties = 1)]
+    Exists {
+        /// Whether it must be there.
+        exists: bool,
+    },
+}
+
+// Not derived: an untagged enum buffers its whole input before it looks at it.
+impl<'de> Deserialize<'de> for Test {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(TestVisitor)
+    }
+}
+
+struct TestVisitor;
+
+impl<'de> Visitor<'de> for TestVisitor {
+    type Value = Test;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(TEST_FORMS)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Test, E> {
+        Ok(Test::Is(text.to_owned()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Test, A::Error> {
+        bounded_list::read(list, FILTER_TEXTS_MAX).map(Test::OneOf)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Test, A::Error> {
+        let test = match map.next_key::<String>()?.as_deref() {
+            Some("prefix") => Test::Prefix { prefix: map.next_value()? },
+            Some("exists") => Test::Exists { exists: map.next_value()? },
+            Some(_) | None => return Err(Error::custom(TEST_FORMS)),
+        };
+        match map.next_key::<IgnoredAny>()? {
+            Some(_) => Err(Error::custom(TEST_FORMS)),
+            None => Ok(test),
+        }
+    }
+}
+
+/// Reads one test more than a filter may have, and skips the rest: the service refuses it.
+fn header_tests<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Test>, D::Error> {
+    from.deserialize_map(HeadersVisitor)
+}
+
+struct HeadersVisitor;
+
+impl<'de> Visitor<'de> for HeadersVisitor {
+    type Value = BTreeMap<String, Test>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object with a test for each header name")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut tests = BTreeMap::new();
+        while let Some(name) = map.next_key::<String>()? {
+            if tests.contains_key(&name) {
+                let why = format!("header '{name}' is named twice; write its values as one list");
+                return Err(Error::custom(why));
+            }
+            tests.insert(name, map.next_value()?);
+            if tests.len() > FILTER_TEXTS_MAX {
+                IgnoredAny.visit_map(map)?;
+                break;
+            }
+        }
+        Ok(tests)
+    }
+}
+
+impl Filter {
+    /// The filter as clients write it; none where everything passes.
+    pub(crate) fn of(filter: &subscription::Filter) -> Option<Self> {
+        let headers = filter.headers.iter().map(|(name, test)| (name.clone(), test.into()));
+        let shown = Self { key: filter.key.as_ref().map(Into::into), headers: headers.collect() };
+        (!filter.is_open()).then_some(shown)
+    }
+}
+
+impl From<Filter> for subscription::Filter {
+    fn from(filter: Filter) -> Self {
+        let headers = filter.headers.into_iter().map(|(name, test)| (name, test.into()));
+        Self { key: filter.key.map(Into::into), headers: headers.collect() }
+    }
+}
+
+impl From<Test> for subscription::Test {
+    fn from(test: Test) -> Self {
+        match test {
+            Test::Is(text) => Self::OneOf(vec![text]),
+            Test::OneOf(texts) => Self::OneOf(texts),
+            Test::Prefix { prefix } => Self::Prefix(prefix),
+            Test::Exists { exists } => Self::Exists(exists),
+        }
+    }
+}
+
+impl From<&subscription::Test> for Test {
+    fn from(test: &subscription::Test) -> Self {
+        match test {
+            subscription::Test::OneOf(texts) => match &texts[..] {
+                [one] => Self::Is(one.clone()),
+                _ => Self::OneOf(texts.clone()),
+            },
+            subscription::Test::Prefix(prefix) => Self::Prefix { prefix: prefix.clone() },
+            subscription::Test::Exists(exists) => Self::Exists { exists: *exists },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::delivery_settings::check_filter;
+
+    impl Filter {
+        fn checked(self) -> Result<subscription::Filter, String> {
+            check_filter(self.into())
+        }
+    }
+
+    #[test]
+    fn a_filter_comes_back_as_it_was_written() {
+        let text =
+            r#"{"key":{"prefix":"eu-"},"headers":{"a":"1","b":["2","3"],"c":{"exists":true}}}"#;
+        let filter: Filter = serde_json::from_str(text).expect("a filter");
+        let filter = filter.checked().expect("it is small");
+        let shown = Filter::of(&filter).expect("it is not open");
+        assert_eq!(serde_json::to_string(&shown).expect("JSON"), text);
+        assert!(Filter::of(&subscription::Filter::default()).is_none());
+    }
+
+    #[test]
+    fn a_huge_filter_is_cut_while_it_is_parsed() {
+        let texts = vec!["\"x\""; 1_000].join(",");
+        let headers: Vec<_> = (0..1_000).map(|name| format!(r#""{name}":"x""#)).collect();
+        let text = format!(r#"{{"key":[{texts}],"headers":{{{}}}}}"#, headers.join(","));
+        let filter: Filter = serde_json::from_str(&text).expect("a filter");
+        assert_eq!(filter.headers.len(), FILTER_TEXTS_MAX + 1);
+        assert!(matches!(&filter.key, Some(Test::OneOf(all)) if all.len() == FILTER_TEXTS_MAX + 1));
+        assert!(filter.checked().is_err());
+    }
+
+    #[test]
+    fn a_filter_has_its_bounds() {
+        let nothing = |number: u32| (number.to_string(), Test::Exists { exists: true });
+        let many = Filter { key: None, headers: (0..201).map(nothing).collect() };
+        assert!(many.checked().is_err());
+        let long = Filter { key: Some(Test::Is("x".repeat(32_769))), ..Filter::default() };
+        assert!(long.checked().is_err());
+        assert!(serde_json::from_str::<Filter>(r#"{"key":{"suffix":"x"}}"#).is_err());
+    }
+}

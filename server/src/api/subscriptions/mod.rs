@@ -1,0 +1,229 @@
+//! The registry of subscriptions, and pulling from one.
+
+pub(crate) mod ack;
+pub(crate) mod delivery_settings;
+pub(crate) mod filter;
+pub(crate) mod start_position;
+pub(crate) mod subscribe;
+
+use std::time::Duration;
+
+use axum::extract::{Request as HttpRequest, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Serialize;
+use sprawl_core::cluster::subscription::StartFrom;
+use sprawl_core::ids::SubscriptionId;
+use utoipa::ToSchema;
+
+use self::delivery_settings::SubscriptionPatch;
+use self::filter::Filter;
+use super::codec::query::{Named, NoQuery, Query};
+use super::codec::schema::Deleted;
+use super::codec::{body, schema};
+use super::json;
+use super::messages::fetch;
+use crate::duration;
+use crate::message::Message;
+use crate::problem::{Problem, ProblemDocument};
+use crate::service::consumer::Deliveries;
+use crate::service::subscriptions::SubscriptionInfo;
+use crate::service::{Caller, Service};
+
+/// A durable subscription.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Subscription {
+    /// Its id.
+    id: String,
+    /// What it receives.
+    topics: Vec<String>,
+    /// Where it began: `latest`, `earliest`, or an offset.
+    from: String,
+    /// How many seconds a delivered message may stay unacknowledged.
+    ack_wait: f64,
+    /// How often a message is delivered at most before it becomes a dead letter.
+    max_deliver: u32,
+    /// The pauses before repeats, in seconds.
+    backoff: Vec<f64>,
+    /// Which messages it receives; all where there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    filter: Option<Filter>,
+    /// For how many seconds nobody may use it before it is removed; `null` is never.
+    #[schema(required = true)]
+    expires: Option<f64>,
+    /// The topics that there are of what it names.
+    matched: Vec<String>,
+    /// How many messages it has yet to acknowledge, those among them that its filter does not want
+    /// or that are not due; null while the leader of one of its partitions does not say.
+    pending: Option<u64>,
+    /// How many of them its consumers have now.
+    in_flight: Option<u64>,
+}
+
+impl Subscription {
+    fn of(info: &SubscriptionInfo) -> Self {
+        let subscription = &info.subscription;
+        let delivery = &subscription.delivery;
+        Self {
+            id: subscription.id.to_string(),
+            topics: subscription.topics.iter().map(ToString::to_string).collect(),
+            from: match subscription.from {
+                StartFrom::Latest => "latest".to_owned(),
+                StartFrom::Earliest => "earliest".to_owned(),
+                StartFrom::Offset(offset) => offset.to_string(),
+                StartFrom::Time(time) => duration::rfc3339(time),
+            },
+            ack_wait: delivery.ack_wait.as_secs_f64(),
+            max_deliver: delivery.max_deliver,
+            backoff: delivery.backoff.iter().map(Duration::as_secs_f64).collect(),
+            filter: Filter::of(&delivery.filter),
+            expires: delivery.lifetime().map(|lifetime| lifetime.as_secs_f64()),
+            matched: subscription.matched.iter().map(ToString::to_string).collect(),
+            pending: info.pending,
+            in_flight: info.in_flight,
+        }
+    }
+}
+
+/// All durable subscriptions.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Subscriptions {
+    /// How many there are.
+    count: usize,
+    /// Each, ascending by id.
+    subscriptions: Vec<Subscription>,
+}
+
+/// Lists the durable subscriptions.
+#[utoipa::path(
+    get, path = "/subscriptions", tag = "subscriptions",
+    responses(
+        (status = 200, description = "All of them", body = Subscriptions),
+        (status = 503, description = "Try again", body = ProblemDocument),
+    )
+)]
+pub(super) async fn list(
+    State(service): State<Service>,
+    caller: Caller,
+    query: Query,
+) -> Result<Response, Problem> {
+    query.end("")?;
+    let all = service.list_subscriptions(&caller).await?;
+    let subscriptions: Vec<_> = all.iter().map(Subscription::of).collect();
+    let count = subscriptions.len();
+    Ok(json(StatusCode::OK, &Subscriptions { count, subscriptions }))
+}
+
+/// Shows one durable subscription.
+#[utoipa::path(
+    get, path = "/subscriptions/{id}", tag = "subscriptions",
+    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    responses(
+        (status = 200, description = "The subscription", body = Subscription),
+        (status = 404, description = "There is none of this id", body = ProblemDocument),
+        (status = 503, description = "Try again", body = ProblemDocument),
+    )
+)]
+pub(super) async fn one(
+    State(service): State<Service>,
+    caller: Caller,
+    id: Named,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let info = service.describe_subscription(&caller, &id.parse()?).await?;
+    Ok(json(StatusCode::OK, &Subscription::of(&info)))
+}
+
+/// Changes the delivery settings of a subscription, which keeps its position.
+#[utoipa::path(
+    patch, path = "/subscriptions/{id}", tag = "subscriptions",
+    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    request_body = SubscriptionPatch,
+    responses(
+        (status = 200, description = "The changed subscription", body = Subscription),
+        (status = 404, description = "There is none of this id", body = ProblemDocument),
+        (status = 409, description = "It was re-created meanwhile, or a node is not upgraded yet",
+            body = ProblemDocument),
+        (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
+        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+    )
+)]
+pub(super) async fn update(
+    State(service): State<Service>,
+    caller: Caller,
+    id: Named,
+    _: NoQuery,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let id: SubscriptionId = id.parse()?;
+    // An unknown id is reported before an error in the body.
+    service.subscription(&caller, &id)?;
+    let held = body::read(&service, request).await?;
+    let patch: SubscriptionPatch = super::codec::decode::parse(&held.bytes)?;
+    let info = service.update_subscription(&caller, &id, patch.into()).await?;
+    Ok(json(StatusCode::OK, &Subscription::of(&info)))
+}
+
+/// Removes a durable subscription: where it was is forgotten.
+#[utoipa::path(
+    delete, path = "/subscriptions/{id}", tag = "subscriptions",
+    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    responses(
+        (status = 200, description = "It is gone", body = Deleted),
+        (status = 404, description = "There is none of this id", body = ProblemDocument),
+        (status = 409, description = "It was made anew meanwhile", body = ProblemDocument),
+        (status = 503, description = "It is still there; try again", body = ProblemDocument),
+        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+    )
+)]
+pub(super) async fn delete(
+    State(service): State<Service>,
+    caller: Caller,
+    id: Named,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let id: SubscriptionId = id.parse()?;
+    service.delete_subscription(&caller, &id).await?;
+    Ok(json(StatusCode::OK, &Deleted::named(id)))
+}
+
+/// Messages of a subscription.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Pulled {
+    /// The messages, each with `attempt` and `ack_token`; none when the wait ended without any.
+    messages: Vec<Message>,
+}
+
+/// Takes messages of a subscription; each comes again unless it is acknowledged in time.
+#[utoipa::path(
+    get, path = "/subscriptions/{id}/messages", tag = "subscriptions",
+    params(
+        ("id" = inline(schema::Name), Path, description = "The subscription"),
+        ("max" = Option<usize>, Query, minimum = 1, maximum = 1000,
+            description = "How many, 1 to 1000; 100 by default"),
+        ("wait" = inline(Option<schema::SpanText>), Query,
+            description = "How long to wait for the first one, up to 30s; not at all by default"),
+    ),
+    responses(
+        (status = 200, description = "What there is", body = Pulled),
+        (status = "4XX", description = "Malformed, or no such subscription",
+            body = ProblemDocument),
+        (status = 500, description = "Stored data is damaged", body = ProblemDocument),
+        (status = 503, description = "Try again", body = ProblemDocument),
+    )
+)]
+pub(super) async fn pull(
+    State(service): State<Service>,
+    caller: Caller,
+    id: Named,
+    mut query: Query,
+) -> Result<Response, Problem> {
+    let id: SubscriptionId = id.parse()?;
+    let (count_max, wait) = (query.max()?, query.wait()?);
+    query.end("max, wait")?;
+    let Deliveries { messages, scope } = service.pull(&caller, &id, count_max, wait).await?;
+    let messages = messages.iter().map(|one| Message::delivered_in(one, scope));
+    let messages = messages.collect::<Result<_, _>>().map_err(fetch::damaged)?;
+    Ok(json(StatusCode::OK, &Pulled { messages }))
+}

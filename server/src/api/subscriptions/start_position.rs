@@ -1,0 +1,91 @@
+//! The `from` of a subscription, as clients write it.
+
+use std::fmt;
+
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use sprawl_core::cluster::subscription::StartFrom;
+use sprawl_core::ids::Offset;
+
+use crate::duration;
+use crate::problem::{Kind, Problem};
+use crate::service::start_position::TIME_HINT;
+
+/// The value of `from` as text; empty for a JSON type that it cannot have.
+pub(crate) struct StartText(String);
+
+impl<'de> Deserialize<'de> for StartText {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(StartVisitor).map(Self)
+    }
+}
+
+struct StartVisitor;
+
+impl<'de> Visitor<'de> for StartVisitor {
+    type Value = String;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("text or a number")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
+        Ok(text.to_owned())
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+
+    fn visit_bool<E: Error>(self, _: bool) -> Result<String, E> {
+        Ok(String::new())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<String, A::Error> {
+        IgnoredAny.visit_seq(list).map(|_| String::new())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<String, A::Error> {
+        IgnoredAny.visit_map(map).map(|_| String::new())
+    }
+}
+
+impl StartText {
+    /// Parses the position.
+    ///
+    /// # Errors
+    ///
+    /// 422, which lists the forms.
+    pub(crate) fn parse(self) -> Result<StartFrom, Problem> {
+        let Self(text) = self;
+        if text.eq_ignore_ascii_case("latest") {
+            return Ok(StartFrom::Latest);
+        }
+        if text.eq_ignore_ascii_case("earliest") {
+            return Ok(StartFrom::Earliest);
+        }
+        if let Ok(offset) = text.parse::<u64>() {
+            let offset = Offset::try_from(offset).map_err(|error| impossible("from", &error))?;
+            return Ok(StartFrom::Offset(offset));
+        }
+        duration::moment(&text).map(StartFrom::Time).map_err(|error| {
+            if text.starts_with(|first: char| first.is_ascii_digit()) {
+                return impossible("from", &format!("{error}; {TIME_HINT}"));
+            }
+            let why = format!("it is \"latest\", \"earliest\", an offset, or a time; {TIME_HINT}");
+            impossible("from", &why)
+        })
+    }
+}
+
+fn impossible(field: &str, why: &dyn fmt::Display) -> Problem {
+    Problem::new(Kind::Impossible, format!("{field}: {why}"))
+}

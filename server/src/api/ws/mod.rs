@@ -1,0 +1,350 @@
+//! GET /subscriptions/{id}/ws: a subscription as a WebSocket; messages come down on credit,
+//! acknowledgements and publishes go up.
+
+mod frame;
+mod transport;
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Request as HttpRequest, State};
+use axum::http::header::{
+    CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Version};
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use sprawl_core::ids::SubscriptionId;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::Message as Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+use self::frame::{Heard, Up};
+use self::transport::{News, Parcel, Wire};
+use super::codec::query::{Named, Query};
+use super::codec::{body, schema};
+use super::messages::{publish, submission};
+use super::subscriptions::ack;
+use super::{ApiState, connection};
+use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::service::consumer::{Consumer, Deliveries, PULL_MAX, PULL_WAIT_MAX};
+use crate::service::quota::ClientQuota;
+use crate::service::{Caller, ErrorKind, Protocol, ServiceError};
+
+/// How many publishes and acknowledgements of a socket may be under way; the next one waits.
+const UNDER_WAY_MAX: usize = 64;
+/// How many frames may wait for a slow reader before nothing more is read of it.
+const WAITING_MAX: usize = UNDER_WAY_MAX + PULL_MAX;
+/// How often a client is asked whether it is there.
+const PING_PAUSE: Duration = Duration::from_secs(20);
+/// How long a client may say nothing.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// How long publishes that are under way may take once the node stops.
+const FINISH_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Opens a WebSocket on a subscription.
+#[utoipa::path(
+    get, path = "/subscriptions/{id}/ws", tag = "subscriptions",
+    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    responses(
+        (status = 101, description = "Frames of JSON follow, each with a `type`: up `credit`, \
+            `ack`, `nack`, `extend`, `publish`; down `message`, `acked`, `published`, `problem`"),
+        (status = 426, description = "It is not asked for as a WebSocket of version 13",
+            body = ProblemDocument),
+        (status = "4XX", description = "Malformed, or no such subscription",
+            body = ProblemDocument),
+    )
+)]
+pub(super) async fn socket(
+    State(state): State<Arc<ApiState>>,
+    caller: Caller,
+    id: Named,
+    query: Query,
+    mut request: HttpRequest,
+) -> Result<Response, Problem> {
+    let subscription: SubscriptionId = id.parse()?;
+    query.end("")?;
+    let accept = shake_hands(request.version(), request.headers())?;
+    state.service.subscription(&caller, &subscription)?;
+    // The socket keeps the place of the connection that it was.
+    let place = connection(request.extensions()).clone();
+    let share = place.quota.reserve(0)?;
+    let upgraded = hyper::upgrade::on(&mut request);
+    tokio::spawn(async move {
+        match upgraded.await {
+            Ok(stream) => {
+                let caller = place.caller(Protocol::WebSocket);
+                let consumer = state.service.consume(&caller, subscription.clone());
+                let wire = Wire::new(stream, share, state.service.limits().body_bytes_max).await;
+                let quota = place.quota.clone();
+                Conversation::new(state, caller, subscription, quota, consumer).hold(wire).await;
+            }
+            Err(error) => tracing::debug!(%error, "a connection did not become a WebSocket"),
+        }
+        drop(place);
+    });
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
+    Ok(response)
+}
+
+/// Checks what RFC 6455, 4.2.1 asks of a client, and gives the answer to its key.
+fn shake_hands(version: Version, headers: &HeaderMap) -> Result<HeaderValue, Problem> {
+    let names = |header, wanted: &str| {
+        let values = headers.get_all(header).iter().filter_map(|value| value.to_str().ok());
+        values.flat_map(|value| value.split(',')).any(|one| one.trim().eq_ignore_ascii_case(wanted))
+    };
+    let upgrade = |detail: &str| Err(Problem::new(Kind::UpgradeRequired, detail));
+    if version != Version::HTTP_11 {
+        return upgrade("a WebSocket begins as a request of HTTP/1.1");
+    }
+    if !names(UPGRADE, "websocket") || !names(CONNECTION, "upgrade") {
+        return upgrade(
+            "this is a WebSocket: ask with 'Connection: Upgrade' and 'Upgrade: websocket'",
+        );
+    }
+    if !names(SEC_WEBSOCKET_VERSION, "13") {
+        return upgrade("Sec-WebSocket-Version: this version has 13");
+    }
+    let key = headers.get(SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
+    let key = key.filter(|key| STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == 16));
+    let accept = key.and_then(|key| HeaderValue::try_from(derive_accept_key(key)).ok());
+    accept
+        .ok_or_else(|| Problem::new(Kind::Malformed, "Sec-WebSocket-Key: it is 16 bytes in base64"))
+}
+
+type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// How a conversation ends: with which code, where the client can be told, and why.
+type End = (Option<CloseCode>, &'static str);
+
+/// One client at its socket.
+struct Conversation {
+    state: Arc<ApiState>,
+    caller: Caller,
+    subscription: SubscriptionId,
+    quota: Arc<ClientQuota>,
+    /// Publishes and acknowledgements, each with the frame that answers it.
+    under_way: FuturesUnordered<Task<Frame>>,
+    /// Closes when the newest publish has been enqueued or rejected.
+    last_publish: Option<oneshot::Receiver<()>>,
+    consumer: Consumer,
+    /// When the client was heard last.
+    heard: Instant,
+    /// When it was asked last whether it is there.
+    asked: Instant,
+}
+
+impl Conversation {
+    fn new(
+        state: Arc<ApiState>,
+        caller: Caller,
+        subscription: SubscriptionId,
+        quota: Arc<ClientQuota>,
+        consumer: Consumer,
+    ) -> Self {
+        let now = Instant::now();
+        Self {
+            state,
+            caller,
+            subscription,
+            quota,
+            under_way: FuturesUnordered::new(),
+            last_publish: None,
+            consumer,
+            heard: now,
+            asked: now,
+        }
+    }
+
+    /// Holds the conversation to its end.
+    async fn hold(mut self, mut wire: Wire) {
+        let (code, reason) = self.talk(&mut wire).await;
+        tracing::debug!(subscription = %self.subscription, reason, "a WebSocket ends");
+        if code == Some(CloseCode::Away) {
+            // What the client sent before the stop is answered.
+            let finish = async {
+                while let Some(frame) = self.under_way.next().await {
+                    wire.push(Parcel::Frame(frame));
+                }
+            };
+            // What takes longer is left unknown to the client, as the end of any connection does.
+            let _ = tokio::time::timeout(FINISH_WAIT_MAX, finish).await;
+        }
+        wire.close(code, reason).await;
+    }
+
+    async fn talk(&mut self, wire: &mut Wire) -> End {
+        let service = self.state.service.clone();
+        loop {
+            self.pull_on_credit(wire);
+            let reads = self.under_way.len() < UNDER_WAY_MAX && wire.waiting() < WAITING_MAX;
+            let until = (self.asked + PING_PAUSE).min(self.heard + SILENCE_MAX);
+            tokio::select! {
+                biased;
+                () = service.shutting_down() => return (Some(CloseCode::Away), "the node stops"),
+                Some(frame) = self.under_way.next() => wire.push(Parcel::Frame(frame)),
+                pulled = self.consumer.next_batch() => {
+                    if let Some(end) = self.pulled(pulled, wire) {
+                        return end;
+                    }
+                }
+                news = wire.news(reads) => match news {
+                    News::Sent => {}
+                    News::Frame(frame) => {
+                        self.heard = Instant::now();
+                        if let Some(end) = self.hear(frame, wire) {
+                            return end;
+                        }
+                    }
+                    News::Over(code) => return (code, "the client left, or broke a rule"),
+                },
+                () = tokio::time::sleep_until(until) => {
+                    if self.heard.elapsed() >= SILENCE_MAX {
+                        return (Some(CloseCode::Policy), "nothing was heard for 60 s");
+                    }
+                    self.asked = Instant::now();
+                    wire.push(Parcel::Frame(Frame::Ping(bytes::Bytes::new())));
+                }
+            }
+        }
+    }
+
+    /// Begins a pull when the client takes messages and its socket has taken what there was: a
+    /// slow reader leases nothing that it does not read.
+    fn pull_on_credit(&mut self, wire: &Wire) {
+        if wire.is_idle() {
+            self.consumer.start_pull(PULL_WAIT_MAX);
+        }
+    }
+
+    /// A pull has ended; returns how the conversation ends, if it does.
+    fn pulled(&mut self, pulled: Result<Deliveries, ServiceError>, wire: &mut Wire) -> Option<End> {
+        match pulled {
+            Ok(Deliveries { messages, scope }) => {
+                messages.into_iter().for_each(|one| wire.push(Parcel::Message(one, scope)));
+                None
+            }
+            Err(error) => {
+                let gone = error.kind() == ErrorKind::NotFound;
+                wire.push(Parcel::Frame(frame::problem(None, &error.into())));
+                gone.then_some((Some(CloseCode::Normal), "the subscription is gone"))
+            }
+        }
+    }
+
+    /// The client said something; returns how the conversation ends, if it does.
+    fn hear(&mut self, frame: Frame, wire: &mut Wire) -> Option<End> {
+        match frame {
+            Frame::Text(text) => {
+                self.obey(frame::read(&text), wire);
+                None
+            }
+            Frame::Binary(_) => Some((Some(CloseCode::Unsupported), "frames are text: JSON")),
+            // The socket answers pings and closes by itself, and so finds the end.
+            Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => None,
+        }
+    }
+
+    /// Returns a future that completes after those of all earlier publishes. One task polls all
+    /// publishes, so they are enqueued in frame order, whichever the gate admits first.
+    fn next_turn(&mut self) -> impl Future<Output = ()> + Send + use<> {
+        let (done, next) = oneshot::channel();
+        let previous = self.last_publish.replace(next);
+        async move {
+            if let Some(previous) = previous {
+                // Nothing is sent: dropping the sender is the signal.
+                let _ = previous.await;
+            }
+            drop(done);
+        }
+    }
+
+    /// Does what the client says. What it may say stands in [`frames::read`].
+    fn obey(&mut self, Heard { reference, said }: Heard, wire: &mut Wire) {
+        let (state, subscription) = (self.state.clone(), self.subscription.clone());
+        let (caller, quota) = (self.caller.clone(), self.quota.clone());
+        match said {
+            Ok(Up::Credit(messages)) => self.consumer.add_credit(messages),
+            Ok(Up::Settle(judged)) => self.under_way.push(Box::pin(async move {
+                let acked = ack::settled(&state, &caller, &subscription, judged).await;
+                let reference = reference.as_deref();
+                match acked {
+                    Ok(acked) => frame::acked(reference, acked),
+                    Err(problem) => frame::problem(reference, &problem),
+                }
+            })),
+            Ok(Up::Publish(body)) => {
+                let turn = self.next_turn();
+                self.under_way.push(Box::pin(async move {
+                    let reference = reference.as_deref();
+                    let held = match body::hold_body(&quota, body.clone()) {
+                        Ok(held) => held,
+                        Err(problem) => {
+                            turn.await;
+                            let id = submission::id_of(&body, &state.service);
+                            return frame::problem(reference, &problem.of_publish(id, Stored::No));
+                        }
+                    };
+                    match publish::store_after(&state.service, &caller, &held, turn).await {
+                        Ok(published) => frame::published(reference, published),
+                        Err(problem) => frame::problem(reference, &problem),
+                    }
+                }));
+            }
+            Err(problem) => {
+                wire.push(Parcel::Frame(frame::problem(reference.as_deref(), &problem)));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hands_are_shaken_as_the_standard_says() {
+        let good = [
+            ("connection", "keep-alive, Upgrade"),
+            ("upgrade", "WebSocket"),
+            ("sec-websocket-version", "13"),
+            ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
+        ];
+        let shake = |version, changed: (&'static str, &'static str)| {
+            let mut headers = HeaderMap::new();
+            for (name, value) in good.into_iter().filter(|(name, _)| *name != changed.0) {
+                headers.insert(name, HeaderValue::from_static(value));
+            }
+            if !changed.1.is_empty() {
+                headers.insert(changed.0, HeaderValue::from_static(changed.1));
+            }
+            shake_hands(version, &headers).map_err(|problem| problem.kind())
+        };
+        // The key and its answer are those of RFC 6455, 1.3.
+        let accept = shake(Version::HTTP_11, ("origin", "http://x"));
+        assert_eq!(accept, Ok(HeaderValue::from_static("s3pPLMBiTxaQ9kYGzzhZRbK+xOo=")));
+        for (changed, kind) in [
+            (("connection", "close"), Kind::UpgradeRequired),
+            (("upgrade", ""), Kind::UpgradeRequired),
+            (("sec-websocket-version", "8"), Kind::UpgradeRequired),
+            (("sec-websocket-key", ""), Kind::Malformed),
+            (("sec-websocket-key", "short"), Kind::Malformed),
+        ] {
+            assert_eq!(shake(Version::HTTP_11, changed), Err(kind), "{changed:?}");
+        }
+        assert_eq!(shake(Version::HTTP_2, ("x", "")), Err(Kind::UpgradeRequired));
+    }
+}

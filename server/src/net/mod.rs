@@ -1,0 +1,9 @@
+//! Client connections: protocol detection, timeouts and buffering beneath the HTTP API.
+
+pub(crate) mod connection;
+#[cfg(not(madsim))]
+pub(crate) mod h2;
+pub mod lazy_flush;
+#[cfg(not(madsim))]
+pub(crate) mod preface;
+pub(crate) mod write_timeout;

@@ -1,0 +1,137 @@
+//! What each machine of a cluster is at a moment, as a letter in a column of its own.
+
+use std::fmt::{Display, Formatter, Result};
+
+use sprawl_core::ids::NodeId;
+use sprawl_core::testing::raft_model::RaftEvent;
+
+/// What a machine is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stand {
+    /// No process runs, though there is power.
+    Ended,
+    /// It has no power.
+    Dark,
+    /// Its process does not take part yet.
+    Starts,
+    /// It follows in the group that agrees on the metadata.
+    Follows,
+    /// It wants to lead the group.
+    Runs,
+    /// It leads the group.
+    Leads,
+    /// Its process was told to end.
+    Ends,
+}
+
+impl Stand {
+    const ALL: [(Self, char, &'static str); 7] = [
+        (Self::Ended, '.', "no process"),
+        (Self::Dark, 'x', "no power"),
+        (Self::Starts, 's', "starts"),
+        (Self::Follows, 'f', "follows"),
+        (Self::Runs, 'c', "candidate"),
+        (Self::Leads, 'L', "leads the metadata"),
+        (Self::Ends, 'e', "told to end"),
+    ];
+
+    /// What a member of the group is by what it does, if that makes a difference.
+    pub(crate) fn after(node: NodeId, event: &RaftEvent) -> Option<Self> {
+        match event {
+            RaftEvent::Elected { .. } => Some(Self::Leads),
+            RaftEvent::VoteStored { candidate, .. } if *candidate == node => Some(Self::Runs),
+            RaftEvent::LeaderStored { leader, .. } if *leader == node => None,
+            RaftEvent::Started | RaftEvent::VoteStored { .. } | RaftEvent::LeaderStored { .. } => {
+                Some(Self::Follows)
+            }
+            RaftEvent::Recovered(_)
+            | RaftEvent::VoteAnswered { .. }
+            | RaftEvent::Appended(_)
+            | RaftEvent::Flushed(_)
+            | RaftEvent::AppendAnswered { .. }
+            | RaftEvent::Truncated { .. }
+            | RaftEvent::SnapshotStored { .. }
+            | RaftEvent::Purged { .. }
+            | RaftEvent::Committed(_)
+            | RaftEvent::Applied { .. } => None,
+        }
+    }
+
+    fn letter(self) -> char {
+        Self::ALL.iter().find(|(stand, ..)| *stand == self).map_or('?', |(_, letter, _)| *letter)
+    }
+}
+
+/// The letter of a machine that stands still, whatever it was and will be.
+const STILL: char = 'z';
+
+/// The letters of all machines, by their numbers.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Columns {
+    /// What each is, and whether it stands still.
+    all: Vec<(Stand, bool)>,
+}
+
+impl Columns {
+    /// A machine is something else from now on.
+    pub(crate) fn set(&mut self, machine: usize, stand: Stand) {
+        *self.of(machine) = (stand, false);
+    }
+
+    /// A machine stands still, or goes on as what it was.
+    pub(crate) fn stands_still(&mut self, machine: usize, still: bool) {
+        self.of(machine).1 = still;
+    }
+
+    fn of(&mut self, machine: usize) -> &mut (Stand, bool) {
+        if self.all.len() <= machine {
+            self.all.resize(machine + 1, (Stand::Ended, false));
+        }
+        &mut self.all[machine]
+    }
+
+    /// What the letters mean.
+    pub(crate) fn legend() -> String {
+        let letters = Stand::ALL.iter().map(|(_, letter, means)| format!("{letter} {means}"));
+        let letters: Vec<_> = letters.chain([format!("{STILL} stands still")]).collect();
+        format!("a column for each machine: {}", letters.join(", "))
+    }
+}
+
+impl Display for Columns {
+    fn fmt(&self, to: &mut Formatter<'_>) -> Result {
+        for (stand, is_still) in &self.all {
+            write!(to, "{} ", if *is_still { STILL } else { stand.letter() })?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_that_goes_on_is_what_it_was() {
+        let mut columns = Columns::default();
+        columns.set(2, Stand::Leads);
+        columns.set(0, Stand::Follows);
+        assert_eq!(columns.to_string(), "f . L ");
+        columns.stands_still(2, true);
+        assert_eq!(columns.to_string(), "f . z ");
+        columns.stands_still(2, false);
+        assert_eq!(columns.to_string(), "f . L ");
+        columns.stands_still(2, true);
+        columns.set(2, Stand::Dark);
+        assert_eq!(columns.to_string(), "f . x ", "who has no power does not stand still");
+    }
+
+    #[test]
+    fn no_two_letters_are_the_same() {
+        let mut letters: Vec<_> = Stand::ALL.iter().map(|(stand, ..)| stand.letter()).collect();
+        letters.push(STILL);
+        letters.sort_unstable();
+        letters.dedup();
+        assert_eq!(letters.len(), Stand::ALL.len() + 1);
+    }
+}

@@ -1,0 +1,119 @@
+//! What a plan has, by name: so that seeds can be chosen that are about one thing, without running
+//! the others.
+
+use super::case::Case;
+use crate::plan;
+use crate::plan::{BucketPlan, Plan};
+use crate::worlds::cluster;
+use crate::worlds::cluster::ClusterPlan;
+
+/// Names, and whether a plan has what they stand for.
+type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
+
+const OF_A_BUCKET: Conditions<BucketPlan> = &[
+    ("object-store", |_| true),
+    ("objects-lost", |plan| plan.lost_permille > 0),
+    ("another-store", |plan| plan.astray_percent > 0),
+    ("kept-for-long", |plan| plan.keep_ms > 60_000),
+    ("small-segments", |plan| plan.segment_bytes < 2_000),
+    ("slow-store", |plan| plan.answer_us_max > 100_000),
+];
+
+const OF_A_NODE: Conditions<Plan> = &[
+    ("ttl", |plan| plan.publishers.iter().any(|one| one.mix.ttl > 0)),
+    ("delays", |plan| plan.publishers.iter().any(|one| one.mix.delay > 0)),
+    ("priorities", |plan| plan.publishers.iter().any(|one| one.mix.priority > 0)),
+    ("expected-offsets", |plan| plan.publishers.iter().any(|one| one.mix.expected > 0)),
+    ("numbers", |plan| plan.publishers.iter().any(|one| one.numbered)),
+    ("long-messages", |plan| plan.publishers.iter().any(|one| one.payload_bytes_min > 64 << 10)),
+    ("greedy-client", |plan| plan.greedy.is_some()),
+    ("filters", |plan| plan.subscribers.iter().any(|one| one.filter.is_some())),
+    ("rejections", |plan| plan.subscribers.iter().any(|one| one.rejects_percent > 1)),
+    ("late-pull", |plan| plan.subscribers.iter().any(|one| one.latest && one.idle_ms > 0)),
+    ("retention", |plan| plan.keeping.iter().any(|one| one.retention_ms.is_some())),
+    ("compaction", |plan| plan.keeping.iter().any(|one| one.compacts)),
+    ("purges", |plan| plan.administrator.as_ref().is_some_and(|one| one.purges)),
+    ("deletions", |plan| plan.administrator.as_ref().is_some_and(|one| one.deletes)),
+    ("long-outage", |plan| plan.chaos_ms > 120_000),
+    ("no-damage", |plan| !plan.faults.iter().any(|fault| fault.what.is_damage())),
+];
+
+const OF_A_CLUSTER: Conditions<ClusterPlan> = &[
+    ("few-nodes", |plan| (3..=5).contains(&plan.starts_ms.len())),
+    ("spare-nodes", |plan| (4..=7).contains(&plan.starts_ms.len())),
+    ("zones", |plan| plan.zones > 1),
+    ("snapshots", |plan| plan.snapshot_entries <= 16),
+    ("few-faults", |plan| plan.faults.len() < 20),
+    ("slow-links", |plan| plan.link.latency_us.0 > 5_000),
+    ("slow-subscriber", |plan| plan.subscribers.iter().any(|one| one.work_ms > one.ack_wait_ms)),
+    ("many-changes", |plan| plan.change_pause_ms < 800),
+    ("busy-clients", |plan| plan.pause_ms < 500),
+    ("early-answers", |plan| plan.early > 1),
+    ("tails", |plan| plan.newest_first_bytes == 0 && plan.early < 2),
+    ("small-cache", |plan| plan.cache_bytes <= 1_000),
+    ("old-logs", |plan| plan.age_ms > 0),
+    ("ttl", |plan| plan.workload.ttls > 0),
+    ("delays", |plan| plan.workload.delays > 0),
+    ("priorities", |plan| plan.workload.priorities > 0),
+    ("filters", |plan| plan.subscribers.iter().any(|one| one.filter.is_some())),
+    ("pipeline", |plan| plan.workload.pipeline.is_some()),
+    ("upgrade", |plan| !plan.upgrades_ms.is_empty()),
+];
+
+/// A class of faults as a condition: `clock-jump`.
+fn of_class(class: &str) -> String {
+    class.replace(',', "").replace(' ', "-")
+}
+
+/// The condition of this name; else which there are.
+pub(crate) fn named(name: &str) -> Result<String, String> {
+    fn names<T>(all: Conditions<T>) -> Vec<&'static str> {
+        all.iter().map(|(name, _)| *name).collect()
+    }
+    let features = [names(OF_A_BUCKET), names(OF_A_NODE), names(OF_A_CLUSTER)].concat();
+    let all = [features, plan::classes(), cluster::classes()].concat();
+    let mut all: Vec<String> = all.into_iter().map(of_class).collect();
+    all.sort();
+    all.dedup();
+    let unknown = || format!("there is no such condition; there are {}", all.join(", "));
+    all.iter().find(|known| *known == name).cloned().ok_or_else(unknown)
+}
+
+impl Case {
+    /// Whether it has what a condition names.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        fn meets<T>(all: Conditions<T>, name: &str, plan: &T) -> bool {
+            all.iter().any(|(known, has)| *known == name && has(plan))
+        }
+        let (is_met, bucket, classes): (_, _, Vec<_>) = match self {
+            Self::Node(plan) => {
+                let classes = plan.faults.iter().map(|fault| fault.what.class());
+                (meets(OF_A_NODE, name, plan), &plan.bucket, classes.collect())
+            }
+            Self::Cluster(plan) | Self::Third(cluster::ThirdPlan { cluster: plan, .. }) => {
+                let classes = plan.faults.iter().map(|fault| fault.what.class());
+                (meets(OF_A_CLUSTER, name, plan), &plan.bucket, classes.collect())
+            }
+        };
+        is_met
+            || bucket.as_ref().is_some_and(|plan| meets(OF_A_BUCKET, name, plan))
+            || classes.into_iter().any(|class| of_class(class) == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn some_seeds_have_a_condition_and_others_do_not() {
+        let node = |seed| Case::Node(Plan::of_seed(seed, false));
+        let cluster = |seed| Case::Cluster(ClusterPlan::of_seed(seed, None, false));
+        let cases: Vec<Case> = (0..50).flat_map(|seed| [node(seed), cluster(seed)]).collect();
+        for name in ["object-store", "ttl", "zones", "power-failure-of-all-again-and-again"] {
+            let count = cases.iter().filter(|case| case.has(name)).count();
+            assert!(named(name).is_ok() && (5..60).contains(&count), "{name}: {count}");
+        }
+        assert!(named("bucket").is_err());
+    }
+}

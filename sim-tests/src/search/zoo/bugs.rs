@@ -1,0 +1,193 @@
+//! Every planted bug: where it is sought, the rule of docs/protocol.md that it breaks, the
+//! invariant that must say so, and what a plan must have to be worth a run.
+
+use sprawl_core::zoo::Bug;
+use sprawl_core::zoo::Bug::*;
+
+use super::{Needs, Planted, World};
+
+/// All of them.
+pub(crate) const ZOO: &[Planted] = &[
+    node(NoSync, "P4", "AckMeansDurable", &[]),
+    node(ChecksumUnverified, "P7", "NoCorruptByteServed", &["bit-flip"]),
+    node(PlaceNotSealed, "P7", "NoPhantom", &["misdirected-write"]),
+    node(WindowNotRebuilt, "D3", "NoDuplicateId", &[]),
+    node(IdsAgeWhileNobodyLeads, "D3", "NoDuplicateId", &["long-outage"]),
+    node(ProducersNotRebuilt, "D5", "NumberStandsOnce", &["numbers"]),
+    node(EpochResumed, "P2", "EpochIndexNamesOneEntry", &["power-failure"]),
+    node(
+        RepeatAnsweredEarly,
+        "D2",
+        "NothingAckedIsLost",
+        &["power-failure-at-an-answer", "no-damage"],
+    ),
+    node(DelayIgnored, "T3", "NotBeforeDelay", &["delays"]),
+    node(TtlByTheWallClock, "T3", "NoExpiredDelivery", &["ttl", "clock-jump"]),
+    node(
+        RetentionByTheWallClock,
+        "T3",
+        "NothingUnexpiredDeleted",
+        &["retention", "clock-jump", "no-damage"],
+    ),
+    node(RemovedWhenDue, "T3", "NothingUnexpiredDeleted", &["retention", "delays", "no-damage"]),
+    node(
+        DelayedNotCarried,
+        "T5",
+        "BoundsHold",
+        &["retention", "delays", "long-messages", "no-damage"],
+    ),
+    node(WindowWithoutBound, "S6", "BoundsHold", &["long-messages", "no-damage"]),
+    node(LobbyWithoutBound, "L2", "BoundsHold", &["greedy-client"]),
+    node(LobbyWithoutShares, "L2", "LightLoadIsServed", &["greedy-client"]),
+    node(BuriedAfterDone, "S7", "AtLeastOnce", &["no-damage"]),
+    node(LatestAtFirstPull, "S1", "SubscribedMeansFromHere", &["late-pull", "no-damage"]),
+    node(SeamOffByOne, "O2", "SeamExact", &["object-store"]),
+    node(SweepsWhatIsNamed, "O3", "NoReferencedObjectDeleted", &["object-store"]),
+    node(SweepsBeforeStart, "O3", "NoReferencedObjectDeleted", &["object-store"]),
+    node(ReleasedWhenPut, "O2", "EvictedMeansUploaded", &["object-store"]),
+    node(ReleasedUnseen, "O2", "EvictedMeansUploaded", &["objects-lost"]),
+    node(AnyStoreTaken, "O2", "EvictedMeansUploaded", &["another-store"]),
+    node(ReleasesWhatIsOld, "O2", "EvictedMeansUploaded", &["object-store"]),
+    node(OlderEpochNamed, "O1", "StaleUploaderRefused", &["object-store"]),
+    node(ManifestNotRebuilt, "P6", "ManifestLinear", &["object-store"]),
+    node(LeftoversStay, "O3", "NothingIsLeftBehind", &["object-store", "deletions"]),
+    node(KeysByShortHash, "O7", "NothingAckedIsLost", &["compaction", "no-damage"]),
+    node(ReadyBehindTheLog, "–", "KeyOrder", &["priorities"]),
+    node(HeadersUnread, "–", "OnlyWanted", &["filters"]),
+    node(AttemptsNotCounted, "S4", "MaxDeliveries", &[]),
+    node(PausesForgotten, "S4", "GroupsDrain", &["no-damage"]),
+    node(DeadLettersRenamed, "S7", "DeadLettersOnce", &["rejections", "crash", "power-failure"]),
+    node(UnservedKnowsNone, "P3", "NoSkip", &[]),
+    node(LastReadAgain, "–", "MonotonicPoll", &[]),
+    node(PurgedByBlocks, "S8", "PurgedMeansGone", &["purges"]),
+    node(ExpectedByCommit, "–", "StandsAsExpected", &["expected-offsets", "no-damage"]),
+    node(RepeatAnsweredWithLast, "D1", "AckBindsContent", &[]),
+    node(OffsetsByCommit, "P5", "OffsetsDense", &[]),
+    node(EmptiedLogBeginsAnew, "P1", "CommitNeverRegresses", &["purges"]),
+    node(DamageIsFatal, "P7", "NoPanic", &["bit-flip"]),
+    gossip(RefutesWithoutRaise, "G2", "NoFalseFailed", &[]),
+    churn(OldFailedOverrides, "G1", "Converges", &[]),
+    gossip(JoinToldOnce, "G5", "ChangeKnownWithin", &[]),
+    churn(OlderIncarnationTaken, "G1", "IncarnationMonotone", &[]),
+    gossip(PleaPutsVerdictOff, "G3", "FailureDetectedWithin", &[]),
+    cluster(OldestStateRestored, "O5", "RestoreIsAPrefix", &["few-nodes", "object-store"]),
+    cluster(StateKeptOnce, "O5", "RestoreIsAPrefix", &["few-nodes", "object-store"]),
+    cluster(FullFollowersForgotten, "O9", "RoomReturns", &["few-nodes", "kept-for-long"]),
+    cluster(ReplacementsWait, "X2", "RoomReturns", &["few-nodes", "kept-for-long"]),
+    cluster(
+        RestoredBeyondArchive,
+        "O6",
+        "RestoreIsAPrefix",
+        &["few-nodes", "slow-store", "small-segments"],
+    ),
+    cluster(PlacementUnordered, "M4", "PlacementAgrees", &["spare-nodes"]),
+    cluster(ZoneIgnored, "M4", "ReplicasSpread", &["spare-nodes", "zones"]),
+    cluster(FollowersNotAwaited, "P4", "CommittedIsImmutable", &["few-nodes"]),
+    cluster(ReplicaAnsweredEarly, "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster(SetChangedBeforeAgreed, "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster(
+        UncleanRunCounts,
+        "P4e",
+        "NothingAckedIsLost",
+        &["few-nodes", "early-answers", "power-failure-at-an-answer"],
+    ),
+    cluster(SetBelowMin, "P4a", "BoundsHold", &["few-nodes"]),
+    cluster(LeaderCutsItsTail, "P3", "NothingObservedIsLost", &["few-nodes"]),
+    cluster(ServesBeforeStart, "P3", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster(
+        DamageKeptToItself,
+        "P7",
+        "EveryRequestResolves",
+        &["few-nodes", "small-cache", "bit-flip"],
+    ),
+    cluster(MovedBeforeInSync, "C9", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster(FarewellUnheard, "C10", "ServesOnWithin", &["few-nodes"]),
+    cluster(TailMayLead, "P4f", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
+    cluster(RetainedNotCopied, "P4d", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
+    cluster(EarlierReignCounts, "P3", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster(AnswersCounted, "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster(DeposedAcknowledges, "P3", "NothingAckedIsLost", &["few-nodes", "isolated"]),
+    cluster(FlightWithoutBound, "P4", "BoundsHold", &["few-nodes"]),
+    cluster(HopsCountedOnce, "R2", "HopBound", &["few-nodes"]),
+    twice(SentInHashOrder, "–", "check-determinism", &["few-nodes"]),
+    cluster(ForwardDropsDelay, "T3", "NotBeforeDelay", &["few-nodes", "delays"]),
+    cluster(ForwardDropsTtl, "T3", "NoExpiredDelivery", &["few-nodes", "ttl"]),
+    cluster(ForwardDropsPriority, "R1", "AttributesPreserved", &["few-nodes", "priorities"]),
+    cluster(BreakerNeverCloses, "R6", "GoodputReturns", &["few-nodes"]),
+    cluster(EpochInherited, "P2", "OneLeaderPerEpoch", &["few-nodes"]),
+    cluster(SessionsByTheWallClock, "C2", "NoOscillation", &["few-nodes", "clock-jump"]),
+    cluster(VoteAnsweredEarly, "M1", "OneVotePerTerm", &["few-nodes"]),
+    cluster(AppendAnsweredEarly, "M1", "LogMatching", &["few-nodes"]),
+    cluster(
+        SnapshotHeadFirst,
+        "M3",
+        "StateMachineSafety",
+        &["few-nodes", "snapshots", "power-failure-at-a-write"],
+    ),
+    cluster(
+        SnapshotReplacedByOlder,
+        "M3",
+        "SnapshotCoversPurged",
+        &["few-nodes", "snapshots", "many-changes", "crash", "one-way"],
+    ),
+    cluster(
+        DamageTakenForNone,
+        "M3",
+        "DamageStopsTheStart",
+        &["spare-nodes", "damaged-metadata", "snapshots", "few-faults"],
+    ),
+    cluster(WipedKeepsIdentity, "I1", "LeaderCompleteness", &["few-nodes", "wipe"]),
+    cluster(FoundsInSilence, "I5", "OneClusterPerSeeds", &["few-nodes", "first-wiped-and-alone"]),
+    cluster(BatchFallsApart, "R5", "BatchKeepsOrder", &["few-nodes"]),
+    cluster(RetriesReordered, "R8", "PipelineKeepsOrder", &["few-nodes", "pipeline"]),
+    cluster(ChangeAnsweredEarly, "M1", "MetadataLinearizable", &["few-nodes"]),
+    cluster(ProposalNotHandedOn, "M1", "ProposalsAgreed", &["few-nodes"]),
+    cluster(DownByOwnClock, "M2", "ViewsArePrefixes", &["few-nodes"]),
+    cluster(UnknownTakenForRetired, "C5", "NodesGoOn", &["few-nodes"]),
+    cluster(
+        LateAckDropped,
+        "S5",
+        "CursorNeverRegresses",
+        &["few-nodes", "few-faults", "slow-subscriber"],
+    ),
+    cluster(DoubtTakenForRefusal, "R4", "RefusedMeansAbsent", &["few-nodes"]),
+    cluster(CopiesTakenIn, "C5", "CopiesAreRefused", &["few-nodes"]),
+    cluster(LostCopiesStayLost, "P4a", "CopiesAreMade", &["few-nodes", "wipe"]),
+    cluster(CrowdedZonesStay, "C9", "CopiesAreSpread", &["spare-nodes", "zones"]),
+    cluster(FrozenForGood, "P4a", "WritableWithin", &["few-nodes"]),
+    cluster(VoteForgotten, "M1", "VoteDurable", &["few-nodes"]),
+    cluster(LastEntryDropped, "M3", "LogDurable", &["few-nodes"]),
+    cluster(ElectionWithoutJitter, "C8", "LeaderWithin", &["few-nodes", "slow-links"]),
+    cluster(LoadIgnored, "M4", "BoundedLoad", &["spare-nodes"]),
+    cluster(ChainNotRebuilt, "P6", "CommittedPrefixAgrees", &["few-nodes"]),
+    cluster(FailsWhenReplaced, "C2", "ServesAgainWithin", &["few-nodes"]),
+    cluster(SilenceGrantsVote, "M1", "ElectionSafety", &["few-nodes"]),
+    cluster(SilenceTakesEntries, "M1", "CommittedOnQuorum", &["few-nodes"]),
+    cluster(SnapshotAheadOfLevel, "U1", "FormsFitLevel", &["few-nodes", "snapshots", "upgrade"]),
+    cluster(
+        DirectoryFormatNotRaised,
+        "U2",
+        "DirectoryFormatCoversData",
+        &["few-nodes", "snapshots"],
+    ),
+];
+
+const fn node(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
+    Planted { bug, rule, invariant, needs, world: World::Node }
+}
+
+const fn cluster(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
+    Planted { bug, rule, invariant, needs, world: World::Cluster }
+}
+
+const fn gossip(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
+    Planted { bug, rule, invariant, needs, world: World::Gossip }
+}
+
+const fn churn(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
+    Planted { bug, rule, invariant, needs, world: World::Churn }
+}
+
+const fn twice(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
+    Planted { bug, rule, invariant, needs, world: World::Twice }
+}

@@ -1,0 +1,48 @@
+//! What waits for a phase of the protocol, in whichever machine it shows itself.
+
+use tokio::sync::oneshot;
+
+use super::trap::Armed;
+use crate::coverage::{Coverage, Phase};
+use crate::time::elapsed;
+
+/// The phases of a run: which faults have met them, and which wait for them.
+#[derive(Default)]
+pub(super) struct Phases {
+    pub(super) coverage: Coverage,
+    ambushes: Vec<Armed<Phase>>,
+}
+
+impl Phases {
+    /// Resolves to the machine that shows a phase, after so many times that pass.
+    pub(super) fn ambush(&mut self, phase: Phase, passes: u64) -> oneshot::Receiver<usize> {
+        let (armed, sprung) = Armed::new(phase, passes);
+        self.ambushes.push(armed);
+        sprung
+    }
+
+    /// A machine shows a phase.
+    pub(super) fn passes(&mut self, machine: usize, phase: Phase) {
+        self.coverage.passes(phase, elapsed());
+        let due = self.ambushes.extract_if(.., |armed| armed.point == phase && armed.is_due());
+        due.for_each(|armed| armed.spring(machine));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ambush_lets_so_many_of_its_phase_pass_and_names_the_next() {
+        madsim::runtime::Runtime::new().block_on(async {
+            let mut phases = Phases::default();
+            let mut sprung = phases.ambush(Phase::Trim, 1);
+            phases.passes(0, Phase::Trim);
+            phases.passes(1, Phase::Match);
+            assert!(sprung.try_recv().is_err());
+            phases.passes(2, Phase::Trim);
+            assert_eq!(sprung.try_recv(), Ok(2));
+        });
+    }
+}

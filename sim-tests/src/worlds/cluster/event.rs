@@ -1,0 +1,354 @@
+//! The catalogue of what may befall a cluster, and how each class of it is drawn.
+
+use serde::{Deserialize, Serialize};
+
+use crate::coverage::Phase;
+use crate::env::disk::Harm;
+use crate::plan::{Class, Draw};
+
+/// What happens. A `node` is a draw: which of those that are there it means, their number decides.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Event {
+    /// A process is killed; its machine goes on.
+    Crash { node: u64, down_ms: u64 },
+    /// A process is told to end, and hands over what it leads.
+    Stop { node: u64, down_ms: u64 },
+    /// A machine loses power.
+    PowerFailure { node: u64, down_ms: u64 },
+    /// Some machines lose power at once, each after its own draw, and come back apart.
+    PowerSome { draw: u64, down_ms: u64 },
+    /// All machines lose power at once.
+    PowerAll { down_ms: u64 },
+    /// Some machines lose power at once when a message has just been acknowledged by a topic that
+    /// does so early.
+    PowerAnswered { draw: u64, down_ms: u64 },
+    /// A machine loses power when its disk has been handed such a step and has not synced it,
+    /// after so many that pass.
+    PowerAt { node: u64, point: Point, passes: u64, down_ms: u64 },
+    /// Whichever machine shows a phase of the protocol loses power in that moment, after so many
+    /// times that pass.
+    PowerIn { phase: Phase, passes: u64, down_ms: u64 },
+    /// All machines lose power again and again, each time for so long.
+    PowerAgain { times: u64, each_ms: u64 },
+    /// Some processes stand still, one of the others loses power, and they go on with what they
+    /// knew.
+    PowerMeanwhile { draw: u64, node: u64, for_ms: u64 },
+    /// A process is killed, another node reaches nobody for a while, and a third one is told to
+    /// leave when others have what it holds: all within a moment.
+    AllAtOnce { draw: u64, for_ms: u64 },
+    /// A process stands still.
+    Pause { node: u64, for_ms: u64 },
+    /// A node's disk is replaced by an empty one; it comes back under its name.
+    Wipe { node: u64, down_ms: u64 },
+    /// A machine loses power, and a bit of the metadata on its disk turns over.
+    Spoil { node: u64, draw: u64, down_ms: u64 },
+    /// A machine loses power, and its disk is put back to what it held before its newest start.
+    RollBack { node: u64, down_ms: u64 },
+    /// The first node's disk is replaced by an empty one, and it reaches nobody for a while.
+    WipeFirst { for_ms: u64 },
+    /// A bit of an entry or a state on a node's disk turns over.
+    Flip { node: u64, pick: u64 },
+    /// An entry that a disk had synced was never written.
+    LostWrite { node: u64, pick: u64 },
+    /// An entry lies on a node's disk where another one is to stand.
+    Misdirect { node: u64, pick: u64 },
+    /// An entry or a state on a node's disk cannot be read.
+    BadSector { node: u64, pick: u64 },
+    /// A machine loses power, and the file that says who it is is gone.
+    FileGone { node: u64, down_ms: u64 },
+    /// A disk says of its next sync that it failed.
+    SyncError { node: u64 },
+    /// A disk takes nothing for a while.
+    NoSpace { node: u64, for_ms: u64 },
+    /// A disk answers nothing for most of every two seconds, so often.
+    Grey { node: u64, times: u64 },
+    /// Who leads a partition and those who hold copies of it do not reach one another.
+    CutLeader { pick: u64, for_ms: u64 },
+    /// A wall clock jumps.
+    ClockJump { node: u64, by_ms: i64 },
+    /// Two parts do not reach one another.
+    Halves { draw: u64, for_ms: u64 },
+    /// A node reaches nobody, and nobody reaches it.
+    Isolate { node: u64, for_ms: u64 },
+    /// A node hears nobody, or nobody hears it.
+    OneWay { node: u64, deaf: bool, for_ms: u64 },
+    /// Some links are cut in one direction each.
+    Ragged { draw: u64, for_ms: u64 },
+    /// Each node reaches a majority, its neighbours in a ring, and no two the same one.
+    Ring { draw: u64, for_ms: u64 },
+    /// The links of some nodes are cut one by one, and come back one by one in another order.
+    Swizzle { draw: u64, for_ms: u64 },
+    /// A node is cut off and not, by turns.
+    Flap { node: u64, times: u64, each_ms: u64 },
+    /// All links lose much.
+    Lossy { permille: u64, for_ms: u64 },
+    /// No link carries more than this.
+    Narrow { bytes_per_ms: u64, for_ms: u64 },
+    /// Another node joins.
+    Join,
+    /// A node is told to leave for good: at once, or when others have what it holds.
+    Leave { node: u64, at_once: bool },
+    /// A node restarts at a new address; the old one drops packets or refuses connections.
+    Readdress { node: u64, silent: bool, down_ms: u64 },
+    /// All running nodes restart at once, at new addresses or at one another's.
+    ReaddressAll { swap: bool, silent: bool, down_ms: u64 },
+}
+
+/// A step of the group's that a disk is handed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Point {
+    /// A vote.
+    Vote,
+    /// An entry.
+    Entry,
+    /// The end of the log is cut off.
+    Cut,
+    /// The beginning of the log is removed.
+    Purge,
+    /// A snapshot.
+    Snapshot,
+}
+
+impl Event {
+    /// The class that the swarm turns on and off, and that the summary counts.
+    pub(crate) fn class(&self) -> &'static str {
+        match self {
+            Event::Crash { .. } => "crash",
+            Event::Stop { .. } => "stop",
+            Event::PowerFailure { .. } => "power failure",
+            Event::PowerSome { .. } => "power failure of some",
+            Event::PowerAll { .. } => "power failure of all",
+            Event::PowerAnswered { .. } => "power failure at an answer",
+            Event::PowerAt { .. } => "power failure at a write",
+            Event::PowerIn { .. } => "power failure in a phase",
+            Event::PowerAgain { .. } => "power failure of all, again and again",
+            Event::PowerMeanwhile { .. } => "power failure while others stand still",
+            Event::AllAtOnce { .. } => "kill, cut and leave at once",
+            Event::Pause { .. } => "pause",
+            Event::Wipe { .. } => "wipe",
+            Event::Spoil { .. } => "damaged metadata",
+            Event::RollBack { .. } => "rolled back",
+            Event::WipeFirst { .. } => "first wiped and alone",
+            Event::Flip { .. } => "bit flip",
+            Event::LostWrite { .. } => "lost write",
+            Event::Misdirect { .. } => "misdirected write",
+            Event::BadSector { .. } => "unreadable sector",
+            Event::FileGone { .. } => "file gone",
+            Event::SyncError { .. } => "sync error",
+            Event::NoSpace { .. } => "no space",
+            Event::Grey { .. } => "grey disk",
+            Event::CutLeader { .. } => "leader cut from its followers",
+            Event::ClockJump { .. } => "clock jump",
+            Event::Halves { .. } => "halves",
+            Event::Isolate { .. } => "isolated",
+            Event::OneWay { .. } => "one-way",
+            Event::Ragged { .. } => "ragged",
+            Event::Ring { .. } => "ring of majorities",
+            Event::Swizzle { .. } => "link by link",
+            Event::Flap { .. } => "flapping",
+            Event::Lossy { .. } => "lossy",
+            Event::Narrow { .. } => "narrow",
+            Event::Join => "join",
+            Event::Leave { at_once: true, .. } => "leave at once",
+            Event::Leave { at_once: false, .. } => "leave",
+            Event::Readdress { .. } => "address change",
+            Event::ReaddressAll { .. } => "address change of all",
+        }
+    }
+
+    /// By how much a wall clock jumps, if that is what happens.
+    pub(super) fn jump(&self) -> Option<i64> {
+        match self {
+            Event::ClockJump { by_ms, .. } => Some(*by_ms),
+            _ => None,
+        }
+    }
+
+    /// What becomes of something that is stored, and of what, if that is what happens.
+    pub(super) fn harm(&self) -> Option<(Harm, u64)> {
+        match *self {
+            Event::Flip { pick, .. } => Some((Harm::Bit, pick)),
+            Event::LostWrite { pick, .. } => Some((Harm::Lost, pick)),
+            Event::Misdirect { pick, .. } => Some((Harm::Misdirected, pick)),
+            Event::BadSector { pick, .. } => Some((Harm::Sector, pick)),
+            _ => None,
+        }
+    }
+}
+
+fn any(dice: &mut Draw) -> u64 {
+    dice.range(0, 1 << 32)
+}
+
+pub(crate) const CLASSES: [Class<Event>; 40] = [
+    Class {
+        most: 10,
+        draw: |dice| Event::Crash { node: any(dice), down_ms: dice.log_range(10, 8_000) },
+    },
+    Class {
+        most: 8,
+        draw: |dice| Event::PowerFailure { node: any(dice), down_ms: dice.log_range(50, 8_000) },
+    },
+    Class {
+        most: 4,
+        draw: |dice| Event::PowerSome { draw: any(dice), down_ms: dice.log_range(50, 6_000) },
+    },
+    Class { most: 2, draw: |dice| Event::PowerAll { down_ms: dice.log_range(50, 5_000) } },
+    Class {
+        most: 6,
+        draw: |dice| Event::Pause { node: any(dice), for_ms: dice.log_range(20, 15_000) },
+    },
+    Class {
+        most: 3,
+        draw: |dice| Event::Wipe { node: any(dice), down_ms: dice.log_range(50, 8_000) },
+    },
+    Class { most: 1, draw: |dice| Event::WipeFirst { for_ms: dice.log_range(1_000, 15_000) } },
+    Class { most: 6, draw: jump },
+    Class {
+        most: 3,
+        draw: |dice| Event::Halves { draw: any(dice), for_ms: dice.log_range(200, 15_000) },
+    },
+    Class {
+        most: 4,
+        draw: |dice| Event::Isolate { node: any(dice), for_ms: dice.log_range(200, 15_000) },
+    },
+    Class { most: 4, draw: one_way },
+    Class {
+        most: 3,
+        draw: |dice| Event::Ragged { draw: any(dice), for_ms: dice.log_range(200, 15_000) },
+    },
+    Class { most: 2, draw: flap },
+    Class {
+        most: 2,
+        draw: |dice| Event::Lossy {
+            permille: dice.range(50, 400),
+            for_ms: dice.log_range(500, 15_000),
+        },
+    },
+    Class { most: 3, draw: |_| Event::Join },
+    Class { most: 2, draw: |dice| Event::Leave { node: any(dice), at_once: true } },
+    Class { most: 8, draw: power_at },
+    Class { most: 3, draw: spoil },
+    Class {
+        most: 3,
+        draw: |dice| Event::RollBack { node: any(dice), down_ms: dice.log_range(50, 5_000) },
+    },
+    Class {
+        most: 6,
+        draw: |dice| Event::Stop { node: any(dice), down_ms: dice.log_range(10, 8_000) },
+    },
+    Class { most: 2, draw: |dice| Event::Leave { node: any(dice), at_once: false } },
+    Class { most: 8, draw: flip },
+    Class { most: 3, draw: power_answered },
+    Class {
+        most: 1,
+        draw: |dice| Event::PowerAgain {
+            times: dice.range(2, 6),
+            each_ms: dice.log_range(100, 4_000),
+        },
+    },
+    Class { most: 3, draw: power_meanwhile },
+    Class {
+        most: 1,
+        draw: |dice| Event::AllAtOnce { draw: any(dice), for_ms: dice.log_range(500, 15_000) },
+    },
+    Class { most: 3, draw: |dice| Event::SyncError { node: any(dice) } },
+    Class {
+        most: 2,
+        draw: |dice| Event::NoSpace { node: any(dice), for_ms: dice.log_range(100, 10_000) },
+    },
+    Class { most: 2, draw: |dice| Event::Grey { node: any(dice), times: dice.range(1, 8) } },
+    Class {
+        most: 4,
+        draw: |dice| Event::CutLeader { pick: any(dice), for_ms: dice.log_range(200, 15_000) },
+    },
+    Class { most: 5, draw: |dice| Event::LostWrite { node: any(dice), pick: any(dice) } },
+    Class { most: 5, draw: |dice| Event::BadSector { node: any(dice), pick: any(dice) } },
+    Class {
+        most: 2,
+        draw: |dice| Event::FileGone { node: any(dice), down_ms: dice.log_range(50, 5_000) },
+    },
+    Class {
+        most: 2,
+        draw: |dice| Event::Narrow {
+            bytes_per_ms: dice.log_range(100, 5_000),
+            for_ms: dice.log_range(500, 15_000),
+        },
+    },
+    Class {
+        most: 2,
+        draw: |dice| Event::Ring { draw: any(dice), for_ms: dice.log_range(500, 15_000) },
+    },
+    Class {
+        most: 2,
+        draw: |dice| Event::Swizzle { draw: any(dice), for_ms: dice.log_range(500, 15_000) },
+    },
+    Class { most: 5, draw: |dice| Event::Misdirect { node: any(dice), pick: any(dice) } },
+    Class { most: 8, draw: power_in },
+    Class { most: 3, draw: readdress },
+    Class { most: 2, draw: readdress_all },
+];
+
+/// The names of all classes.
+pub(crate) fn classes() -> Vec<&'static str> {
+    let drawn = |(at, class): (u64, Class<Event>)| (class.draw)(&mut Draw::new(1, at)).class();
+    (0..).zip(CLASSES).map(drawn).collect()
+}
+
+fn spoil(dice: &mut Draw) -> Event {
+    let (node, draw) = (any(dice), dice.range(0, u64::MAX - 1));
+    Event::Spoil { node, draw, down_ms: dice.log_range(50, 5_000) }
+}
+
+fn flip(dice: &mut Draw) -> Event {
+    let (node, pick) = (any(dice), dice.range(0, u64::MAX - 1));
+    Event::Flip { node, pick }
+}
+
+fn power_answered(dice: &mut Draw) -> Event {
+    let draw = if dice.percent(50) { u64::MAX } else { any(dice) };
+    Event::PowerAnswered { draw, down_ms: dice.log_range(50, 5_000) }
+}
+
+fn power_meanwhile(dice: &mut Draw) -> Event {
+    let (draw, node) = (any(dice), any(dice));
+    Event::PowerMeanwhile { draw, node, for_ms: dice.log_range(500, 10_000) }
+}
+
+fn power_at(dice: &mut Draw) -> Event {
+    let (node, passes) = (any(dice), dice.log_range(1, 8) - 1);
+    let point = dice.pick(&[Point::Vote, Point::Entry, Point::Cut, Point::Purge, Point::Snapshot]);
+    Event::PowerAt { node, point, passes, down_ms: dice.log_range(50, 5_000) }
+}
+
+fn power_in(dice: &mut Draw) -> Event {
+    let (phase, passes) = (dice.pick(Phase::OF_A_CLUSTER), dice.log_range(1, 8) - 1);
+    Event::PowerIn { phase, passes, down_ms: dice.log_range(50, 5_000) }
+}
+
+fn readdress(rng: &mut Draw) -> Event {
+    let (node, silent) = (any(rng), rng.percent(50));
+    Event::Readdress { node, silent, down_ms: rng.log_range(50, 5_000) }
+}
+
+fn readdress_all(rng: &mut Draw) -> Event {
+    let (swap, silent) = (rng.percent(30), rng.percent(50));
+    Event::ReaddressAll { swap, silent, down_ms: rng.log_range(50, 5_000) }
+}
+
+fn jump(dice: &mut Draw) -> Event {
+    let far = dice.log_range(10, 3_600_000) as i64;
+    Event::ClockJump { node: any(dice), by_ms: if dice.percent(50) { far } else { -far } }
+}
+
+fn one_way(dice: &mut Draw) -> Event {
+    let (node, deaf) = (any(dice), dice.percent(50));
+    Event::OneWay { node, deaf, for_ms: dice.log_range(200, 15_000) }
+}
+
+fn flap(dice: &mut Draw) -> Event {
+    let (node, times) = (any(dice), dice.range(3, 12));
+    Event::Flap { node, times, each_ms: dice.log_range(50, 1_500) }
+}

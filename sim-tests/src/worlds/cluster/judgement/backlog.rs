@@ -1,0 +1,39 @@
+//! Much is published while a follower is dead: what is on its way to it keeps its bound, which
+//! BoundsHold judges.
+
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::ids::{DiskId, TopicName};
+
+use super::goodput_returns::{is_mail, publish};
+use super::live;
+use crate::worlds::cluster::world::World;
+
+/// How many messages, one after the other: more than are ever on their way to one follower.
+const MESSAGES: u32 = 80;
+
+/// Publishes to a partition of which one of the dead holds a copy; until a message is not taken.
+pub(super) async fn grow(world: &World, dead: &[DiskId]) {
+    let all = live(world);
+    let Some((door, node)) = all.first() else { return };
+    let view = node.view();
+    let Some(topic) = view.partitions.values().find_map(|one| followed_by(one, dead)) else {
+        return;
+    };
+    for number in 0..MESSAGES {
+        let id = format!("backlog-{number}");
+        let (mail, door, topic) = (world.mail.clone(), door.clone(), topic.clone());
+        if publish(mail, door, id, topic, Duration::ZERO).await.is_none() {
+            return;
+        }
+    }
+}
+
+/// The topic of a partition that is published to, where one of these follows.
+fn followed_by(partition: &Partition, some: &[DiskId]) -> Option<TopicName> {
+    let leads = |disk: &DiskId| partition.led_by() == Some(*disk);
+    let mut replicas = partition.replicas.iter();
+    let follows = replicas.any(|disk| some.contains(disk) && !leads(disk));
+    (is_mail(partition) && follows && !partition.frozen).then(|| partition.topic.clone())
+}

@@ -1,0 +1,59 @@
+//! Converges: all nodes run, are registered as they are, and have one view.
+
+use std::time::Duration;
+
+use sprawl_io::handle::NodeHandle;
+
+use super::{live, until};
+use crate::worlds::cluster::machine::Standing;
+use crate::worlds::cluster::world::World;
+
+/// Waits until the nodes are of one mind after something; says whether they came to be.
+pub(super) async fn within(world: &mut World, span: Duration, after: &str) -> bool {
+    let limit = world.began.elapsed() + span;
+    until(world, limit, |world| differs(world).is_none().then_some(())).await;
+    let Some(why) = differs(world) else { return true };
+    world.findings.violated("Converges", format!("{span:.0?} after {after}: {why}"));
+    false
+}
+
+/// Why the nodes are not of one mind, if they are not.
+pub(crate) fn differs(world: &World) -> Option<String> {
+    let staying: Vec<_> =
+        world.machines.iter().filter(|machine| machine.standing() != Standing::Gone).collect();
+    let live = live(world);
+    if live.len() < staying.len() {
+        let missing = staying.iter().find(|machine| machine.handle().is_none())?;
+        return Some(format!("machine {} does not run", missing.number));
+    }
+    let newest = live.iter().map(|(_, node)| node.view().version).max()?;
+    for (machine, node) in &live {
+        let (view, number) = (node.view(), machine.number);
+        if let Some(why) = node.waits() {
+            return Some(format!("machine {number} waits: {why}"));
+        }
+        if view.version != newest {
+            return Some(format!("machine {number} is at {}, {newest} is known", view.version));
+        }
+        let identity = node.identity();
+        match view.nodes.get(&identity.disk) {
+            None => return Some(format!("machine {number} is not registered")),
+            Some(known) if known.boot != identity.boot => {
+                return Some(format!("another run of machine {number} is registered"));
+            }
+            Some(known) if known.down.is_some() => {
+                return Some(format!("machine {number} is held for down"));
+            }
+            Some(known) if known.leaving.is_some() && is_led(node) => {
+                return Some(format!("machine {number} was told to leave, and has not"));
+            }
+            Some(_) => {}
+        }
+    }
+    None
+}
+
+/// Whether every partition has a leader that holds what was acknowledged.
+fn is_led(node: &NodeHandle) -> bool {
+    node.view().partitions.values().all(|partition| partition.led_by().is_some())
+}

@@ -1,0 +1,34 @@
+//! CopiesAreRefused: a copy of the directory of a node that runs ends with a line that says so,
+//! and the node goes on.
+
+use std::time::Duration;
+
+use super::{live, until};
+use crate::worlds::cluster::world::World;
+
+/// How long it may take until a copy of a directory ends.
+const COPY_LIMIT: Duration = Duration::from_secs(15);
+
+pub(super) async fn copy_one(world: &mut World) {
+    let all = live(world);
+    let Some((machine, node)) = all.get(world.plan.seed as usize % all.len().max(1)) else {
+        return;
+    };
+    let copy = machine.copied(world.machines.len());
+    copy.start();
+    let limit = world.began.elapsed() + COPY_LIMIT;
+    let said = until(world, limit, |_| Some(copy.exit()?.reason)).await;
+    copy.kill(false);
+    let refused =
+        said.as_ref().is_some_and(|said| said.contains("copy") || said.contains("copied"));
+    if !refused {
+        let detail =
+            format!("a copy of machine {} within {COPY_LIMIT:?}: {said:?}", machine.number);
+        world.findings.violated("CopiesAreRefused", detail);
+    }
+    let goes_on = machine.handle().is_some_and(|now| now.identity() == node.identity());
+    if !goes_on {
+        let detail = format!("machine {} has ended for its copy", machine.number);
+        world.findings.violated("CopiesAreRefused", detail);
+    }
+}

@@ -1,0 +1,37 @@
+//! LeaderWithin: somebody leads the metadata soon after healing, and after its leader's death.
+
+use std::time::Duration;
+
+use super::{SETTLE_LIMIT, converges, live, until};
+use crate::worlds::cluster::machine::Standing;
+use crate::worlds::cluster::world::World;
+
+/// How long it may take until somebody leads.
+pub(super) const LEADER_LIMIT: Duration = Duration::from_secs(10);
+
+/// Waits until somebody leads after something; gives how long it waited.
+pub(super) async fn wait(world: &mut World, after: &str) -> Duration {
+    let since = world.began.elapsed();
+    let leads = |world: &World| live(world).iter().any(|(_, node)| node.group().is_leader_ready);
+    if until(world, since + LEADER_LIMIT, |world| leads(world).then_some(())).await.is_none() {
+        let detail = format!("nobody leads {LEADER_LIMIT:?} after {after}");
+        world.findings.violated("LeaderWithin", detail);
+    }
+    world.began.elapsed() - since
+}
+
+/// Where links are good and the leader's process is killed, the others have another.
+pub(super) async fn lose_the_leader(world: &mut World) {
+    let all = live(world);
+    let leader = all.into_iter().find(|(_, node)| node.group().is_leader_ready);
+    let Some((leader, node)) = leader else { return };
+    if node.group().voters.len() < 3 {
+        return;
+    }
+    leader.stands(Standing::Struck);
+    leader.kill(false);
+    let after = format!("machine {}", leader.number);
+    world.outcome.led_again_after = Some(wait(world, &after).await);
+    leader.start();
+    converges::within(world, SETTLE_LIMIT, "the leader's return").await;
+}

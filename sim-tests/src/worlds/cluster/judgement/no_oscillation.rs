@@ -1,0 +1,29 @@
+//! NoOscillation: where links are good and nothing happens nobody is declared down or back,
+//! whatever the clock on the leader's wall shows.
+
+use std::time::Duration;
+
+use super::live;
+use crate::worlds::cluster::world::World;
+
+/// For how long nothing happens then.
+const CALM: Duration = Duration::from_secs(8);
+
+pub(super) async fn stay_calm(world: &mut World) {
+    world.calm_links();
+    // What is still on its way arrives, and what it led to passes.
+    world.pass_until(world.began.elapsed() + CALM).await;
+    let before = world.watch.verdicts();
+    let jumps: Vec<i64> = world.plan.faults.iter().filter_map(|fault| fault.what.jump()).collect();
+    for by_ms in jumps {
+        let leader = live(world).into_iter().find(|(_, node)| node.group().is_leader_ready);
+        leader.iter().for_each(|(machine, _)| machine.jump(by_ms));
+        world.pass_until(world.began.elapsed() + CALM / 4).await;
+    }
+    world.pass_until(world.began.elapsed() + CALM).await;
+    let verdicts = world.watch.verdicts() - before;
+    if verdicts > 0 {
+        let detail = format!("{verdicts} times somebody was declared down or back for nothing");
+        world.findings.violated("NoOscillation", detail);
+    }
+}

@@ -1,0 +1,177 @@
+//! RestoreIsAPrefix: when all nodes are lost with their disks, another cluster goes on with every
+//! topic as far as it was archived: the same messages at the same offsets, and who subscribes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sprawl_core::broker::replication::Inheritance;
+use sprawl_core::cluster::event::ControlResponse;
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::origin::Home;
+use sprawl_core::ids::{Offset, PartitionId};
+use sprawl_io::archive::Archivist;
+use sprawl_io::handle::NodeHandle;
+
+use super::live;
+use crate::invariants::{Found, Original};
+use crate::worlds::cluster::machine::{Machine, Standing};
+use crate::worlds::cluster::watch::Watch;
+use crate::worlds::cluster::world::World;
+
+/// How long it may take until the object store has the states of what it has, where it answers:
+/// after a failure it is asked again within a minute.
+const LEFT_LIMIT: Duration = Duration::from_secs(120);
+/// How long it may take until a founder, or a topic that was restored, serves.
+const BACK_LIMIT: Duration = Duration::from_secs(30);
+
+/// How a partition read before everything was lost, and the end of what was archived of it.
+type Archived = BTreeMap<PartitionId, (Found, Offset)>;
+
+/// Everything is lost but the object store.
+pub(super) async fn lose_everything(world: &mut World) {
+    let Some((_, node)) = live(world).into_iter().next() else { return };
+    let Some(archivist) = node.archive().cloned() else { return };
+    let Some(archived) = archived(world, &node, &archivist).await else { return };
+    for machine in &world.machines {
+        machine.stands(Standing::Gone);
+        machine.kill(true);
+    }
+    let (watch, findings) = world.watch.beside();
+    let founder = world.founder(&watch);
+    founder.start();
+    let limit = world.began.elapsed() + BACK_LIMIT;
+    while founder.handle().is_none() && world.began.elapsed() < limit {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let broken = match founder.handle() {
+        Some(node) => compare(world, &archivist, &node, &archived).await,
+        None => Some(format!("no cluster is founded: {:?}", founder.exit())),
+    };
+    founder.kill(false);
+    world.outcome.restored = archived.len() as u64;
+    world.watch.client(&format!("restored {} partitions: {:?}", archived.len(), watch.chain()));
+    broken.into_iter().for_each(|broken| world.findings.violated("RestoreIsAPrefix", broken));
+    for (invariant, detail) in findings.violations() {
+        world.findings.violated(invariant, format!("in the restored cluster: {detail}"));
+    }
+}
+
+/// The partitions of which anything is archived, as they read; waits until the object store has
+/// states that say so.
+async fn archived(world: &World, node: &NodeHandle, archivist: &Archivist) -> Option<Archived> {
+    let (view, mut archived) = (node.view(), Archived::new());
+    let mut ends: BTreeMap<PartitionId, Offset> = BTreeMap::new();
+    for (_, node) in live(world) {
+        let status = node.describe().await.unwrap_or_default();
+        let held = status.iter().flat_map(|shard| &shard.partitions).filter(|held| held.serving);
+        let held = held.filter(|held| held.archive.held.messages > 0);
+        ends.extend(
+            held.map(|held| (held.partition, Offset(held.start.0 + held.archive.held.messages))),
+        );
+    }
+    let limit = world.began.elapsed() + LEFT_LIMIT;
+    for (id, end) in ends {
+        let Some(Partition { topic, number, .. }) = view.partitions.get(&id).map(|one| &**one)
+        else {
+            continue;
+        };
+        if !topic.as_str().starts_with("mail.") {
+            continue;
+        }
+        let home = Home { cluster: view.cluster?, partition: id };
+        loop {
+            let left = archivist.inheritance(home, None).await;
+            if let Ok(Some(left)) = &left
+                && left.end >= end
+                && are_there(archivist, left).await
+            {
+                break;
+            }
+            if world.began.elapsed() >= limit {
+                let detail = format!("'{topic}' is archived up to {end}, its state {left:?}");
+                world.findings.violated("RestoreIsAPrefix", detail);
+                return None;
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        let Some(found) = world.mail.read(node, topic, *number, BACK_LIMIT).await else {
+            let detail = format!("'{topic}' is not read before all is lost");
+            world.findings.violated("EveryRequestResolves", detail);
+            return None;
+        };
+        archived.insert(id, (found, end));
+    }
+    Some(archived)
+}
+
+/// Whether all segments are there that a partition is to begin with: what somebody removed is put
+/// there anew before the disks give it up.
+async fn are_there(archivist: &Archivist, left: &Inheritance) -> bool {
+    for (home, segment) in &left.segments {
+        if archivist.find(*home, *segment).await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Has each topic restored; gives what is not there as it was.
+async fn compare(
+    world: &World,
+    archivist: &Archivist,
+    node: &NodeHandle,
+    archived: &Archived,
+) -> Option<String> {
+    if !node.settled(BACK_LIMIT).await {
+        return Some("the new cluster does not serve".to_owned());
+    }
+    let own = node.view().cluster;
+    let clusters = match archivist.clusters().await {
+        Ok(clusters) => clusters,
+        Err(error) => return Some(format!("the clusters are not listed: {error}")),
+    };
+    let before: Vec<_> = clusters.into_iter().filter(|id| Some(*id) != own).collect();
+    let [before] = before[..] else { return Some(format!("of several clusters: {before:?}")) };
+    let view: View = match archivist.metadata(before).await {
+        Ok(Some(view)) => view,
+        other => return Some(format!("the metadata: {other:?}")),
+    };
+    for topic in view.topics.values().filter(|topic| topic.name.as_str().starts_with("mail.")) {
+        let legacy = match archivist.legacy(&view, topic).await {
+            Ok(legacy) => legacy,
+            Err(error) => return Some(error.to_string()),
+        };
+        let answer = node.control(legacy.request()).await;
+        if answer != ControlResponse::Done {
+            return Some(format!("'{}' is not restored: {answer:?}", topic.name));
+        }
+        let goes_on = |view: &View| view.subscribers.get(&topic.name).cloned();
+        if goes_on(&view) != goes_on(&node.view()) {
+            return Some(format!("'{}' has lost a subscription", topic.name));
+        }
+        for (number, range) in (0..).zip(&topic.partitions) {
+            let Some((found, end)) = archived.get(&range.partition) else { continue };
+            let back = world.mail.read(node, &topic.name, number, BACK_LIMIT).await;
+            let Some(back) = back else {
+                return Some(format!("'{}' is not read in the new cluster", topic.name));
+            };
+            let is_trimmed = world.mail.may_remove(&topic.name);
+            let original = Original { found, end: *end, is_trimmed };
+            let stood =
+                |id: &str, at| world.mail.may_have_stood(id, &(topic.name.clone(), number, at));
+            if let Some(how) = original.differs(&back, stood) {
+                return Some(format!("'{}' {how}", topic.name));
+            }
+        }
+    }
+    None
+}
+
+impl World {
+    /// A machine on which a cluster of its own begins, with the same object store.
+    fn founder(&self, watch: &Watch) -> Machine {
+        let around = (&self.net, &self.bucket, watch);
+        // One number further on was a copy of a machine.
+        Machine::new(self.machines.len() + 1, &self.plan, around, self.began).founds()
+    }
+}

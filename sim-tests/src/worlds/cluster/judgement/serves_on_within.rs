@@ -1,0 +1,50 @@
+//! ServesOnWithin: where one process is told to end, it does, and every partition takes messages
+//! through the others at once.
+
+use std::time::Duration;
+
+use super::copies_are_made::has_copies;
+use super::{SERVES_LIMIT, SETTLE_LIMIT, converges, live, until};
+use crate::worlds::cluster::machine::Standing;
+use crate::worlds::cluster::world::World;
+
+/// How long it may take from when one is told to end: nobody has to notice its silence.
+const SERVES_ON_LIMIT: Duration = Duration::from_millis(1_200);
+
+pub(super) async fn end_one(world: &mut World) {
+    let all = live(world);
+    let Some((machine, _)) = all.get((world.plan.seed as usize + 1) % all.len().max(1)) else {
+        return;
+    };
+    if all.len() < 2 || !has_copies(world).await {
+        return;
+    }
+    // Who has just come serves by now.
+    for (_, node) in &all {
+        node.settled(SERVES_LIMIT).await;
+    }
+    let told = world.began.elapsed();
+    machine.stands(Standing::Struck);
+    let ended = tokio::spawn({
+        let machine = machine.clone();
+        async move { machine.end().await }
+    });
+    let limit = world.began.elapsed() + SERVES_LIMIT;
+    if until(world, limit, |_| ended.is_finished().then_some(())).await.is_none() {
+        let detail = format!("machine {} has not ended in {SERVES_LIMIT:?}", machine.number);
+        world.findings.violated("ServesOnWithin", detail);
+    }
+    machine.kill(false);
+    let probe = world.mail.probe("one-ended", world.plan.seed);
+    let limit = world.began.elapsed() + SERVES_LIMIT;
+    let served = until(world, limit, |_| probe.took());
+    let is_served = served.await.is_some();
+    let took = world.began.elapsed() - told;
+    if !is_served || took > SERVES_ON_LIMIT {
+        let detail = format!("it took {took:?} after machine {} was told to end", machine.number);
+        world.findings.violated("ServesOnWithin", detail);
+    }
+    world.outcome.served_on_after = Some(took);
+    machine.start();
+    converges::within(world, SETTLE_LIMIT, "the return of one that had ended").await;
+}

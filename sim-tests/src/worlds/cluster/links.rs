@@ -1,0 +1,213 @@
+//! What goes wrong with the links of a cluster. The protocol survives all of it, so the atlas has
+//! no say here.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use sprawl_core::ids::DiskId;
+
+use super::event::Event;
+use super::machine::{Machine, ip};
+use super::world::World;
+use crate::env::net::{Knobs, Net};
+use crate::plan::Draw;
+
+impl World {
+    /// What happens to links; nothing else does here.
+    pub(super) fn links_go_wrong(&mut self, what: &Event) -> Option<()> {
+        let ms = Duration::from_millis;
+        match *what {
+            Event::CutLeader { pick, for_ms } => self.cut_leader(pick, ms(for_ms))?,
+            Event::Halves { draw, for_ms } => {
+                let some: Vec<IpAddr> = self.some(draw).iter().map(|m| ip(m.number)).collect();
+                self.part(&some, ms(for_ms), (true, true));
+            }
+            Event::Isolate { node, for_ms } => {
+                let one = ip(self.pick(node)?.number);
+                self.part(&[one], ms(for_ms), (true, true));
+            }
+            Event::OneWay { node, deaf, for_ms } => {
+                let one = ip(self.pick(node)?.number);
+                self.part(&[one], ms(for_ms), (deaf, !deaf));
+            }
+            Event::Ragged { draw, for_ms } => self.ragged(draw, ms(for_ms)),
+            Event::Ring { draw, for_ms } => {
+                let links = across_a_ring(&self.running(), draw);
+                (!links.is_empty()).then(|| self.cut(links, ms(for_ms)))?;
+            }
+            Event::Swizzle { draw, for_ms } => self.swizzle(draw, ms(for_ms))?,
+            Event::Flap { node, times, each_ms } => {
+                let one = ip(self.pick(node)?.number);
+                self.flap(one, times, ms(each_ms));
+            }
+            Event::Lossy { permille, for_ms } => {
+                let usual = self.plan.link.loss_permille;
+                let set = |knobs: &mut Knobs, to| knobs.loss_permille = to;
+                self.on_every_link(set, (permille, usual), ms(for_ms));
+            }
+            Event::Narrow { bytes_per_ms, for_ms } => {
+                let set = |knobs: &mut Knobs, to| knobs.bytes_per_ms = to;
+                self.on_every_link(set, (bytes_per_ms, 0), ms(for_ms));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Cuts who leads a partition off from those who hold copies of it, and from nobody else.
+    fn cut_leader(&mut self, pick: u64, span: Duration) -> Option<()> {
+        let view = self.watch.newest();
+        let at = (pick as usize).checked_rem(view.partitions.len())?;
+        let partition = view.partitions.values().nth(at)?;
+        let leader = partition.led_by()?;
+        let on = |disk: DiskId| {
+            let is_its = |machine: &&Machine| {
+                let member = self.watch.member(machine.number);
+                member.is_some_and(|member| view.disk_of(member) == Some(disk))
+            };
+            self.machines.iter().find(is_its).map(|machine| ip(machine.number))
+        };
+        let one = on(leader)?;
+        let others = partition.replicas.iter().filter(|disk| **disk != leader);
+        let links =
+            others.filter_map(|disk| on(*disk)).flat_map(|other| [(one, other), (other, one)]);
+        let links: Vec<_> = links.collect();
+        (!links.is_empty()).then(|| self.cut(links, span))
+    }
+
+    /// Nothing gets to some, or from them, or both, for a while.
+    pub(super) fn part(&mut self, some: &[IpAddr], span: Duration, (to, from): (bool, bool)) {
+        let mut links = Vec::new();
+        for other in self.machines.iter().map(|machine| ip(machine.number)) {
+            if !some.contains(&other) {
+                for &one in some {
+                    links.extend(to.then_some((other, one)));
+                    links.extend(from.then_some((one, other)));
+                }
+            }
+        }
+        self.cut(links, span);
+    }
+
+    fn ragged(&mut self, draw: u64, span: Duration) {
+        let mut links = Vec::new();
+        for from in 0..self.machines.len() {
+            for to in 0..self.machines.len() {
+                let bit = draw.rotate_left((from * 7 + to * 3) as u32 % 64);
+                if from != to && bit & 3 == 0 {
+                    links.push((ip(from), ip(to)));
+                }
+            }
+        }
+        self.cut(links, span);
+    }
+
+    /// Cuts the links of some one by one in the first half of a span, and mends them in the second:
+    /// FoundationDB's swizzle-clogging.
+    fn swizzle(&mut self, draw: u64, span: Duration) -> Option<()> {
+        let (some, all) = (self.some(draw), self.running());
+        let pairs = some.iter().flat_map(|one| all.iter().map(|other| (ip(one.number), *other)));
+        let pairs = pairs.filter(|(one, other)| one != other);
+        let pairs: BTreeSet<_> =
+            pairs.map(|(one, other)| (one.min(other), one.max(other))).collect();
+        let (net, each) = (self.net.clone(), span.checked_div(2 * pairs.len() as u32)?);
+        let mut dice = Draw::new(draw, 0);
+        self.until_healed(async move {
+            for cut in [true, false] {
+                for (one, other) in dice.shuffled(pairs.iter().copied()) {
+                    net.set(one, other, |knobs| knobs.cut = cut);
+                    net.set(other, one, |knobs| knobs.cut = cut);
+                    tokio::time::sleep(each).await;
+                }
+            }
+        });
+        Some(())
+    }
+
+    /// Where the machines are that run.
+    fn running(&self) -> Vec<IpAddr> {
+        self.crowd.up().iter().map(|machine| ip(machine.number)).collect()
+    }
+
+    fn cut(&mut self, links: Vec<(IpAddr, IpAddr)>, span: Duration) {
+        let net = self.net.clone();
+        links.iter().for_each(|&(from, to)| net.cut(from, to));
+        self.until_healed(async move {
+            tokio::time::sleep(span).await;
+            links.iter().for_each(|&(from, to)| net.set(from, to, |knobs| knobs.cut = false));
+        });
+    }
+
+    fn flap(&mut self, one: IpAddr, times: u64, each: Duration) {
+        let (net, others) = (self.net.clone(), self.machines.clone());
+        self.until_healed(async move {
+            for turn in 0..times * 2 {
+                let cut = turn % 2 == 0;
+                for other in others.iter().map(|machine| ip(machine.number)) {
+                    net.set(one, other, |knobs| knobs.cut = cut);
+                    net.set(other, one, |knobs| knobs.cut = cut);
+                }
+                tokio::time::sleep(each).await;
+            }
+        });
+    }
+
+    /// Every link is worse in one way for a while, and then as usual.
+    fn on_every_link(
+        &mut self,
+        set: fn(&mut Knobs, u64),
+        (worse, usual): (u64, u64),
+        span: Duration,
+    ) {
+        let (net, count) = (self.net.clone(), self.machines.len());
+        every_link(&net, count, |knobs| set(knobs, worse));
+        self.until_healed(async move {
+            tokio::time::sleep(span).await;
+            every_link(&net, count, |knobs| set(knobs, usual));
+        });
+    }
+
+    /// Every link is as good as it can be from now on, also that of a machine that comes yet.
+    pub(super) fn calm_links(&self) {
+        every_link(&self.net, self.machines.len() + 1, |knobs| {
+            (knobs.tail_permille, knobs.loss_permille, knobs.duplicate_permille) = (0, 0, 0);
+        });
+    }
+}
+
+fn every_link(net: &Net, count: usize, change: impl Fn(&mut Knobs)) {
+    for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
+        net.set(ip(from), ip(to), &change);
+    }
+}
+
+/// The links without which each machine reaches just enough neighbours in a ring for a majority:
+/// Jepsen's majorities-ring. Of three machines or fewer there are none.
+fn across_a_ring(all: &[IpAddr], draw: u64) -> Vec<(IpAddr, IpAddr)> {
+    let (ring, count) = (Draw::new(draw, 0).shuffled(all.iter().copied()), all.len());
+    let reach = (count / 2).div_ceil(2);
+    let beyond = |from| (reach + 1..count - reach).map(move |step| (from, (from + step) % count));
+    (0..count).flat_map(beyond).map(|(from, to)| (ring[from], ring[to])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn in_a_ring_each_reaches_a_majority_of_its_own() {
+        for count in 4..=15 {
+            let all: Vec<IpAddr> = (0..count).map(ip).collect();
+            let cut = across_a_ring(&all, 7);
+            let reached = |from: &IpAddr| -> Vec<_> {
+                all.iter().filter(|to| !cut.contains(&(*from, **to))).collect()
+            };
+            let majorities: BTreeSet<_> = all.iter().map(reached).collect();
+            assert_eq!(majorities.len(), count);
+            assert!(majorities.iter().all(|some| some.len() * 2 > count), "of {count}");
+            assert!(cut.iter().all(|&(from, to)| cut.contains(&(to, from))));
+        }
+        assert_eq!(across_a_ring(&[0, 1, 2].map(ip), 7), []);
+    }
+}

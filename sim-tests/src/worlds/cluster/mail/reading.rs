@@ -1,0 +1,198 @@
+//! Who reads: while all goes on, and everything at the end. What was once read stays where it was
+//! read, and what was acknowledged is read back, through any node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::broker::status::PartitionStatus;
+use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_io::handle::NodeHandle;
+use tokio::time::Instant;
+
+use super::attributes::now_ms;
+use super::{ANSWER_WAIT, Mail, TOPICS, topic};
+use crate::invariants::{Found, Place, check_pipeline};
+use crate::plan::Draw;
+use crate::worlds::cluster::machine::Machine;
+
+/// How many messages are read at once while all goes on, and how long is waited for the first.
+const GLANCE: usize = 20;
+const LISTENS_MS: u64 = 500;
+/// How many messages are read at once at the end.
+const PAGE: usize = 500;
+
+impl Mail {
+    /// Reads while all goes on, each topic from where it was, or from before that.
+    pub(crate) async fn observe(self, pause_ms: u64, mut dice: Draw) {
+        let mut next: BTreeMap<TopicName, Offset> = BTreeMap::new();
+        loop {
+            tokio::time::sleep(Duration::from_millis(dice.range(1, pause_ms * 2))).await;
+            if self.crowd.is_closed() {
+                return;
+            }
+            let topic = topic(dice.range(0, TOPICS - 1));
+            let known = next.get(&topic).copied().unwrap_or_default();
+            let from = if dice.percent(20) { Offset(dice.range(0, known.0)) } else { known };
+            let wait = Duration::from_millis(dice.range(0, LISTENS_MS));
+            let node = self.crowd.pick(&mut dice).and_then(|machine| machine.handle());
+            let Some(node) = node else { continue };
+            let (request, asked_ms) = (fetch(&topic, 0, from, GLANCE, wait), now_ms());
+            let answer = tokio::time::timeout(ANSWER_WAIT, node.request(request)).await;
+            let Ok(Response::Fetched { records, partition, next: behind, .. }) = answer else {
+                continue;
+            };
+            let mut found = Found::new();
+            for record in &records {
+                self.check_record((&topic, partition), record, asked_ms, &mut found);
+            }
+            self.lock().sees((&topic, partition), found, &self.findings);
+            next.insert(topic, behind.max(known));
+        }
+    }
+
+    /// Reads everything back, each partition through two nodes, and judges it; but for topics of
+    /// which every copy was destroyed.
+    pub(crate) async fn judge(
+        &self,
+        live: &[(Machine, NodeHandle)],
+        gone: &BTreeSet<TopicName>,
+        limit: Duration,
+    ) {
+        while self.lock().busy > 0 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let Some((_, any)) = live.first() else { return };
+        let view = any.view();
+        let mut found: BTreeMap<(TopicName, u32), Found> = BTreeMap::new();
+        let mut trusted = BTreeMap::new();
+        for (turn, partition) in view.partitions.values().enumerate() {
+            if !partition.topic.as_str().starts_with("mail.") || gone.contains(&partition.topic) {
+                continue;
+            }
+            let mut reads = Vec::new();
+            for (machine, node) in [&live[turn % live.len()], &live[(turn + 1) % live.len()]] {
+                let read = self.read(node, &partition.topic, partition.number, limit).await;
+                let Some(read) = read else {
+                    let (topic, number) = (&partition.topic, machine.number);
+                    let stands = standing(live, partition).await;
+                    let detail =
+                        format!("'{topic}' is not read through machine {number}: {stands}");
+                    return self.findings.violated("EveryRequestResolves", detail);
+                };
+                reads.push(read);
+            }
+            self.lock().reads_alike(&partition.topic, (&reads[0], &reads[1]), &self.findings);
+            let place = (partition.topic.clone(), partition.number);
+            trusted.extend(self.watch.trusted(partition.id).map(|at| (place.clone(), at)));
+            found.insert(place, reads.swap_remove(0));
+        }
+        let mut sent = self.lock();
+        sent.fates = sent.compare(&found, (&trusted, gone), &self.findings);
+        (sent.found, sent.trusted) = (found, trusted.into_keys().collect());
+        check_pipeline(&sent.pipelined, &sent, &self.findings);
+    }
+
+    /// Whether a topic removes what is not among its newest.
+    pub(crate) fn may_remove(&self, topic: &TopicName) -> bool {
+        self.lock().trimmed.contains(topic)
+    }
+
+    /// Whether a message was acknowledged at a place, or nobody was told what became of it.
+    pub(crate) fn may_have_stood(&self, id: &str, place: &Place) -> bool {
+        let sent = self.lock();
+        sent.stored.get(id).map_or(sent.unknown.contains(id), |(stored, _)| stored == place)
+    }
+
+    /// A partition's messages, read through a node; nothing when that brings none for so long.
+    /// Messages whose TTL ends during the run are checked and left out.
+    pub(crate) async fn read(
+        &self,
+        node: &NodeHandle,
+        topic: &TopicName,
+        partition: u32,
+        limit: Duration,
+    ) -> Option<Found> {
+        let mut moved = Instant::now();
+        let (mut all, mut from) = (Found::new(), Offset(0));
+        while moved.elapsed() < limit {
+            let request = fetch(topic, partition, from, PAGE, Duration::ZERO);
+            let asked_ms = now_ms();
+            match tokio::time::timeout(limit, node.request(request)).await {
+                Ok(Response::Fetched { records, next, start, end, .. }) => {
+                    for record in records {
+                        self.check_record((topic, partition), &record, asked_ms, &mut all);
+                    }
+                    if self.may_remove(topic) {
+                        // Since the page before.
+                        all.retain(|_, at| *at >= start);
+                    }
+                    if next > from {
+                        (from, moved) = (next, Instant::now());
+                    }
+                    if next >= end {
+                        self.lock().finish_read(topic, &mut all, &self.findings);
+                        return Some(all);
+                    }
+                }
+                // It becomes ready, or the limit speaks.
+                Ok(
+                    Response::Refused(
+                        Refused::NotReady | Refused::NoTopic(_) | Refused::Damaged(_),
+                    )
+                    | Response::Unknown,
+                ) => {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+                Ok(
+                    Response::Refused(_)
+                    | Response::Published { .. }
+                    | Response::Batch(_)
+                    | Response::Trimmed { .. }
+                    | Response::Pulled(_)
+                    | Response::Settled { .. }
+                    | Response::Available(_)
+                    | Response::Described(_),
+                )
+                | Err(_) => return None,
+            }
+        }
+        None
+    }
+}
+
+/// A question for messages of a partition, from this one on.
+pub(crate) fn fetch(
+    topic: &TopicName,
+    partition: u32,
+    from: Offset,
+    count_max: usize,
+    wait: Duration,
+) -> Request {
+    let (topic, from) = (topic.clone(), FetchFrom::Offset(from));
+    Request::Fetch { topic, partition, from, count_max, wait }
+}
+
+/// How a partition stands, in the metadata and at its replicas.
+pub(crate) async fn standing(live: &[(Machine, NodeHandle)], partition: &Partition) -> String {
+    let Partition { id, epoch, version, leader, replicas, in_sync, frozen, .. } = partition;
+    let mut text = format!(
+        "partition {id}, epoch {epoch}, version {version}, leader {leader}, replicas {replicas:?}, \
+         in sync {in_sync:?}, frozen {frozen}"
+    );
+    for (machine, node) in live {
+        let status = node.describe().await.unwrap_or_default();
+        let held = status.iter().flat_map(|shard| &shard.partitions);
+        for held in held.filter(|held| held.partition == *id) {
+            let (number, disk) = (machine.number, node.identity().disk);
+            let PartitionStatus { epoch, serving, persisted, commit, followers, .. } = held;
+            text += &format!(
+                "; machine {number} is {disk}: epoch {epoch}, serving {serving}, commit {commit} \
+                 of {persisted}, {followers:?}"
+            );
+        }
+    }
+    text
+}

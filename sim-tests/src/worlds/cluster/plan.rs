@@ -1,0 +1,283 @@
+//! What happens in a run of a cluster, expanded from its seed. Each class of faults is off in half
+//! of the seeds, and then draws nothing.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::event::{CLASSES, Event};
+use super::mail::TOPICS;
+use super::subscribers::ClusterSubscriber;
+use super::workload::Workload;
+use super::{subscribers, workload};
+use crate::plan::{BucketPlan, DiskPace, Draw, Parts, schedule};
+
+/// Plans of another version are not run.
+const VERSION: u32 = 12;
+/// From how many retained bytes on a new copy is given the newest first.
+pub(super) const NEWEST_FIRST_BYTES: [u64; 3] = [0, 2_000, 4 << 20];
+/// How many bytes of what is older it asks for at a time by default.
+pub(super) const OLDER_BYTES: u64 = 1 << 20;
+
+/// How long faults and work last.
+pub(crate) const CHAOS_MS: u64 = 40_000;
+/// For how long the disks keep at most what an object store has: longer than a run takes.
+const KEEP_MS_MAX: u64 = 3_600_000;
+/// How many of a hundred clusters are upgraded while all goes on, and until when.
+const UPGRADES_PERCENT: u64 = 20;
+const UPGRADED_MS: u64 = 30_000;
+/// How long it goes before that in clusters that grow old: longer than the dedup window remembers,
+/// so that logs lose their beginnings.
+const AGE_MS: u64 = 150_000;
+/// So many of a hundred clusters do.
+const AGES_PERCENT: u64 = 5;
+
+/// What a node keeps in memory for readers, where nobody says otherwise.
+pub(super) const CACHE_BYTES: usize = 64 << 20;
+
+/// The purposes of the dice.
+#[repr(u64)]
+enum Purpose {
+    Nodes = 10_000,
+    Net = 10_001,
+    Disk = 10_002,
+    Work = 10_003,
+    Age = 10_004,
+    Knobs = 10_005,
+    Subscribers = 10_006,
+    Clocks = 10_007,
+    Versions = 10_008,
+    Bucket = 10_009,
+    /// The classes follow, one stream each.
+    Faults = 10_016,
+}
+
+/// A run of a cluster.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClusterPlan {
+    pub(crate) version: u32,
+    pub(crate) seed: u64,
+    /// When each of the first nodes starts; each lists all of them as seeds.
+    pub(crate) starts_ms: Vec<u64>,
+    /// Over how many zones the nodes are spread.
+    pub(crate) zones: u32,
+    /// After how many entries the metadata are stored as a snapshot.
+    pub(crate) snapshot_entries: u64,
+    /// How many bytes of entries a node keeps in memory for readers, and after how many entries the
+    /// state of a partition is stored.
+    pub(crate) cache_bytes: usize,
+    pub(crate) checkpoint_entries: u64,
+    /// From how many retained bytes on a new copy is given the newest first.
+    pub(crate) newest_first_bytes: u64,
+    /// How many bytes of what is older it asks for at a time.
+    pub(crate) older_bytes: u32,
+    /// How many of these a second; 0 for as many as come.
+    pub(crate) older_rate: u64,
+    pub(crate) link: LinkPlan,
+    pub(crate) disk: DiskPace,
+    /// Where old messages go, if anywhere.
+    #[serde(default)]
+    pub(crate) bucket: Option<BucketPlan>,
+    /// By how many millionths the clocks of a machine go too fast or too slow at most.
+    pub(crate) drift_ppm: u64,
+    /// When each of the first nodes gets this version of the program: until then it has the one
+    /// before. Those that are not named have this one from the beginning.
+    pub(crate) upgrades_ms: Vec<u64>,
+    /// Who changes the metadata: how many at once, with what pause between two changes.
+    pub(crate) clients: u32,
+    pub(crate) change_pause_ms: u64,
+    /// As many read, and twice as many publish, with what pause between two requests.
+    pub(crate) pause_ms: u64,
+    /// How long the cluster is left alone with topics that keep little, before all else.
+    pub(crate) age_ms: u64,
+    /// How many topics acknowledge what their replicas have received, synced or not.
+    pub(crate) early: u64,
+    /// How many topics go on with one copy where no other is in sync.
+    #[serde(default)]
+    pub(crate) alone: u64,
+    /// Whether nodes compress what they say to one another.
+    #[serde(default)]
+    pub(crate) packs: bool,
+    /// Who subscribes.
+    pub(crate) subscribers: Vec<ClusterSubscriber>,
+    /// The attributes of messages, and the pipelined publisher.
+    #[serde(default)]
+    pub(crate) workload: Workload,
+    pub(crate) chaos_ms: u64,
+    pub(crate) faults: Vec<ClusterFault>,
+}
+
+/// How good every link is when nothing else is wrong with it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LinkPlan {
+    pub(crate) latency_us: (u64, u64),
+    pub(crate) tail_permille: u64,
+    pub(crate) tail_us_max: u64,
+    pub(crate) loss_permille: u64,
+    pub(crate) duplicate_permille: u64,
+}
+
+/// Something that happens at a time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClusterFault {
+    pub(crate) at_ms: u64,
+    pub(crate) what: Event,
+}
+
+impl ClusterPlan {
+    /// The plan of a seed, for so many nodes, or as many as the seed says; `calm` leaves all faults
+    /// out.
+    pub(crate) fn of_seed(seed: u64, nodes: Option<u32>, calm: bool) -> Self {
+        let mut dice = Draw::new(seed, Purpose::Nodes as u64);
+        let drawn = dice.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 9, 12, 15]);
+        let nodes = nodes.unwrap_or(drawn);
+        let within = dice.pick(&[1, 500, 5_000]);
+        let starts_ms = (0..nodes).map(|_| dice.range(0, within)).collect();
+        let zones = dice.pick(&[1, 1, 3]);
+        let snapshot_entries = dice.pick(&[8, 16, 64, 4_096]);
+        let mut work = Draw::new(seed, Purpose::Work as u64);
+        let mut knobs = Draw::new(seed, Purpose::Knobs as u64);
+        let mut age = Draw::new(seed, Purpose::Age as u64);
+        let mut clocks = Draw::new(seed, Purpose::Clocks as u64);
+        let mut versions = Draw::new(seed, Purpose::Versions as u64);
+        let old = if !calm && versions.percent(UPGRADES_PERCENT) { nodes } else { 0 };
+        let mut plan = Self {
+            version: VERSION,
+            seed,
+            starts_ms,
+            zones,
+            snapshot_entries,
+            cache_bytes: knobs.pick(&[1, 1_000, CACHE_BYTES, CACHE_BYTES]),
+            checkpoint_entries: knobs.pick(&[1, 10, 4_096, 4_096]),
+            newest_first_bytes: knobs.pick(&NEWEST_FIRST_BYTES),
+            older_bytes: knobs.pick(&[1, 1, 1_000, OLDER_BYTES]) as u32,
+            older_rate: knobs.pick(&[0, 0, 20_000]),
+            link: link(&mut Draw::new(seed, Purpose::Net as u64), calm),
+            disk: pace(&mut Draw::new(seed, Purpose::Disk as u64)),
+            bucket: {
+                let mut dice = Draw::new(seed, Purpose::Bucket as u64);
+                BucketPlan::draw(&mut dice, calm, CHAOS_MS, KEEP_MS_MAX)
+            },
+            drift_ppm: if calm { 0 } else { clocks.pick(&[0, 0, 100, 10_000]) },
+            upgrades_ms: (0..old).map(|_| versions.range(1_000, UPGRADED_MS)).collect(),
+            clients: work.range(1, 3) as u32,
+            change_pause_ms: work.log_range(300, 6_000),
+            pause_ms: work.log_range(100, 3_000),
+            age_ms: if age.percent(AGES_PERCENT) { AGE_MS } else { 0 },
+            early: work.pick(&[0, 1, 3, 6]),
+            alone: work.pick(&[0, 0, 1, 3]),
+            packs: work.percent(12),
+            subscribers: subscribers::draw(
+                &mut Draw::new(seed, Purpose::Subscribers as u64),
+                TOPICS,
+            ),
+            workload: Workload::default(),
+            chaos_ms: CHAOS_MS,
+            faults: if calm { Vec::new() } else { faults(seed) },
+        };
+        workload::add_features(&mut plan);
+        if plan.early > 0 {
+            // Where messages are acknowledged early a copy counts when it has everything: entry by
+            // entry that would take longer than any disk or link does.
+            plan.older_bytes = plan.older_bytes.max(1_000);
+            plan.older_rate *= 5;
+        }
+        plan
+    }
+
+    /// The same plan, in which all heals after this long, if it does not before.
+    pub(crate) fn healed_after(mut self, span: Duration) -> Self {
+        self.chaos_ms = self.chaos_ms.min(span.as_millis() as u64);
+        self.faults.retain(|fault| fault.at_ms < self.chaos_ms);
+        self
+    }
+}
+
+impl ClusterPlan {
+    /// What may become smaller.
+    pub(crate) const PARTS: Parts = Parts {
+        lists: &[("/faults", 0), ("/subscribers", 0), ("/starts_ms", 1), ("/upgrades_ms", 0)],
+        options: &["/bucket", "/workload/pipeline"],
+        numbers: &[
+            ("/age_ms", 0),
+            ("/clients", 0),
+            ("/early", 0),
+            ("/alone", 0),
+            ("/drift_ppm", 0),
+            ("/workload/keys", 0),
+            ("/workload/delays", 0),
+            ("/workload/ttls", 0),
+            ("/workload/priorities", 0),
+            ("/workload/headers", 0),
+            ("/workload/poison", 0),
+            ("/link/tail_permille", 0),
+            ("/link/loss_permille", 0),
+            ("/link/duplicate_permille", 0),
+        ],
+        magnitudes: &["/faults", "/starts_ms"],
+        pauses: &["/pause_ms", "/change_pause_ms"],
+    };
+
+    /// Whether this build runs the plan.
+    pub(crate) fn is_run(&self) -> Result<(), String> {
+        match self.version {
+            VERSION if self.starts_ms.is_empty() => Err("starts_ms names no node".to_owned()),
+            VERSION => Ok(()),
+            other => Err(format!("plan version {other}; this build runs {VERSION}")),
+        }
+    }
+}
+
+fn link(dice: &mut Draw, calm: bool) -> LinkPlan {
+    let most = dice.log_range(500, 20_000);
+    let latency_us = (dice.log_range(50, most), most);
+    let mut knob = |some: &[u64]| if calm { 0 } else { dice.pick(some) };
+    LinkPlan {
+        latency_us,
+        tail_permille: knob(&[0, 0, 5, 30]),
+        tail_us_max: knob(&[100_000, 1_000_000, 5_000_000]),
+        loss_permille: knob(&[0, 0, 10, 50]),
+        duplicate_permille: knob(&[0, 10, 100]),
+    }
+}
+
+/// How fast a disk is.
+pub(super) fn pace(dice: &mut Draw) -> DiskPace {
+    let sync_us_min = dice.log_range(50, 5_000);
+    let sync_us_max = dice.log_range(sync_us_min, 40_000);
+    DiskPace { sync_us_min, sync_us_max, read_us_max: dice.log_range(50, 5_000) }
+}
+
+fn faults(seed: u64) -> Vec<ClusterFault> {
+    let times = (0, CHAOS_MS);
+    let faults = schedule(seed, Purpose::Faults as u64, &CLASSES, times);
+    faults.into_iter().map(|(at_ms, what)| ClusterFault { at_ms, what }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::worlds::cluster::event::classes;
+
+    #[test]
+    fn a_seed_is_one_plan_and_a_plan_survives_its_text() {
+        for seed in 0..200 {
+            let plan = ClusterPlan::of_seed(seed, None, false);
+            assert_eq!(plan, ClusterPlan::of_seed(seed, None, false));
+            let text = serde_json::to_string(&plan).expect("a plan is data");
+            assert_eq!(serde_json::from_str::<ClusterPlan>(&text).expect("it was a plan"), plan);
+        }
+    }
+
+    #[test]
+    fn every_class_is_on_in_some_seeds_and_off_in_others() {
+        for class in classes() {
+            let has = |seed| faults(seed).iter().any(|fault| fault.what.class() == class);
+            let on = (0..100).filter(|&seed| has(seed)).count();
+            assert!((25..75).contains(&on), "{class} is on in {on} of 100");
+        }
+    }
+}

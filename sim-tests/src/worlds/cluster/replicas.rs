@@ -1,0 +1,129 @@
+//! Looks again and again at what replicas have applied and at what their disks hold, for
+//! CommittedPrefixAgrees and InSyncHoldsCommitted.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::status::PartitionStatus;
+use sprawl_core::cluster::metadata::Standing;
+use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_io::handle::NodeHandle;
+
+use super::crowd::Crowd;
+use super::machine::Machine;
+use super::watch::Watch;
+use crate::invariants::{CommittedPrefixAgrees, Findings, Held};
+
+/// How often all replicas are looked at.
+const LOOK: Duration = Duration::from_millis(500);
+/// A node that does not answer at once is looked at the next time.
+const WAIT: Duration = Duration::from_millis(50);
+
+/// What the replicas of a run have applied. A clone is the same.
+#[derive(Clone)]
+pub(super) struct Replicas {
+    findings: Findings,
+    watch: Watch,
+    inner: Arc<Mutex<Applied>>,
+}
+
+#[derive(Default)]
+struct Applied {
+    chains: CommittedPrefixAgrees,
+    /// The last entry of each partition that somebody has applied.
+    committed: BTreeMap<PartitionId, EntryIndex>,
+    /// What stands there on the disk of the one who was first seen to have applied it.
+    entries: BTreeMap<(PartitionId, EntryIndex), Bytes>,
+}
+
+impl Replicas {
+    pub(super) fn new(findings: Findings, watch: Watch) -> Self {
+        Self { findings, watch, inner: Arc::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Applied> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks at all machines again and again.
+    pub(super) async fn watch(self, crowd: Crowd) {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let machines = crowd.all();
+            for machine in &machines {
+                if let Some(node) = machine.handle() {
+                    self.look(machine.number, &node).await;
+                    self.note_entries(machine);
+                }
+            }
+            self.check_disks(&machines);
+        }
+    }
+
+    /// Compares all disks with what was committed, as far as that is known.
+    pub(super) fn check_disks(&self, machines: &[Machine]) {
+        machines.iter().for_each(|machine| self.check_disk(machine));
+    }
+
+    /// Looks at one.
+    pub(super) async fn look(&self, machine: usize, node: &NodeHandle) {
+        let Ok(Some(shards)) = tokio::time::timeout(WAIT, node.describe()).await else { return };
+        let mut applied = self.lock();
+        let Applied { chains, committed, .. } = &mut *applied;
+        for held in shards.iter().flat_map(|shard| &shard.partitions) {
+            let PartitionStatus { partition, commit, chain, .. } = held;
+            let known = committed.entry(*partition).or_default();
+            *known = (*known).max(*commit);
+            chains.applied(machine, (*partition, *commit), *chain, &self.findings);
+        }
+    }
+
+    /// Takes the last committed entries from the disk of a machine that has applied them, if it was
+    /// the first that was seen to.
+    fn note_entries(&self, machine: &Machine) {
+        let mut applied = self.lock();
+        let Applied { chains, committed, entries } = &mut *applied;
+        if machine.handle().is_none() || machine.condemned().is_some() {
+            return;
+        }
+        for (&partition, &at) in &*committed {
+            let is_first = chains.first_at((partition, at)) == Some(machine.number);
+            let is_as_written = !self.watch.is_harmed(machine.number, partition);
+            if is_first && is_as_written && !entries.contains_key(&(partition, at)) {
+                let entry = machine.disk().entry(partition, at);
+                entry.into_iter().for_each(|entry| drop(entries.insert((partition, at), entry)));
+            }
+        }
+    }
+
+    /// Compares a machine's disk, whether something runs on it or not, with what was committed. The
+    /// metadata are as new as any that a leader has counted by: whoever is in a set of theirs, and
+    /// has not lost what it had, was in every set before or held all when it came.
+    fn check_disk(&self, machine: &Machine) {
+        let view = self.watch.newest();
+        let member = self.watch.member(machine.number);
+        let Some(disk) = member.and_then(|member| view.disk_of(member)) else { return };
+        let applied = self.lock();
+        for (&partition, &committed) in &applied.committed {
+            let member = view.partitions.get(&partition).and_then(|known| known.member(disk));
+            let Some(member) = member else { continue };
+            let cut = machine.cut_partition(partition);
+            // A tail holds what its state was made from, and what follows that.
+            let given = cut.as_ref().filter(|_| member.standing == Standing::Tail);
+            let end = machine.log_end(partition).max(given.map(|given| given.commit()));
+            let held = Held {
+                machine: machine.number,
+                partition,
+                standing: member.standing,
+                is_as_written: !self.watch.is_harmed(machine.number, partition),
+                end: end.unwrap_or_default(),
+                entry: machine.disk().entry(partition, committed),
+                is_filling: cut.as_ref().is_some_and(|cut| cut.is_filling()),
+                is_damaged: cut.is_some_and(|cut| cut.damaged().is_some()),
+            };
+            held.check(committed, applied.entries.get(&(partition, committed)), &self.findings);
+        }
+    }
+}
