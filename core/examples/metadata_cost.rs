@@ -1,4 +1,5 @@
-//! What 100 000 partitions cost in the metadata: memory, and the time of a change that names 1 000.
+//! Measures the metadata at 100 000 partitions: memory use, and the time to apply a change that
+//! affects 1 000 of them.
 //!
 //! `cargo run --release -p sprawl-core --example metadata_cost`
 
@@ -39,7 +40,7 @@ fn registration(disk: u128, boot: u64) -> Change {
     })
 }
 
-/// Resident memory, in KiB.
+/// Resident memory in KiB.
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

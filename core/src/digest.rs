@@ -1,12 +1,12 @@
-//! The hash over states and traces.
+//! The hash function for states and traces.
 //!
-//! Its arithmetic is frozen: checkpoints and older metadata snapshots store its results.
+//! Its arithmetic must never change: checkpoints and older metadata snapshots store its results.
 
 use std::hash::Hasher;
 
-/// A fast, fixed 64-bit hash for traces: the same input gives the same hash in every process.
+/// A fast 64-bit hash that gives the same result in every process.
 ///
-/// It folds eight bytes at a time by multiplication; it resists accidents, not adversaries.
+/// It folds eight bytes at a time by multiplication, and is not cryptographic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest(u64);
 
@@ -34,7 +34,7 @@ impl Hasher for Digest {
         self.fold(u64::from_le_bytes(last) ^ ((bytes.len() as u64) << 56));
     }
 
-    // Most of what is hashed are numbers: one fold for each.
+    // Most hashed values are integers, so each takes a single fold.
 
     fn write_u8(&mut self, number: u8) {
         self.fold(number.into());

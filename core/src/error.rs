@@ -1,4 +1,4 @@
-//! What is said of a request that did not happen.
+//! Errors for rejected requests. A rejected request has no effect.
 
 use std::hash::Hash;
 use std::time::Duration;
@@ -8,19 +8,19 @@ use crate::ids::{
 };
 use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX};
 
-/// Why something did not happen, and will not. Nothing was stored.
+/// The reason why a request was rejected. Nothing was stored.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Refused {
-    /// There is no such topic.
+    /// The topic does not exist.
     #[error("there is no topic '{0}'")]
     NoTopic(TopicName),
     /// The topic has no such partition.
     #[error("topic '{0}' has no partition {1}")]
     NoPartition(TopicName, u32),
-    /// There is no such subscription.
+    /// The subscription does not exist.
     #[error("there is no subscription '{0}'")]
     NoSubscription(SubscriptionId),
-    /// The subscription exists otherwise.
+    /// The subscription exists with different settings.
     #[error(
         "subscription '{0}' exists with other {1}; delete it first, choose another id, or change \
          its delivery settings with PATCH /subscriptions/{0}"
@@ -31,10 +31,10 @@ pub enum Refused {
         "there is no topic '{0}', and --auto-create-topics is off; create it with PUT /topics/{0}"
     )]
     AutoCreateDisabled(TopicName),
-    /// The request would exceed the limit of topics.
+    /// The request would exceed the topic limit.
     #[error("the cluster may have at most {0} topics; delete some, or raise --max-topics")]
     TooManyTopics(usize),
-    /// The request would exceed the limit of subscriptions.
+    /// The request would exceed the subscription limit.
     #[error(
         "the cluster may have at most {0} subscriptions; delete some, or raise --max-subscriptions"
     )]
@@ -50,83 +50,84 @@ pub enum Refused {
         /// The replication factor.
         replication: u32,
     },
-    /// The number of partitions is fixed when a topic is made.
+    /// A topic's partition count cannot be changed.
     #[error("topic '{0}' has {1} partitions, and their number is fixed when a topic is made")]
     PartitionsFixed(TopicName, u32),
-    /// A topic that is to be restored exists.
+    /// The topic to restore already exists.
     #[error("topic '{0}' exists; delete it first to have it restored")]
     TopicExists(TopicName),
-    /// The message was to be stored only at another offset.
+    /// The message would not get its expected offset.
     #[error("the next offset is {end}, not {expected} as expected")]
     OffsetMoved {
-        /// Where it was to stand.
+        /// The expected offset.
         expected: Offset,
-        /// Where it would have stood.
+        /// The offset that the message would have got.
         end: Offset,
     },
-    /// The producer has gone on: whether this message was stored, nobody remembers.
+    /// The sequence number is below the producer's latest, so an earlier publish of this message
+    /// may or may not have been stored.
     #[error("the producer's number {number} comes after its {newest}: it was stored or left out")]
     NumberPassed {
-        /// The message's number.
+        /// The message's sequence number.
         number: u64,
-        /// The newest one of its producer.
+        /// The producer's latest sequence number.
         newest: u64,
     },
-    /// The topic takes smaller payloads only.
+    /// The payload exceeds the topic's limit.
     #[error("topic '{0}' takes payloads of at most {1} bytes")]
     PayloadTooLarge(TopicName, u32),
-    /// The message would expire, or be too old for its topic, before it is due.
+    /// The message would expire, or be removed by retention, before it is due.
     #[error(
         "its delay ends after its ttl, or after the retention of its topic: it would never be \
              delivered"
     )]
     ExpiresBeforeDue,
-    /// The window does not remember a message of this id.
+    /// The id is not in the dedup window.
     #[error("there is no message '{0}', or its partition does not remember it any more")]
     NoMessage(MessageId),
-    /// What was to be removed, or brought back, was changed by others before that was agreed on.
+    /// The target was recreated or changed by another request before this one was committed.
     #[error("'{0}' was made anew by somebody else meanwhile; ask again if you mean that")]
     Changed(String),
-    /// There is no node of this identity.
+    /// No node has this disk id.
     #[error("there is no node {0}")]
     NoNode(DiskId),
-    /// Without this node nobody would be left who stays.
+    /// Decommissioning this node would leave the cluster empty.
     #[error("the last node of a cluster does not leave it")]
     LastNode,
-    /// More is waiting than the node takes on; try again after a pause.
+    /// The node is overloaded. Retry after a backoff.
     #[error("the node is overloaded: {0}")]
     Overloaded(&'static str),
-    /// The node is overloaded, and this client has its share of it waiting.
+    /// The node is overloaded, and this client has used its share of the admission queue.
     #[error("the node is overloaded, and this client has as much waiting as is its share")]
     OverShare {
-        /// When it will have less waiting, as far as can be told.
+        /// The estimated time until the client's backlog has shrunk.
         retry_after: Duration,
     },
-    /// The disk is behind, and as much waits for it as there is room for.
+    /// The disk is behind, and the admission queue is full.
     #[error("the node is overloaded: too many bytes wait for the disk")]
     Busy {
-        /// When less will be waiting, as far as can be told.
+        /// The estimated time until the backlog has shrunk.
         retry_after: Duration,
     },
-    /// The partition has no leader that may answer yet; try again after a pause.
+    /// The partition has no serving leader yet. Retry after a backoff.
     #[error("the partition has no leader yet")]
     NotReady,
-    /// The partition's set waits for a member that is down, and cannot do without it.
+    /// The partition is below its minimum ISR, and cannot commit.
     #[error(
         "too few of the partition's replicas live: it takes messages again when one that is down \
          is back, or another one has its copy"
     )]
     Frozen,
-    /// Another node leads the partition, and the request is larger than what nodes hand on.
+    /// Another node leads the partition, and the request exceeds the size limit for forwarding.
     #[error("the request is too large to be handed on to the node that leads the partition")]
     TooLargeToForward,
-    /// The disk is full or at its bound; reads go on.
+    /// The disk is full or at its configured limit. Reads still work.
     #[error("the disk takes no more writes: it is full or at its configured bound")]
     DiskFull,
-    /// The disk or the object store did not read; try again after a pause.
+    /// A read from the disk or the object store failed. Retry after a backoff.
     #[error("what is stored cannot be read at the moment: {0}")]
     Unread(String),
-    /// A stored entry is damaged and there is no other copy.
+    /// A stored entry is corrupt, and no other replica can serve it.
     #[error("stored data is damaged: {0}")]
     Damaged(Unreadable),
     /// The operation needs a feature level that some node does not support yet.
@@ -145,15 +146,15 @@ pub enum Refused {
     Settings(SettingsError),
 }
 
-/// A stored entry that is not what was written.
+/// Error for a stored entry that is corrupt or could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("partition {partition}, entry {index}: {reason}")]
 pub struct Unreadable {
     /// The partition.
     pub partition: PartitionId,
-    /// The entry; 0 where the disk did not read, which says nothing of any.
+    /// The corrupt entry, or 0 for an I/O error that implicates no entry.
     pub index: EntryIndex,
-    /// What is wrong with it.
+    /// A description of the failure.
     pub reason: String,
 }
 

@@ -1,4 +1,4 @@
-//! The names of things: every identifier is a type of its own.
+//! Identifiers and names, each with its own type.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,26 +7,26 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
 
-/// The longest topic or subscription name, in bytes.
+/// Maximum length of a topic or subscription name, in bytes.
 pub const NAME_BYTES_MAX: usize = 249;
-/// The longest message id that a client may give, in bytes.
+/// Maximum length of a client-supplied message id, in bytes.
 pub const MESSAGE_ID_BYTES_MAX: usize = 256;
 
-/// The largest number that is stored or sent, 2⁶³ − 1: a node that made a thousand million a second
-/// would get there in three centuries. What claims to be more is damaged, and so whatever was read
-/// has one after it.
+/// The largest number that is stored or sent: 2⁶³ − 1. Counting a billion per second takes three
+/// centuries to reach it, so a larger value is treated as corruption. Incrementing a decoded number
+/// therefore never overflows.
 pub const NUMBER_MAX: u64 = u64::MAX >> 1;
 
-/// A number above [`NUMBER_MAX`]. It was not used.
+/// Error for a number above [`NUMBER_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0} is no number of anything: {NUMBER_MAX} is the largest")]
 pub struct BadNumber(pub u64);
 
-/// A number as it was read.
+/// Validates a decoded number.
 ///
 /// # Errors
 ///
-/// [`BadNumber`] for what no node counts up to.
+/// Returns [`BadNumber`] if it is above [`NUMBER_MAX`].
 pub(crate) fn plausible(number: u64) -> Result<u64, BadNumber> {
     if number <= NUMBER_MAX { Ok(number) } else { Err(BadNumber(number)) }
 }
@@ -50,7 +50,7 @@ macro_rules! number {
         }
 
         impl $name {
-            /// The one after this; what is read is below 2⁶³, and counting does not get there.
+            /// Returns the next value. Cannot overflow, because decoded values are below 2⁶³.
             #[must_use]
             pub fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -66,78 +66,81 @@ macro_rules! number {
 }
 
 number! {
-    /// How often a node has started from its data directory; raised durably before anything else.
+    /// Number of times a node has started from its data directory. Each start first increments it
+    /// durably.
     Boot
 }
 number! {
-    /// The position of a change in the metadata log, and so the version of the view it leads to.
+    /// Position of a change in the metadata log, and thus the version of the resulting view.
     ChangeIndex
 }
 number! {
-    /// A node in the metadata: the index of the change that registered it, 0 for the founder.
+    /// A node's id in the metadata: the index of the change that registered it, or 0 for the node
+    /// that bootstrapped the cluster.
     NodeId
 }
 number! {
-    /// A partition, unique in its cluster for ever; its number within its topic is another thing.
+    /// A partition's id, never reused within its cluster. Not its number within the topic.
     PartitionId
 }
 number! {
-    /// Whose requests share one part of what a node takes on: a number that stands for a client's
-    /// address.
+    /// A client's identity for fair queueing, derived from its address.
     Source
 }
 number! {
-    /// The reign of one leader over a partition: it belongs to one run of one process.
+    /// A partition's leader epoch. Each epoch belongs to one boot of one node.
     Epoch
 }
 number! {
-    /// The position of an entry in a partition's log, from 1, without holes.
+    /// Position of an entry in a partition's log. Starts at 1 and has no gaps.
     EntryIndex
 }
 number! {
-    /// The position of a message in its partition, from 0, dense when assigned.
+    /// Position of a message in its partition. Starts at 0 and is assigned without gaps.
     Offset
 }
 number! {
-    /// A request that waits for its response, unique within one run of one driver.
+    /// Matches a request with its response. Unique within one boot of one driver.
     RequestId
 }
 number! {
-    /// An exchange of members that waits for its answer, unique within one run of one node.
+    /// Matches a membership exchange with its response. Unique within one boot of one node.
     ExchangeId
 }
 number! {
-    /// A read of the disk that waits for its records, unique within one run of one shard.
+    /// Matches a disk read with its result. Unique within one boot of one shard.
     ReadId
 }
 
 impl Epoch {
-    /// How many reigns one line has: more than there ever are between two disasters.
+    /// Number of epochs per line (generation): more than are ever used between two disaster
+    /// recoveries.
     const LINE: u64 = 1 << 20;
 
-    /// The first reign of this line. Reigns of earlier lines may have been those of nodes of which
-    /// nobody here knows anything.
+    /// The first epoch of this epoch's line, the block of epochs used between two disaster
+    /// recoveries. Epochs of earlier lines may have belonged to nodes that this cluster knows
+    /// nothing about.
     #[must_use]
     pub fn line(self) -> Self {
         Self(self.0 - self.0 % Self::LINE)
     }
 
-    /// The first reign of the next line.
+    /// The first epoch of the next line. See [`Epoch::line`].
     #[must_use]
     pub fn next_line(self) -> Self {
         Self(self.line().0 + Self::LINE)
     }
 }
 
-/// One of the shards of a node; a partition lives in exactly one of them.
+/// One of a node's shards. Each partition belongs to exactly one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u16);
 
-/// The random 128 bits that a data directory is born with: a node's identity, never used again.
+/// A node's identity: 128 random bits generated with its data directory, and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DiskId(pub u128);
 
-/// The random 128 bits that a cluster is founded with.
+/// A cluster's identity: 128 random bits generated at bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
@@ -164,16 +167,16 @@ macro_rules! hexadecimal {
 hexadecimal!(DiskId);
 hexadecimal!(ClusterId);
 
-/// Why a text is not a name. Nothing was done with it.
+/// Error for an invalid name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadName {
-    /// It has no character, or more than [`NAME_BYTES_MAX`].
+    /// The name is empty or longer than [`NAME_BYTES_MAX`].
     #[error("a name has 1 to {NAME_BYTES_MAX} characters")]
     Length,
-    /// It has a character outside `[A-Za-z0-9_.-]`.
+    /// The name contains a character outside `[A-Za-z0-9_.-]`.
     #[error("a name consists of letters, digits, '_', '.' and '-' (all ASCII)")]
     Character,
-    /// A level between two dots is empty, or the whole is only dots.
+    /// One of the dot-separated levels is empty.
     #[error("a name has no empty level: not '.', not '..', no dot at either end, no two in a row")]
     EmptyLevel,
 }
@@ -228,7 +231,7 @@ macro_rules! name {
             }
         }
 
-        /// As a text, without a copy of it.
+        /// Serializes as a string, without copying it.
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
                 to.serialize_str(&self.0)
@@ -244,11 +247,11 @@ macro_rules! name {
 }
 
 name! {
-    /// A topic: 1–249 of `[A-Za-z0-9_.-]`, levels separated by dots, none of them empty.
+    /// A topic name: 1–249 characters of `[A-Za-z0-9_.-]`, in non-empty levels separated by dots.
     TopicName
 }
 impl TopicName {
-    /// Whether the topic is the system's own: clients read it, and do not publish to it.
+    /// Whether this is a system topic, which clients can read but not publish to.
     #[must_use]
     pub fn is_system(&self) -> bool {
         self.0.starts_with('_')
@@ -256,17 +259,18 @@ impl TopicName {
 }
 
 impl Source {
-    /// The node itself, which does not wait for its turn.
+    /// The node itself. Its publishes bypass the admission queue.
     pub const NODE: Self = Self(0);
 }
 
 name! {
-    /// A durable subscription, named under the same rules as a topic.
+    /// The name of a durable subscription, under the same rules as a topic name.
     SubscriptionId
 }
 
 name! {
-    /// Who numbers its messages: a name under the same rules as a topic's, of the client's choice.
+    /// The client-chosen name of a producer that numbers its messages, under the same rules as a
+    /// topic name.
     ProducerId
 }
 
@@ -275,32 +279,32 @@ name! {
     SettingName
 }
 
-/// The number of a message among those of its producer; they rise.
+/// A message's sequence number, which increases per producer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sequence {
     /// The producer.
     pub producer: ProducerId,
-    /// The number.
+    /// The sequence number.
     pub number: u64,
 }
 
-/// How urgent a message is: 0 to 9, and 4 where nobody says.
+/// A message's priority, from 0 (lowest) to 9. The default is 4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Priority(u8);
 
 impl Priority {
-    /// The most urgent.
+    /// The highest priority.
     pub const MAX: Self = Self(9);
-    /// What a message has that does not say.
+    /// The default priority.
     pub const NORMAL: Self = Self(4);
 
-    /// The priority of this number; `None` above 9.
+    /// Returns the priority with this number, or `None` above 9.
     #[must_use]
     pub fn new(number: u8) -> Option<Self> {
         (number <= Self::MAX.0).then_some(Self(number))
     }
 
-    /// Its number.
+    /// The priority as a number.
     #[must_use]
     pub fn number(self) -> u8 {
         self.0
@@ -313,7 +317,7 @@ impl Default for Priority {
     }
 }
 
-/// A message's id: any text of 1–256 bytes; the same id again is the same message.
+/// A message id: 1–256 bytes of text. A publish that repeats an id is a duplicate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(try_from = "String")]
 pub struct MessageId(Arc<str>);
@@ -325,14 +329,14 @@ impl MessageId {
         &self.0
     }
 
-    /// What the id is known by in the dedup window and, without a key, routed by.
+    /// The hash that identifies the message in the dedup window, and routes it if it has no key.
     #[must_use]
     pub fn hash(&self) -> IdHash {
         IdHash::of(self.0.as_bytes())
     }
 }
 
-/// Why a text is not a message id. Nothing was done with it.
+/// Error for an invalid message id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a message id has 1 to {MESSAGE_ID_BYTES_MAX} bytes and no control characters")]
 pub struct BadMessageId;
@@ -355,7 +359,7 @@ impl TryFrom<String> for MessageId {
     }
 }
 
-/// As a text, without a copy of it.
+/// Serializes as a string, without copying it.
 impl Serialize for MessageId {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&self.0)
@@ -368,7 +372,7 @@ impl fmt::Display for MessageId {
     }
 }
 
-/// The first 128 bits of a SHA-256: long enough that two messages never meet in one by chance.
+/// The first 128 bits of a SHA-256 hash: enough to rule out accidental collisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct IdHash(pub u128);
 
@@ -381,17 +385,17 @@ impl IdHash {
         Self(u128::from_be_bytes(*first))
     }
 
-    /// Where the hash falls in the key-hash space that partitions divide among themselves.
+    /// The hash's position in the key-hash space that a topic's partitions divide among themselves.
     #[must_use]
     pub fn slot(self) -> u64 {
         (self.0 >> 64) as u64
     }
 }
 
-/// The most shards that a node has.
+/// Maximum number of shards per node.
 pub const SHARDS_MAX: u16 = 256;
 
-/// The shard of a node of `shards` shards in which a partition lives.
+/// Returns the shard that owns a partition, on a node with `shards` shards.
 #[must_use]
 pub fn shard_of(partition: PartitionId, shards: u16) -> ShardId {
     if shards <= 1 {

@@ -1,9 +1,9 @@
-//! The Sprawl protocol as pure state machines.
+//! The Sprawl protocol as pure (sans-IO) state machines.
 //!
-//! A node is one [`Control`](cluster::Control) machine and some [`Shard`](broker::Shard)
-//! machines. They take inputs and give effects ([`machine`]); they have no clock, no entropy, no
-//! socket and no failure of their own. Read in this order: [`machine`], [`node`], [`broker`],
-//! [`cluster`].
+//! A node is one [`Control`](cluster::Control) machine and several [`Shard`](broker::Shard)
+//! machines. They take inputs and emit effects; they read no clock or entropy and do no I/O. Start
+//! with the `Machine` trait, then read [`broker`] (the data plane) and [`cluster`] (the control
+//! plane).
 
 pub mod broker;
 pub mod cluster;

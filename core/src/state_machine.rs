@@ -1,8 +1,8 @@
-//! Everything between the core and the world: what happened comes in, what to do goes out.
+//! The `Machine` trait: the boundary between the sans-IO core and its drivers.
 //!
-//! Each machine takes one input at a time and writes the effects it wants into a list. The
-//! driver obeys them in order and decides nothing. A new variant here breaks every match, on
-//! purpose: nowhere is there a catch-all arm over these enums.
+//! A machine handles one input at a time and appends effects to a list. The driver executes them in
+//! order, makes no decisions, and feeds the results back as inputs. Matches on inputs and effects
+//! have no catch-all arm, so a new variant does not compile until it is handled everywhere.
 
 use std::fmt;
 use std::hash::Hash;
@@ -10,45 +10,45 @@ use std::hash::Hash;
 use crate::digest::Digest;
 use crate::time::{Now, Time};
 
-/// A pure state machine: no clock, no entropy, no socket, no failure.
+/// A deterministic state machine that reads no clock or entropy and does no I/O.
 pub trait Machine {
-    /// What can happen to it.
+    /// The events that the machine handles.
     type Input: Hash + fmt::Debug;
-    /// What it can ask for.
+    /// The actions that the machine asks its driver to perform.
     type Effect: Hash + fmt::Debug;
 
-    /// Takes one input; appends what is to be done to `effects`.
+    /// Handles one input, and appends the resulting effects to `effects`.
     fn handle(&mut self, now: Now, input: Self::Input, effects: &mut Vec<Self::Effect>);
 
-    /// When to wake it with `Woke`, if nothing else happens before.
+    /// The time at which to deliver `Woke`, unless another input arrives first.
     fn wakeup(&self) -> Option<Time>;
 
-    /// Folds its state into a trace hash.
+    /// Folds the machine's state into a trace hash.
     fn digest(&self, hash: &mut Digest);
 
-    /// Checks its own invariants and bounds; simulation calls it after each step.
+    /// Checks the machine's invariants and limits. The simulator calls this after every step.
     ///
     /// # Errors
     ///
-    /// [`Broken`] names the invariant and shows the values that break it.
+    /// Returns the violated invariant and the offending values.
     fn check(&self) -> Result<(), Broken>;
 }
 
-/// An invariant that does not hold.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// Its name, as in docs/ARCHITECTURE.md.
+    /// The invariant's name, as in `docs/invariants.md`.
     pub invariant: &'static str,
-    /// The values that break it.
+    /// The offending values.
     pub detail: String,
 }
 
-/// Whether the disk takes writes.
+/// Whether the disk accepts writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DiskSpace {
-    /// It does.
+    /// The disk has free space.
     #[default]
     Free,
-    /// It is at its bound or full: publishes are refused, reads go on.
+    /// The disk is full or at its configured limit. Publishes are rejected; reads continue.
     Full,
 }

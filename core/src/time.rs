@@ -1,11 +1,11 @@
-//! Moments, as the world hands them in.
+//! Time types. The core reads no clock; drivers pass the time in with each input.
 
 use std::ops::Add;
 use std::time::Duration;
 
 use crate::ids::{BadNumber, plausible};
 
-/// A moment on the node's monotone clock: microseconds since this process started.
+/// An instant on the node's monotonic clock, in microseconds since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
@@ -17,14 +17,14 @@ impl Add<Duration> for Time {
 }
 
 impl Time {
-    /// How long after `earlier` this is; zero when it is not after it.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Time) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// A moment that a clock on the wall shows: milliseconds since 1970 in UTC. It may jump.
+/// A wall-clock time, in milliseconds since the Unix epoch. It may jump.
 #[derive(
     Clone,
     Copy,
@@ -48,11 +48,11 @@ impl TryFrom<u64> for WallTime {
     }
 }
 
-/// The time of an input, by both clocks of the node.
+/// The time of an input, on both of the node's clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Now {
-    /// Monotone; timers and ages are measured by it.
+    /// Monotonic time, used for timers and ages.
     pub since_start: Time,
-    /// May jump either way; read once at the start, never compared with another node's.
+    /// Wall-clock time, which may jump either way. Cluster time is derived from it.
     pub wall: WallTime,
 }

@@ -1,9 +1,9 @@
-//! The one codec: everything that leaves the process, to a disk or to a peer, is written here.
+//! The codec for everything that is written to disk or sent to a peer.
 //!
-//! A frame is a format version, one byte, and the value in bincode's variable-length encoding.
-//! A length is checked against the limit before anything is allocated for it, and bytes that are
-//! left over are an error: a frame holds one value. Messages' payloads do not pass through
-//! bincode; an entry carries them behind its frame (`broker::replica::entry`).
+//! A frame is a one-byte format version followed by one value in bincode's variable-length
+//! encoding. Lengths are checked against the limit before allocating, and trailing bytes are an
+//! error. Message payloads bypass bincode: a log entry (`Record`) carries its payload after its
+//! frame.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::error::{DecodeError, EncodeError};
@@ -13,12 +13,12 @@ use serde::de::DeserializeOwned;
 
 /// The format version that this build writes.
 pub const FORMAT: u8 = 1;
-/// The largest frame that is read or written, in bytes.
+/// Maximum size of a frame, in bytes.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
-/// The largest one of what grows with what clients keep open, and is nothing's part: the state of a
-/// partition.
+/// Maximum size of a frame that holds a partition's state, which grows with its subscriptions and
+/// their unacknowledged messages.
 pub const STATE_BYTES_MAX: usize = 1 << 30;
-/// Most frames are no longer than this, and are written without growing.
+/// Initial buffer capacity; most frames fit without reallocating.
 const USUAL_BYTES: usize = 64;
 
 type Config<const BYTES_MAX: usize> = Configuration<LittleEndian, Varint, Limit<BYTES_MAX>>;
@@ -26,19 +26,19 @@ const fn config<const BYTES_MAX: usize>() -> Config<BYTES_MAX> {
     bincode::config::standard().with_limit::<BYTES_MAX>()
 }
 
-/// Why bytes are not a frame. Nothing of them was used.
+/// Error for bytes that cannot be decoded as a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrame {
-    /// No byte at all.
+    /// The input is empty.
     #[error("the frame is empty")]
     Empty,
-    /// A newer version of the program wrote it.
+    /// The frame was written by a newer version of Sprawl.
     #[error("the frame has format {0}; this build reads up to format {FORMAT}")]
     Format(u8),
-    /// It is longer than frames of its kind are, or claims to hold more than that.
+    /// The frame, or a length inside it, exceeds the limit.
     #[error("the frame is too long")]
     TooLong,
-    /// The bytes do not spell the value, or more bytes follow it.
+    /// The bytes do not encode the expected value, or there are trailing bytes.
     #[error("the frame is malformed: {0}")]
     Malformed(String),
 }
@@ -47,21 +47,21 @@ pub enum BadFrame {
 ///
 /// # Panics
 ///
-/// When the value exceeds [`FRAME_BYTES_MAX`]: whatever is stored or sent has bounds below it.
+/// Panics if the frame exceeds [`FRAME_BYTES_MAX`]. Everything stored or sent has a lower limit.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut frame = Vec::with_capacity(USUAL_BYTES);
     encode_behind(value, &mut frame);
     frame
 }
 
-/// How many bytes a value has in a frame, also where that exceeds every bound.
+/// Returns the encoded size of a value, even if it exceeds the frame limits.
 pub fn length<T: Serialize>(value: &T) -> usize {
     let config = config::<FRAME_BYTES_MAX>();
     let length = bincode::serde::encode_into_std_write(value, &mut std::io::sink(), config);
     length.expect("nothing is written")
 }
 
-/// Encodes one value as a frame behind what `bytes` holds already.
+/// Encodes one value as a frame and appends it to `bytes`.
 ///
 /// # Panics
 ///
@@ -70,16 +70,16 @@ pub fn encode_behind<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
     put::<FRAME_BYTES_MAX>(FORMAT, value, bytes);
 }
 
-/// Encodes a state, as a frame of up to [`STATE_BYTES_MAX`] bytes.
+/// Encodes a state as a frame.
 ///
 /// # Panics
 ///
-/// When it exceeds them.
+/// Panics if the frame exceeds [`STATE_BYTES_MAX`].
 pub fn encode_state<T: Serialize>(state: &T) -> Vec<u8> {
     encode_state_as(FORMAT, state)
 }
 
-/// Encodes a state under a format number of its own.
+/// Encodes a state under the given format number.
 pub(crate) fn encode_state_as<T: Serialize>(format: u8, state: &T) -> Vec<u8> {
     let mut frame = Vec::new();
     put::<STATE_BYTES_MAX>(format, state, &mut frame);
@@ -98,11 +98,11 @@ fn put<const BYTES_MAX: usize>(format: u8, value: &impl Serialize, bytes: &mut i
     assert!(length <= BYTES_MAX, "a frame of {length} bytes");
 }
 
-/// Decodes the one value of a frame.
+/// Decodes the value in a frame.
 ///
 /// # Errors
 ///
-/// [`BadFrame`] says what is wrong; it never panics, whatever the bytes.
+/// Returns [`BadFrame`] for invalid input; no input causes a panic.
 pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
     take::<FRAME_BYTES_MAX, T>(FORMAT, frame)
 }
@@ -116,7 +116,7 @@ pub fn decode_state<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
     decode_state_as(FORMAT, frame)
 }
 
-/// Decodes a state that has a format number of its own.
+/// Decodes a state that was encoded under the given format number.
 pub(crate) fn decode_state_as<T: DeserializeOwned>(
     format: u8,
     frame: &[u8],

@@ -1,210 +1,211 @@
-//! The planted bugs: each breaks one rule, so that the simulator can show that it would notice.
+//! Planted bugs. Each breaks one protocol rule, to prove that the simulator detects the violation.
 //!
-//! They exist only under `--cfg zoo`. A run plants at most one, on its own thread, so that runs
-//! side by side do not disturb one another.
+//! They exist only under `--cfg zoo`. A simulation plants at most one, in a thread-local, so that
+//! parallel simulations do not affect each other. See `docs/invariants.md`.
 
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Bug {
-    /// The writer reports entries as durable before it has synced them.
+    /// The writer reports entries as durable before syncing them.
     NoSync,
-    /// The checksum of an entry is not verified when it is read.
+    /// An entry's checksum is not verified on read.
     ChecksumUnverified,
-    /// The dedup window is empty after a start.
+    /// The dedup window is empty after a restart.
     WindowNotRebuilt,
-    /// Ids grow old while nobody leads their partition.
+    /// Ids in the dedup window age while the partition has no leader.
     IdsAgeWhileNobodyLeads,
-    /// The producers' newest numbers are forgotten at a start.
+    /// Producers' latest sequence numbers are lost on restart.
     ProducersNotRebuilt,
-    /// A restarted leader goes on in its old epoch.
+    /// A restarted leader continues in its old epoch.
     EpochResumed,
-    /// A repeat of an id that is not yet committed is answered at once.
+    /// A duplicate of an uncommitted message is acknowledged immediately.
     RepeatAnsweredEarly,
-    /// A delayed message is delivered like any other.
+    /// A delayed message is delivered immediately.
     DelayIgnored,
-    /// Whether a message's time is over is judged by the wall clock.
+    /// TTL expiry uses the wall clock instead of cluster time.
     TtlByTheWallClock,
-    /// What is too old is judged by the wall clock.
+    /// Retention by age uses the wall clock instead of cluster time.
     RetentionByTheWallClock,
-    /// A delayed message may be removed as soon as it is due.
+    /// Retention may remove a delayed message as soon as it is due.
     RemovedWhenDue,
     /// Retention by size trims past a delayed message without carrying it.
     DelayedNotCarried,
-    /// A subscription's window has no bound in bytes.
+    /// A subscription's unacknowledged messages have no byte limit.
     WindowWithoutBound,
-    /// What waits for its turn to be stored has no bound in bytes.
+    /// The admission queue has no byte limit.
     LobbyWithoutBound,
-    /// Whoever comes first may have all the room in which publishes wait.
+    /// One client may fill the whole admission queue.
     LobbyWithoutShares,
-    /// Messages of a batch that have waited for their topic go on one by one.
+    /// A batch that waited for its topic to be created is split into single publishes.
     BatchFallsApart,
-    /// A publish is sent while an earlier one of its key may still be retried.
+    /// A publish is sent while an earlier one with the same key may still be retried.
     RetriesReordered,
-    /// A message is done before its dead letter is stored.
+    /// A message is acknowledged before its dead letter is stored.
     BuriedAfterDone,
-    /// A subscription from the latest message begins at its first poll.
+    /// A subscription from `latest` fixes its start at the first pull.
     LatestAtFirstPull,
-    /// Who is to own a partition depends on an order that differs from node to node.
+    /// Partition placement depends on an order that differs between nodes.
     PlacementUnordered,
-    /// Owners are chosen without regard to their zones.
+    /// Partition placement ignores zones.
     ZoneIgnored,
-    /// A leader takes for committed what its own disk has.
+    /// A leader commits entries as soon as its own disk has them.
     FollowersNotAwaited,
-    /// A follower that was given the state counts before it has the messages that are retained.
+    /// A follower that installed a snapshot skips the backfill of retained messages.
     RetainedNotCopied,
-    /// A member that lacks what is older than its state takes itself for whole, and may lead.
+    /// A backfilling replica considers itself complete, and may become leader.
     TailMayLead,
-    /// A leader that cannot read an entry tells only whoever asked for it.
+    /// A leader that cannot read an entry reports it only to the reader.
     DamageKeptToItself,
-    /// A copy that is moved counts before it holds anything.
+    /// A moved replica joins the ISR before it has any data.
     MovedBeforeInSync,
-    /// Whoever says that it is about to end is waited for until it is silent.
+    /// A controlled shutdown is ignored, so failover waits for the heartbeat timeout.
     FarewellUnheard,
-    /// A follower says that it holds entries before they are synced.
+    /// A follower reports entries as durable before syncing them.
     ReplicaAnsweredEarly,
-    /// A leader counts by the set that it has proposed, agreed on or not.
+    /// A leader commits by the ISR that it proposed, before that change is committed.
     SetChangedBeforeAgreed,
-    /// A member whose run did not end in order counts as before where that is relied on.
+    /// A replica stays in sync after an unclean shutdown, although its topic acknowledges before
+    /// syncing.
     UncleanRunCounts,
-    /// A set may become smaller than it is to stay.
+    /// The ISR may shrink below its minimum size.
     SetBelowMin,
-    /// A new leader cuts what it does not know to be committed.
+    /// A new leader truncates the entries that it does not know to be committed.
     LeaderCutsItsTail,
-    /// A new leader serves its whole log before its first entry is committed.
+    /// A new leader serves its whole log before its `Start` entry is committed.
     ServesBeforeStart,
-    /// A new leader goes on in the epoch of the one before.
+    /// A new leader continues in its predecessor's epoch.
     EpochInherited,
-    /// A member grants its vote before it is stored.
+    /// A Raft voter grants its vote before storing it.
     VoteAnsweredEarly,
-    /// A member says that it has entries before they are synced.
+    /// A Raft member acknowledges entries before syncing them.
     AppendAnsweredEarly,
-    /// What a snapshot covers is stored before the snapshot.
+    /// A Raft snapshot's log position is stored before the snapshot itself.
     SnapshotHeadFirst,
-    /// A snapshot is stored over a newer one.
+    /// A Raft snapshot overwrites a newer one.
     SnapshotReplacedByOlder,
-    /// Metadata that are damaged are taken for none.
+    /// Corrupt metadata is treated as absent.
     DamageTakenForNone,
-    /// A node whose disk was replaced goes on as the member that it was.
+    /// A node whose disk was wiped keeps its old identity.
     WipedKeepsIdentity,
-    /// All voters wait equally long before they stand for election.
+    /// Raft election timeouts have no jitter.
     ElectionWithoutJitter,
-    /// A node that no seed answers founds a cluster of its own.
+    /// A node that no seed responds to bootstraps its own cluster.
     FoundsInSilence,
-    /// A change is acknowledged when it is proposed.
+    /// A metadata change is acknowledged when it is proposed.
     ChangeAnsweredEarly,
-    /// A change that does not come to the leader itself goes nowhere.
+    /// A proposal made on a follower is not forwarded to the Raft leader.
     ProposalNotHandedOn,
-    /// Since when a node is down, each node says by something of its own.
+    /// Each node uses a local value for the time at which a node went down.
     DownByOwnClock,
-    /// A node ends when a voter does not know it yet.
+    /// A node halts when a voter does not know it yet.
     UnknownTakenForRetired,
-    /// How long a node has been silent is judged by the wall clock.
+    /// Heartbeat ages are measured by the wall clock.
     SessionsByTheWallClock,
-    /// A member that objects to a suspicion does not raise its incarnation.
+    /// A gossip member refutes a suspicion without raising its incarnation.
     RefutesWithoutRaise,
-    /// A verdict about an old incarnation overrides the word of a newer one.
+    /// A failure report for an old incarnation overrides a newer incarnation.
     OldFailedOverrides,
-    /// A newcomer is told of once, on one datagram.
+    /// A joining node is announced only once, in one datagram.
     JoinToldOnce,
-    /// A node that hands on what another one handed to it does not count that.
+    /// A node that forwards an already forwarded request does not count the hop.
     HopsCountedOnce,
-    /// What a follower holds of an earlier reign counts in the next one, without a look at where
-    /// its log parts from the leader's.
+    /// A follower keeps its entries from an earlier epoch without checking where its log diverges
+    /// from the leader's.
     EarlierReignCounts,
-    /// A leader counts answers and not followers: one that says the same twice is two.
+    /// A leader counts responses instead of followers, so a duplicate response counts twice.
     AnswersCounted,
-    /// Who leads no more acknowledges what it appended when its place is committed, whatever now
-    /// stands there.
+    /// A deposed leader acknowledges its append once that index commits, even if another entry
+    /// replaced it.
     DeposedAcknowledges,
-    /// As much is sent to a follower as there is, whether it answers or not.
+    /// Entries in flight to a follower have no limit.
     FlightWithoutBound,
-    /// The checksum of an entry is of its content alone: neither partition nor index is in it.
+    /// An entry's checksum covers neither its partition nor its index.
     PlaceNotSealed,
-    /// Followers are sent to in the order of a hash map.
+    /// A leader sends to its followers in hash-map order.
     SentInHashOrder,
-    /// Where the disks go on from what is archived, one entry is on neither side.
+    /// The local log start is one too high, so one entry is neither on disk nor archived.
     SeamOffByOne,
-    /// A new leader removes what earlier reigns have archived, whether an entry names it or not.
+    /// A new leader deletes objects of earlier epochs even if the log references them.
     SweepsWhatIsNamed,
-    /// A new leader removes what no entry names before it knows the last entries of the reign
-    /// before.
+    /// A new leader deletes unreferenced objects before applying the last entries of the previous
+    /// epoch.
     SweepsBeforeStart,
-    /// A leader's disk gives up what is archived when the object store has it, and not when an
-    /// entry that says so is committed.
+    /// A leader evicts entries from its disk when they are uploaded, before the eviction is
+    /// committed.
     ReleasedWhenPut,
-    /// When something archived leaves the disks, all that is committed does.
+    /// Evicting archived entries evicts all committed entries.
     ReleasesWhatIsOld,
-    /// Disks give up what is archived without anybody looking whether it is still there.
+    /// Segments are evicted from disk without verifying that they are still in the object store.
     ReleasedUnseen,
-    /// A node archives wherever it is told to, whether its cluster does so there or not.
+    /// A node archives to its configured object store even if the cluster uses another.
     AnyStoreTaken,
-    /// Leaders keep what is archived for as long as ever, though a follower's disk is full.
+    /// Leaders do not evict archived entries early when a follower's disk is full.
     FullFollowersForgotten,
-    /// A state that takes the place of a whole log waits for room behind what finds none.
+    /// A snapshot install waits behind writes that are blocked by a full disk.
     ReplacementsWait,
-    /// A leader goes on archiving under the epoch of its manifest, and entries of its own reign
-    /// name these objects of an older one.
+    /// A leader uploads segments under the older epoch of its manifest, and references them in its
+    /// own epoch.
     OlderEpochNamed,
-    /// The manifest is empty after a start from a stored state.
+    /// The manifest is empty after recovery from a checkpoint.
     ManifestNotRebuilt,
-    /// What deleted topics have left in the object store stays there.
+    /// Objects of deleted topics are never removed from the object store.
     LeftoversStay,
-    /// The object store is given a partition's state once in a reign, whatever is archived after.
+    /// A partition's checkpoint is uploaded only once per epoch, even if more is archived later.
     StateKeptOnce,
-    /// Older states stay in the object store, and a restore takes the first one that is listed.
+    /// Old checkpoints stay in the object store, and a restore uses the first one listed.
     OldestStateRestored,
-    /// Compaction tells keys apart by a few bits of their hashes.
+    /// Compaction distinguishes keys by only a few bits of their hashes.
     KeysByShortHash,
-    /// A partition that is restored takes what was never archived for there.
+    /// A restored partition assumes that it has entries that were never archived.
     RestoredBeyondArchive,
-    /// A breaker that was opened once is never closed again.
+    /// An open circuit breaker never closes.
     BreakerNeverCloses,
-    /// What was leased and not read comes after all that follows it in the log.
+    /// A message that was leased but not received is redelivered after all later messages.
     ReadyBehindTheLog,
-    /// A filter looks for headers and is shown none.
+    /// Subscription filters see no headers.
     HeadersUnread,
-    /// A delivery whose lease has ended is not counted.
+    /// A delivery whose lease expired does not count as an attempt.
     AttemptsNotCounted,
-    /// A message that waits before it is delivered again waits for ever.
+    /// A message in redelivery backoff is never redelivered.
     PausesForgotten,
-    /// An acknowledgement that comes after its lease is answered, and not noted.
+    /// An ack that arrives after its lease expired is confirmed but not recorded.
     LateAckDropped,
-    /// A dead letter that is stored once more has another id.
+    /// A dead letter gets a different id each time it is stored.
     DeadLettersRenamed,
-    /// Who does not know yet what its log holds says that there is no message of an id.
+    /// A leader that is not serving yet responds that a message id does not exist.
     UnservedKnowsNone,
-    /// A reader is told to go on at the last message that it was given.
+    /// A fetch returns its last message's offset as the next offset.
     LastReadAgain,
-    /// A purge removes whole blocks of messages only, and says nothing of it.
+    /// A purge removes only whole blocks of messages, without reporting that.
     PurgedByBlocks,
-    /// The offset that a message expects is compared with what is committed, not with what is
-    /// appended.
+    /// A publish's expected offset is compared with the committed end of the log instead of the
+    /// appended end.
     ExpectedByCommit,
-    /// A request of which nobody knows what became is answered as refused.
+    /// A request with an unknown outcome is reported as rejected.
     DoubtTakenForRefusal,
-    /// A copy of the directory of a node that runs is registered in its place.
+    /// A clone of a running node's data directory is registered in that node's place.
     CopiesTakenIn,
-    /// Nobody makes copies in the place of those that were lost.
+    /// Lost replicas are never replaced.
     LostCopiesStayLost,
-    /// Copies that had to share a zone stay there when another one has room.
+    /// Replicas that had to share a zone are not moved when another zone becomes available.
     CrowdedZonesStay,
-    /// A set that was frozen stays so when all of it is heard again.
+    /// A partition stays frozen after its whole ISR is back.
     FrozenForGood,
-    /// A voter has forgotten its vote when it starts.
+    /// A Raft voter forgets its vote on restart.
     VoteForgotten,
-    /// The last entry of the group's log is taken for a torn one at a start.
+    /// The last entry of the Raft log is dropped as a torn write on restart.
     LastEntryDropped,
-    /// A message that comes again is answered with the offset of the newest one.
+    /// A duplicate publish is acknowledged with the offset of the newest message.
     RepeatAnsweredWithLast,
-    /// A message gets the offset after the last committed one, whatever is under way.
+    /// A message gets the offset after the last committed one, ignoring uncommitted messages.
     OffsetsByCommit,
-    /// A log from which all was removed counts its entries from the beginning again.
+    /// A log that was trimmed to empty restarts its entry indexes.
     EmptiedLogBeginsAnew,
-    /// A start panics at an entry that cannot be read.
+    /// Recovery panics on an unreadable entry.
     DamageIsFatal,
-    /// A member has the incarnation that was heard of last, even an older one.
+    /// Gossip keeps the most recently received incarnation, even if it is older.
     OlderIncarnationTaken,
-    /// Each time that a suspect is asked once more, its time to object begins anew.
+    /// Each repeated probe of a suspect restarts its suspicion timeout.
     PleaPutsVerdictOff,
     /// A forwarded publish loses its delay.
     ForwardDropsDelay,
@@ -212,15 +213,15 @@ pub enum Bug {
     ForwardDropsTtl,
     /// A forwarded publish loses its priority.
     ForwardDropsPriority,
-    /// Owners are chosen by their ranks, however much they hold.
+    /// Partition placement goes by hash rank alone, ignoring load.
     LoadIgnored,
-    /// The hash of what was applied is not read back with a stored state.
+    /// The hash chain is not restored from a checkpoint.
     ChainNotRebuilt,
-    /// A silent node is declared failed only when its copies are to be replaced.
+    /// An unresponsive node is declared failed only when its replicas are due for replacement.
     FailsWhenReplaced,
-    /// A voter that is not reached counts as one that grants its vote.
+    /// An unreachable Raft voter counts as having granted its vote.
     SilenceGrantsVote,
-    /// A voter that is not reached counts as one that has stored the entries.
+    /// An unreachable Raft voter counts as having stored the entries.
     SilenceTakesEntries,
     /// Metadata snapshots use the newest format although older nodes cannot read it.
     SnapshotAheadOfLevel,
@@ -234,20 +235,20 @@ std::thread_local! {
     static SEAT: std::cell::Cell<u128> = const { std::cell::Cell::new(0) };
 }
 
-/// Plants a bug on this thread, or none.
+/// Plants a bug on this thread; `None` removes it.
 #[cfg(zoo)]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
 
-/// Whether this bug is planted here; without `--cfg zoo`, never.
+/// Whether this bug is planted on this thread.
 #[cfg(zoo)]
 #[must_use]
 pub fn planted(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
-/// Whether this bug is planted here; without `--cfg zoo`, never.
+/// Always false without `--cfg zoo`.
 #[cfg(not(zoo))]
 #[must_use]
 #[inline]
@@ -255,24 +256,24 @@ pub const fn planted(_: Bug) -> bool {
     false
 }
 
-/// How many answers there were for each entry, whoever gave them, where that is planted.
+/// Counts follower responses per entry, regardless of sender, for `Bug::AnswersCounted`.
 #[cfg(zoo)]
 #[derive(Debug, Default)]
 pub struct Tally(std::collections::BTreeMap<crate::ids::EntryIndex, usize>);
 
-/// Nothing: answers are not counted.
+/// No-op response counter, used without `--cfg zoo`.
 #[cfg(not(zoo))]
 #[derive(Debug, Default)]
 pub struct Tally(());
 
 #[cfg(zoo)]
 impl Tally {
-    /// Somebody has answered that he holds all up to this entry.
+    /// Counts a response that acknowledges entries up to `held`.
     pub fn count(&mut self, held: crate::ids::EntryIndex) {
         *self.0.entry(held).or_insert(0) += 1;
     }
 
-    /// The last entry for which there were so many answers; none where that is not planted.
+    /// Returns the last entry with at least `answers` responses, or 0 if the bug is not planted.
     #[must_use]
     pub fn reached(&self, answers: usize) -> crate::ids::EntryIndex {
         let enough = |(_, count): &(_, &usize)| **count >= answers;
@@ -280,7 +281,7 @@ impl Tally {
         last.filter(|_| planted(Bug::AnswersCounted)).unwrap_or_default()
     }
 
-    /// What was answered before this entry says nothing any more.
+    /// Drops the counts of entries below `before`.
     pub fn forget(&mut self, before: crate::ids::EntryIndex) {
         self.0 = self.0.split_off(&before);
     }
@@ -288,24 +289,24 @@ impl Tally {
 
 #[cfg(not(zoo))]
 impl Tally {
-    /// Somebody has answered.
+    /// No-op without `--cfg zoo`.
     #[inline]
     pub const fn count(&mut self, _: crate::ids::EntryIndex) {}
 
-    /// None.
+    /// Always 0 without `--cfg zoo`.
     #[must_use]
     #[inline]
     pub const fn reached(&self, _: usize) -> crate::ids::EntryIndex {
         crate::ids::EntryIndex(0)
     }
 
-    /// Nothing is remembered.
+    /// No-op without `--cfg zoo`.
     #[inline]
     pub const fn forget(&mut self, _: crate::ids::EntryIndex) {}
 }
 
-/// Puts these into the order of a hash map whose seed is an address, and so differs from process to
-/// process, where this bug is planted.
+/// If `bug` is planted, sorts the disks by a hash seeded with a memory address, so that their order
+/// differs between processes.
 #[cfg(zoo)]
 pub fn jumble(bug: Bug, some: &mut [crate::ids::DiskId]) {
     use std::hash::{Hash, Hasher};
@@ -319,30 +320,30 @@ pub fn jumble(bug: Bug, some: &mut [crate::ids::DiskId]) {
     }
 }
 
-/// Leaves these in their order.
+/// No-op without `--cfg zoo`.
 #[cfg(not(zoo))]
 #[inline]
 pub const fn jumble(_: Bug, _: &mut [crate::ids::DiskId]) {}
 
-/// A node's machine works on this thread from now on: what an order without rule would depend on.
+/// Records which node is running on this thread, for bugs that make results differ between nodes.
 #[cfg(zoo)]
 pub fn sit(seat: u128) {
     SEAT.set(seat);
 }
 
-/// A node's machine works on this thread from now on.
+/// No-op without `--cfg zoo`.
 #[cfg(not(zoo))]
 #[inline]
 pub const fn sit(_: u128) {}
 
-/// What the node has for itself where this bug is planted, instead of a rule; otherwise 0.
+/// Returns a value specific to the current node if `bug` is planted, otherwise 0.
 #[cfg(zoo)]
 #[must_use]
 pub fn seat(bug: Bug) -> u128 {
     if planted(bug) { SEAT.get() } else { 0 }
 }
 
-/// What the node has for itself where this bug is planted, instead of a rule; otherwise 0.
+/// Always 0 without `--cfg zoo`.
 #[cfg(not(zoo))]
 #[must_use]
 #[inline]

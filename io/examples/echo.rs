@@ -1,7 +1,7 @@
-//! Calls over the network against a plain echo of the same bytes over TCP, side by side.
+//! Benchmarks peer RPC against a plain TCP echo of the same bytes.
 //!
-//! `cargo run --release -p sprawl-io --example echo [SECONDS]`. Client and server share the
-//! machine, each on a thread of its own.
+//! `cargo run --release -p sprawl-io --example echo [SECONDS]`. Client and server run on the same
+//! machine, each on its own thread.
 
 #[cfg(not(madsim))]
 fn main() {
@@ -24,12 +24,11 @@ mod real {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 
-    /// Bytes of a body, and how many calls are under way at a time.
+    /// Body size in bytes, and number of calls in flight.
     const SHAPES: [(usize, usize); 6] =
         [(100, 1), (100, 64), (1_024, 64), (1_024, 1_024), (65_536, 16), (1 << 20, 8)];
-    /// How long one call may take.
     const WAIT: Duration = Duration::from_secs(10);
-    /// How often both are measured, in turn; the median counts.
+    /// Number of alternating measurements of both. The median is reported.
     const ROUNDS: usize = 5;
 
     pub(super) fn main() {
@@ -53,7 +52,7 @@ mod real {
         Peers::start(sockets, Options { cluster: Some(ClusterId(1)), ..options })
     }
 
-    /// Both servers on one thread.
+    /// Runs the RPC server and the plain echo server on one thread.
     async fn serve(tell: mpsc::Sender<(SocketAddr, SocketAddr)>) {
         let (peers, mut inbound) = start(1).await;
         let anywhere: SocketAddr = ([127, 0, 0, 1], 0).into();
@@ -106,7 +105,7 @@ mod real {
         of[of.len() / 2]
     }
 
-    /// Calls a second, with so many under way.
+    /// Measures RPC calls per second with `window` calls in flight.
     async fn call(
         peers: &Peers<TcpSockets>,
         to: SocketAddr,
@@ -135,7 +134,7 @@ mod real {
         done as f64 / began.elapsed().as_secs_f64()
     }
 
-    /// Bodies a second that come back over a plain connection, with so many under way.
+    /// Measures plain TCP echoes per second with `window` bodies in flight.
     async fn echo(to: SocketAddr, (bytes, window): (usize, usize), span: Duration) -> f64 {
         let stream = TcpStream::connect(to).await.expect("it listens");
         stream.set_nodelay(true).expect("an option of every connection");
@@ -144,7 +143,7 @@ mod real {
         let body = vec![7; bytes];
         let began = Instant::now();
         let writing = tokio::spawn(async move {
-            // Each credit is a body that may be under way; they end when the reader does.
+            // Each credit allows one body in flight. The credits end when the reader stops.
             while credits.recv().await.is_some() && writer.write_all(&body).await.is_ok() {}
         });
         let (mut done, mut back) = (0_u64, vec![0; bytes]);

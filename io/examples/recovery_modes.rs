@@ -1,10 +1,10 @@
-//! What each recovery mode of RocksDB's log costs, against plain append + fdatasync.
+//! Benchmarks each RocksDB WAL recovery mode against plain append + fdatasync.
 //!
 //! `cargo run --release -p sprawl-io --example recovery_modes [FOLDER [ROUNDS]]`
 //!
-//! Every way of writing keeps its files for the whole run, and takes its turn in every round, so
-//! that what the disk and the neighbours do falls on all alike. The figure of a way is the median,
-//! over the rounds, of its rate divided by the rate of plain append in the same round.
+//! Every write method keeps its files for the whole run and is measured once per round, so that
+//! disk and background noise affect all alike. The result for a method is the median, over the
+//! rounds, of its rate divided by the rate of plain append in the same round.
 
 #[cfg(not(madsim))]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -32,20 +32,20 @@ mod measure {
 
     const MESSAGE_BYTES: usize = 1 << 10;
     const BATCHES: [usize; 4] = [1, 16, 128, 1024];
-    /// How long one way writes in one round.
+    /// Measurement time per method and round.
     const TURN: Duration = Duration::from_millis(700);
     const ROUNDS: usize = 7;
-    /// Written before the first round, so that there are old log files to recycle.
+    /// Written before the first round, so that there are old WAL files to recycle.
     const WARM_UP_BYTES: usize = 384 << 20;
-    /// The file that is overwritten in place; larger than what a turn writes.
+    /// Size of the file that is overwritten in place. Exceeds what one sample writes.
     const PREALLOCATED_BYTES: u64 = 1 << 30;
-    /// How much log there is to replay when the start is timed.
+    /// WAL sizes for which startup is timed.
     const REPLAY_BYTES: [usize; 3] = [1 << 20, 48 << 20, 224 << 20];
 
-    /// A way to make a batch of messages durable.
+    /// A method of making a batch of messages durable.
     trait Way {
         fn write(&mut self, messages: &[u8]) -> Done<()>;
-        /// Waits until nothing of this way's goes on in the background.
+        /// Waits for the method's background work to finish.
         fn rest(&mut self) -> Done<()>;
     }
 
@@ -61,7 +61,7 @@ mod measure {
         }
     }
 
-    /// A file whose blocks are all written already: what a disk can do at most.
+    /// A fully preallocated file: the upper bound of the disk's performance.
     struct Overwrite {
         file: File,
         at: u64,
@@ -98,7 +98,7 @@ mod measure {
         next: u64,
     }
 
-    /// The options of a node's database, as far as they matter for its log.
+    /// The options of a node's database that affect its WAL.
     fn options(mode: DBRecoveryMode, recycled: usize, track: bool) -> Options {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_size(64 << 10);
@@ -149,7 +149,7 @@ mod measure {
         }
     }
 
-    /// Bytes that do not compress.
+    /// Returns incompressible bytes.
     fn noise(bytes: usize) -> Vec<u8> {
         let mut state = 0x9e37_79b9_7f4a_7c15_u64;
         let words = (0..bytes / 8).flat_map(|_| {
@@ -161,7 +161,7 @@ mod measure {
         words.collect()
     }
 
-    /// Messages per second of one turn.
+    /// Measures one sample, in messages per second.
     fn turn(way: &mut dyn Way, messages: &[u8], batch: usize) -> Done<f64> {
         way.rest()?;
         let (begin, mut count) = (Instant::now(), 0);
@@ -209,7 +209,7 @@ mod measure {
             let mut rates = vec![Vec::new(); ways.len()];
             for round in 0..rounds {
                 for turn_of in 0..ways.len() {
-                    // Each round begins with another way.
+                    // Each round starts with a different method.
                     let at = (turn_of + round) % ways.len();
                     let (_, way) = &mut ways[at];
                     rates[at].push(turn(&mut **way, &messages[..batch * MESSAGE_BYTES], batch)?);
@@ -230,7 +230,7 @@ mod measure {
         Ok(())
     }
 
-    /// How long a start takes with a log to replay: the look that changes nothing, the opening.
+    /// Times startup with a WAL to replay: the read-only check, then the real open.
     fn starts(folder: &Path) -> Done<()> {
         println!("\nstart with a log to replay: a look for reading only, then the opening");
         let messages = noise(128 * MESSAGE_BYTES);
@@ -244,7 +244,7 @@ mod measure {
             for _ in 0..bytes / messages.len() {
                 put(&db, &mut next, &messages)?;
             }
-            // Dropped without a flush, as a killed process leaves it.
+            // Drop without a flush, as a killed process would.
             drop(db);
             let begin = Instant::now();
             let found = DB::open_for_read_only(&opts, &path, false)?.latest_sequence_number();

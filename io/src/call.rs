@@ -9,29 +9,30 @@ use sprawl_core::ids::ShardId;
 use tokio::sync::mpsc;
 use tokio::sync::oneshot;
 
-/// A request with the place where its answer is awaited.
+/// A request with the channel for its response.
 #[derive(Debug)]
 pub(crate) struct Asked<Q, A> {
     pub(crate) request: Q,
     pub(crate) answer: oneshot::Sender<A>,
 }
 
-/// Where each shard takes requests.
+/// The request channel of each shard.
 pub(crate) type Shards = Arc<[mpsc::Sender<Asked<Request, Response>>]>;
 
-/// Why a node has ended.
+/// The reason why a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It was asked to, and everything is flushed.
+    /// A requested shutdown. Everything was flushed.
     Shutdown,
-    /// A write or sync failed; nothing was answered after it. Start the node again: it reads its
-    /// log back.
+    /// A write or sync failed, and nothing was acknowledged afterwards. A restart recovers from the
+    /// log.
     DiskFailed(String),
-    /// The node may not, or cannot, go on; what it acknowledged is on its disk.
+    /// The node cannot continue, or is not allowed to. Everything that it acknowledged is on its
+    /// disk.
     Halted(String),
 }
 
-/// Hands a request in, at once; what is given back waits for the answer.
+/// Enqueues a request immediately. The returned future waits for the response.
 pub(crate) fn hand_in(
     shards: &Shards,
     door: ShardId,
@@ -50,7 +51,7 @@ pub(crate) fn hand_in(
     }
 }
 
-/// [`NodeHandle::describe`].
+/// Implements [`NodeHandle::describe`].
 pub(crate) async fn describe(shards: &Shards) -> Option<Vec<ShardStatus>> {
     let mut all = Vec::with_capacity(shards.len());
     for shard in 0..shards.len() as u16 {

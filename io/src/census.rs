@@ -1,4 +1,5 @@
-//! What partitions hold, for people who ask any node: it asks those that lead them.
+//! Partition statistics for the admin API. Any node can serve them by querying the partition
+//! leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -17,35 +18,35 @@ use crate::peer::{Incoming, Lane, Network, Peer};
 use crate::spawn::spawn_beside;
 use crate::sync::watch::{Follower, Signal};
 
-/// How long the others may take, each.
+/// Timeout of a statistics request to another node.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// How many questions of people wait at most.
+/// Maximum number of queued local requests.
 const ASKED_MAX: usize = 64;
 
-/// What a partition holds, as one node sees it.
+/// Statistics of one partition, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Figures {
     /// The partition.
     pub partition: PartitionId,
-    /// Whether that node leads it, and serves.
+    /// Whether the reporting node leads the partition and is serving it.
     pub serving: bool,
-    /// The first offset that is retained.
+    /// The first retained offset.
     pub start: Offset,
-    /// The offset that the next message will have.
+    /// The offset of the next message.
     pub end: Offset,
-    /// How many messages are retained, wherever they are.
+    /// Number of retained messages, on disk or in the object store.
     pub messages: u64,
-    /// How many of them the node's disk has.
+    /// Number of retained messages on the node's disk.
     pub on_disk: u64,
-    /// How many bytes of entries that is, about.
+    /// Approximate size of the entries on the node's disk, in bytes.
     pub bytes: u64,
-    /// How many messages are not due yet.
+    /// Number of delayed messages that are not due yet.
     pub delayed: u64,
-    /// How far its subscriptions have come.
+    /// The backlog of each subscription.
     pub backlogs: Vec<Backlog>,
-    /// How many ids the dedup window holds.
+    /// Number of ids in the dedup window.
     pub window_ids: u64,
-    /// What is wrong with the log, if anything is.
+    /// A description of the corruption, if the log is corrupt.
     pub damaged: Option<String>,
 }
 
@@ -67,23 +68,23 @@ impl Figures {
     }
 }
 
-/// Of which partitions people want to know, and what is known of them.
+/// A local request for the statistics of some partitions.
 type Wish = Asked<Vec<PartitionId>, Vec<Figures>>;
 
-/// Asks the other nodes, and answers them.
+/// Fetches statistics from other nodes, and serves their requests.
 pub(crate) struct Census<N> {
     me: DiskId,
     face: Arc<RwLock<Arc<View>>>,
     shards: Shards,
     network: N,
     asked: mpsc::Receiver<Wish>,
-    /// The same of other nodes.
+    /// Requests from other nodes.
     incoming: mpsc::Receiver<Incoming>,
     stopped: Follower<Option<Ended>>,
 }
 
 impl<N: Network> Census<N> {
-    /// Sets it going, for a node with this view; gives the way to ask it.
+    /// Spawns the collector. Returns the channel for local requests.
     pub(crate) fn begin(
         (me, face): (DiskId, Arc<RwLock<Arc<View>>>),
         (network, incoming): (N, mpsc::Receiver<Incoming>),
@@ -97,7 +98,7 @@ impl<N: Network> Census<N> {
         ask
     }
 
-    /// Runs until the node ends.
+    /// Runs until the node stops.
     async fn run(mut self) {
         loop {
             tokio::select! {
@@ -109,7 +110,7 @@ impl<N: Network> Census<N> {
                 Some(Asked { request, answer }) = self.asked.recv() => {
                     let asking = self.ask(&request);
                     tokio::spawn(async move {
-                        // An error means that whoever asked has gone.
+                        // The caller may have stopped waiting.
                         let _ = answer.send(asking.await);
                     });
                 }
@@ -118,7 +119,8 @@ impl<N: Network> Census<N> {
         }
     }
 
-    /// What the leaders of these partitions say of them, where that is another node and answers.
+    /// Fetches statistics from the remote leaders of these partitions. Skips leaders that do not
+    /// respond.
     fn ask(&self, of: &[PartitionId]) -> impl Future<Output = Vec<Figures>> + Send + use<N> {
         let view = self.face.read().unwrap_or_else(PoisonError::into_inner).clone();
         let mut led: BTreeMap<DiskId, BTreeSet<PartitionId>> = BTreeMap::new();
@@ -137,7 +139,6 @@ impl<N: Network> Census<N> {
                 let network = self.network.clone();
                 async move {
                     let told = network.call(to, Lane::Census, those.into(), ANSWER_WAIT).await;
-                    // Of who is silent nothing is known.
                     told.ok().and_then(|told| wire::decode::<Vec<Figures>>(&told).ok())
                 }
             })
@@ -146,7 +147,7 @@ impl<N: Network> Census<N> {
     }
 }
 
-/// Tells another node of partitions that this one leads.
+/// Responds with the statistics of the requested partitions that this node is serving as leader.
 async fn tell(shards: Shards, incoming: Incoming) {
     let (Some(answer), Ok(wanted)) =
         (incoming.answer, wire::decode::<BTreeSet<PartitionId>>(&incoming.body))

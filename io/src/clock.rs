@@ -1,18 +1,18 @@
-//! The two clocks of a node, behind one trait, so that simulation can set each node's wrong.
+//! The monotonic and wall clocks of a node, behind a trait so that the simulator can skew them.
 
 use sprawl_core::time::{Now, Time};
 use tokio::time::Instant;
 
-/// A monotone clock and a wall clock.
+/// A monotonic clock and a wall clock.
 pub trait Clock: Clone + Send + Sync + 'static {
-    /// The time by both.
+    /// Reads both clocks.
     fn now(&self) -> Now;
 
-    /// When the monotone clock reaches `time`, as the runtime counts it.
+    /// Converts a monotonic `time` to the runtime's `Instant`.
     fn moment(&self, time: Time) -> Instant;
 }
 
-/// The machine's own clocks.
+/// The operating system's clocks.
 #[cfg(not(madsim))]
 #[derive(Clone, Debug)]
 pub struct SystemClock {
@@ -21,7 +21,7 @@ pub struct SystemClock {
 
 #[cfg(not(madsim))]
 impl SystemClock {
-    /// A clock whose monotone time begins now.
+    /// Creates a clock whose monotonic time starts now.
     #[must_use]
     pub fn start() -> Self {
         Self { start: Instant::now() }

@@ -1,4 +1,5 @@
-//! Where the cluster was last found: a small file beside the database, for the next start.
+//! The contacts file: the members' last known addresses, saved next to the database for the next
+//! start.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -11,13 +12,13 @@ use crate::membership::Membership;
 use crate::storage::Files;
 use crate::sync::watch::Follower;
 
-/// The name of the file; it holds up to core's `CONTACTS_MAX` addresses.
+/// The file name. The file holds up to core's `CONTACTS_MAX` addresses.
 pub const CONTACTS_FILE: &str = "contacts";
-/// From one writing of the file to the next, at least.
+/// Minimum time between two writes of the file.
 const WRITE_PAUSE: Duration = Duration::from_secs(5);
 
-/// The addresses that an earlier run has left. They are a convenience: a file that does not read is
-/// worth a warning, and none.
+/// Reads the addresses saved by an earlier boot. They are optional, so an unreadable file only logs
+/// a warning and yields no addresses.
 pub(crate) async fn read<F: Files>(files: &F) -> Vec<SocketAddr> {
     match files.read(CONTACTS_FILE).await {
         Ok(None) => Vec::new(),
@@ -32,7 +33,7 @@ pub(crate) async fn read<F: Files>(files: &F) -> Vec<SocketAddr> {
     }
 }
 
-/// Keeps the file as the members are, for as long as it is polled.
+/// Rewrites the file whenever the members' addresses change. Runs for as long as it is polled.
 pub(crate) async fn keep<F: Files>(
     files: &F,
     mut membership: Follower<Arc<Membership>>,
@@ -40,7 +41,7 @@ pub(crate) async fn keep<F: Files>(
     let mut kept = Vec::new();
     loop {
         let contacts = membership.changed().await.members.contacts();
-        // A node that has lost everybody wants to find them where they were.
+        // A node that has lost contact with all members keeps their last known addresses.
         let is_empty = read_contacts(&contacts).is_ok_and(|addresses| addresses.is_empty());
         if is_empty || contacts == kept {
             continue;

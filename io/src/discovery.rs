@@ -2,8 +2,8 @@
 //!
 //! Nodes reach each other at the addresses in the metadata, and a new address gets there only
 //! through a Raft leader. If a majority of the voters moves at once, no leader can be elected that
-//! way. So nodes ask their seeds who they are, and use a member's new address until it has
-//! registered (rule I6 in docs/protocol.md).
+//! way. So nodes query their seeds for their identities, and use a member's new address until it
+//! has registered (rule I6 in `docs/design/`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -34,14 +34,14 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout of one request, including the connection attempt.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most addresses that are asked in one round. The next round continues with the others.
+/// Maximum number of addresses queried in one round. The next round continues with the rest.
 const ROUND_ADDRESSES_MAX: usize = 128;
 
-/// The response to [`DoorAsk::Locate`].
+/// The response to `JoinRequest::Locate`.
 #[derive(Debug, Serialize, Deserialize)]
 struct LocateResponse {
     responder: Location,
-    /// The addresses of other members that have moved. The requester asks them itself.
+    /// The addresses of other members that have moved. The requester queries them itself.
     moved: Vec<SocketAddr>,
 }
 
@@ -51,11 +51,11 @@ pub(crate) struct Discovery {
     me: Location,
     /// The newest metadata.
     pub(crate) view: Arc<RwLock<Arc<View>>>,
-    /// Members that told this node of an address that the metadata do not have yet.
+    /// Members that announced an address that is not in the metadata yet.
     moved: Arc<Mutex<BTreeMap<DiskId, Location>>>,
     /// Whether `moved` has entries.
     has_moved: Signal<bool>,
-    /// The addresses of the members that answered lately, for gossip.
+    /// The addresses of the members that responded recently, for gossip.
     pub(crate) contacts: Signal<Vec<SocketAddr>>,
     /// The seeds that have another cluster id or cluster key.
     pub(crate) foreign_seeds: Signal<BTreeSet<SocketAddr>>,
@@ -73,7 +73,7 @@ impl Discovery {
         }
     }
 
-    /// Answers a `Locate` request, and notes the requester's address.
+    /// Responds to a `Locate` request, and records the requester's address.
     pub(crate) fn on_locate(&self, from: &PeerIdentity) -> Bytes {
         // The handshake has refused nodes of other clusters.
         if from.cluster.is_some() {
@@ -109,7 +109,7 @@ impl Discovery {
         }
     }
 
-    /// Asks the seeds, and the addresses that they name, round after round.
+    /// Repeatedly queries the seeds, and the addresses that they return.
     async fn search<S: Sockets>(&self, network: &Peers<S>, seeds: &Seeds) {
         let (mut hints, mut next, mut unresolved) = (BTreeSet::new(), 0, Vec::new());
         loop {
@@ -138,7 +138,7 @@ impl Discovery {
         }
     }
 
-    /// Sends `Locate` to all `targets`. Returns the addresses that they name.
+    /// Sends `Locate` to all `targets`. Returns the addresses of moved members that they report.
     async fn ask<S: Sockets>(
         &self,
         network: &Peers<S>,
@@ -178,9 +178,9 @@ impl Discovery {
         hints
     }
 
-    /// Has the network use the new address of each member that is gone from its registered one.
-    /// The check is repeated until the member has registered, so a copy of a data directory never
-    /// keeps the traffic of an original that is reachable.
+    /// Redirects traffic to the new address of each member that no longer responds at its
+    /// registered one. The check is repeated until the member has registered, so a copy of a data
+    /// directory never keeps the traffic of an original that is reachable.
     async fn relocate<S: Sockets>(&self, network: &Peers<S>) {
         loop {
             self.has_moved.follow().until(|has_moved| *has_moved).await;

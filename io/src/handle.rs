@@ -1,4 +1,4 @@
-//! How the face of a node asks its machines, and hears when the node has ended.
+//! The handle through which the server sends requests to a running node, and learns when it stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock};
@@ -28,13 +28,13 @@ use crate::reclaim::{Reclaimed, Reclaimer};
 use crate::storage::Reclaim;
 use crate::sync::watch::Follower;
 
-/// How many requests wait in front of one machine at most; the next one is refused.
+/// Maximum number of requests queued for one state machine. Further requests are rejected.
 pub const INBOX_REQUESTS_MAX: usize = 16_384;
 
-/// How often a starting node looks whether it serves what it leads.
+/// Interval at which a starting node checks whether it is serving the partitions that it leads.
 const SETTLED_LOOK: Duration = Duration::from_millis(2);
 
-/// A running node, for whoever serves its clients. Clones are handles to the same node.
+/// A handle to a running node, used by the server to serve clients. Clones refer to the same node.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     pub(crate) identity: Arc<Identity>,
@@ -56,31 +56,31 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Who the node is.
+    /// The node's identity.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The newest view of the metadata that the node has.
+    /// The node's latest view of the metadata.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
-    /// How this node sees the group that agrees on the metadata.
+    /// The status of the metadata Raft group, as seen by this node.
     #[must_use]
     pub fn group(&self) -> RaftStatus {
         self.group.get()
     }
 
-    /// Why the node belongs to no cluster yet; `None` when it does.
+    /// The reason why the node has not joined a cluster yet, or `None` once it has.
     #[must_use]
     pub fn waits(&self) -> Option<String> {
         self.waits.get()
     }
 
-    /// Who lives, as far as this node knows.
+    /// The gossip membership, as seen by this node.
     #[must_use]
     pub fn membership(&self) -> Arc<Membership> {
         self.membership.get()
@@ -92,7 +92,7 @@ impl NodeHandle {
         self.foreign_seeds.get()
     }
 
-    /// What the network between nodes has counted.
+    /// The counters of the peer network.
     #[must_use]
     pub fn traffic(&self) -> &Counters {
         &self.traffic
@@ -104,27 +104,27 @@ impl NodeHandle {
         self.creation
     }
 
-    /// The object store that old messages go to, if there is one.
+    /// The client for the object store, if one is configured.
     #[must_use]
     pub fn archive(&self) -> Option<&Archivist> {
         self.archive.as_ref()
     }
 
-    /// Has the tables of this node's database rewritten without what was deleted; gives the number
-    /// of the request, which [`Reclaimed::completed`] reaches.
+    /// Requests a full compaction of this node's database. Returns the request's number. The
+    /// compaction is done when `ReclaimProgress::completed` reaches that number.
     #[must_use]
     pub fn compact(&self) -> u64 {
         self.reclaimer.ask(Reclaim::All)
     }
 
-    /// How far that is.
+    /// The progress of compaction.
     #[must_use]
     pub fn reclaimed(&self) -> Reclaimed {
         self.reclaimer.shown()
     }
 
-    /// Returns when the node is registered and serves what it leads, when it has ended, or after
-    /// `wait`; says whether it serves.
+    /// Waits until the node is registered and serves all partitions that it leads. Returns `false`
+    /// if the node stops or `wait` elapses first.
     pub async fn settled(&self, wait: Duration) -> bool {
         let settled = async {
             while !self.serves_what_it_leads().await {
@@ -151,8 +151,8 @@ impl NodeHandle {
         led.map(|partition| partition.id).all(|id| serving.contains(&id))
     }
 
-    /// Asks the data plane. Every request gets an answer: a full inbox refuses it, and a node
-    /// that ends meanwhile leaves it unknown.
+    /// Sends a request to the data plane. Always returns a response: `Refused` if the inbox is
+    /// full, and `Unknown` if the node stops meanwhile.
     ///
     /// The request is enqueued when the future is first polled. Publishes of one source and topic
     /// that share a key or producer are stored in the order in which they were enqueued.
@@ -178,8 +178,8 @@ impl NodeHandle {
         hand_in(&self.shards, door, request).await
     }
 
-    /// Stores a batch, each part by the shard that it belongs to; gives what became of each
-    /// message, in their order.
+    /// Publishes a batch, sending each message to the shard of its partition. Returns one response
+    /// per message, in order.
     pub async fn publish_batch(&self, items: Vec<Submission>) -> Vec<Response> {
         let shards = u16::try_from(self.shards.len()).expect("shards are counted in u16");
         let view = self.view();
@@ -199,7 +199,7 @@ impl NodeHandle {
             routed.partitions.push(partition);
         }
         let asked = (0..).zip(parts).filter(|(_, (places, ..))| !places.is_empty());
-        // All are asked before the first answer is awaited.
+        // Enqueue all parts before awaiting the first response.
         let asked = asked.map(|(door, (places, part, routed))| {
             (places, hand_in(&self.shards, ShardId(door), Request::PublishBatch(part, routed)))
         });
@@ -226,7 +226,7 @@ impl NodeHandle {
         outcomes
     }
 
-    /// Asks the control plane.
+    /// Sends a request to the control plane.
     pub async fn control(&self, request: ControlRequest) -> ControlResponse {
         let (answer, answered) = oneshot::channel();
         match self.control.try_send(Asked { request, answer }) {
@@ -240,17 +240,17 @@ impl NodeHandle {
         }
     }
 
-    /// What each shard holds and has counted; `None` when one of them does not answer because it
-    /// has ended or has too much before it.
+    /// Returns the status of each shard, or `None` if a shard has stopped or is overloaded.
     pub async fn describe(&self) -> Option<Vec<ShardStatus>> {
         describe(&self.shards).await
     }
 
-    /// What partitions hold: as the nodes that lead them say, where they answer within a second,
-    /// and else as this node's own copies show. `None` as in [`NodeHandle::describe`].
+    /// Returns partition statistics: from each partition's leader if it responds within a second,
+    /// otherwise from this node's replica. Returns `None` in the same cases as
+    /// [`NodeHandle::describe`].
     pub async fn figures(&self, of: Vec<PartitionId>) -> Option<BTreeMap<PartitionId, Figures>> {
         let (answer, answered) = oneshot::channel();
-        // Where the others are not asked, this node's copies say what it knows.
+        // If the collector's queue is full, only local replicas are reported.
         let asked = self.census.try_send(Asked { request: of, answer }).is_ok();
         let shards = self.describe().await?;
         let own = shards.iter().flat_map(|shard| &shard.partitions).map(Figures::of);
@@ -262,19 +262,21 @@ impl NodeHandle {
         Some(all)
     }
 
-    /// Ends the node: others take over what it leads, as far as they can within a moment; what
-    /// waits for the disk is synced and answered, the rest is left unknown. Returns when it has
-    /// ended.
+    /// Performs a controlled shutdown, and returns once the node has stopped.
+    ///
+    /// Leadership is handed over as far as possible within a short timeout. Pending writes are
+    /// synced and acknowledged. The outcome of other requests is unknown.
     pub async fn shutdown(&self) -> Ended {
-        // Whatever comes of it, the node ends: what was not handed over is noticed by its silence.
+        // The node stops whatever the outcome. Failure detection covers partitions that were not
+        // handed over.
         let farewell = self.control(ControlRequest::Farewell);
         let _ = tokio::time::timeout(FAREWELL_WAIT * 2, farewell).await;
-        // An error means that the node has ended already; `ended` then says how.
+        // An error means that the node has already stopped; `ended` returns the reason.
         let _ = self.stop.send(()).await;
         self.ended().await
     }
 
-    /// Returns when the node has ended, with the reason.
+    /// Waits until the node has stopped, and returns the reason.
     pub async fn ended(&self) -> Ended {
         let mut ended = self.ended.clone();
         let reason = ended.until(Option::is_some).await;

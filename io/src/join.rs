@@ -5,12 +5,12 @@ use serde::Serialize;
 use sprawl_core::cluster::founding::SeedQuestion;
 use sprawl_core::cluster::metadata::Registration;
 
-/// What comes on the lane that is open to nodes of no cluster.
+/// A request on the join lane, which is open to nodes without a cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum DoorAsk {
-    /// Do you belong to a cluster?
+    /// Asks whether the seed belongs to a cluster.
     Seed(SeedQuestion),
-    /// Register me.
+    /// Requests registration of the sender.
     Join(Registration),
     /// Asks a member for its identity and address, and announces the requester's. Version 0.1.0
     /// does not answer it.

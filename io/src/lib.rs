@@ -1,10 +1,10 @@
-//! The hands of a node: what the core asks for is done here, with nothing decided on the way.
+//! The I/O layer of a node: performs the effects that the core requests, and makes no decisions.
 //!
-//! [`start`](start::start) opens the disk, recovers the core from it and sets one driver loop per
-//! machine going; [`NodeHandle`](handle::NodeHandle) is how the face talks to them. The drivers are
-//! generic over [`Storage`](storage::Storage), [`Clock`](clock::Clock),
-//! [`Transport`](transport::Transport) and [`Trace`](trace::Trace), so that simulation runs the
-//! same loops.
+//! [`start`](start::start) opens the disk, recovers the core from it and spawns one driver loop per
+//! state machine. The server talks to the loops through [`NodeHandle`](handle::NodeHandle). The
+//! drivers are generic over [`Storage`](storage::Storage), [`Clock`](clock::Clock),
+//! [`Transport`](transport::Transport) and [`Trace`](trace::Trace), so the simulator runs the same
+//! loops.
 
 pub mod archive;
 pub mod call;

@@ -1,4 +1,4 @@
-//! How much the shards of a node have to do, for gossip to tell the others.
+//! Measures the load of a node's shards, which gossip reports to the other nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,10 +7,10 @@ use std::time::Duration;
 use sprawl_core::cluster::gossip::Load;
 use sprawl_core::time::Time;
 
-/// How often it is read at most: what is read is the mean since the reading before.
+/// Minimum time between readings. A reading is the mean since the previous one.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where one shard notes what it does. Each reads and writes its own.
+/// The load counters of one shard. Only that shard writes them.
 #[derive(Debug, Default)]
 pub(crate) struct Gauge {
     busy_micros: AtomicU64,
@@ -18,7 +18,7 @@ pub(crate) struct Gauge {
 }
 
 impl Gauge {
-    /// It has worked for so long, and so many bytes of publishes wait in it now.
+    /// Adds busy time, and sets the current size of the queued publishes.
     pub(crate) fn note(&self, worked: Duration, waiting_bytes: u64) {
         self.busy_micros.fetch_add(worked.as_micros() as u64, Ordering::Relaxed);
         self.waiting_bytes.store(waiting_bytes, Ordering::Relaxed);
@@ -34,12 +34,13 @@ pub(crate) struct Gauges {
 }
 
 impl Gauges {
-    /// Begins at a time at which none has worked.
+    /// Creates a reader. The shards must have no busy time at `now`.
     pub(crate) fn new(shards: Vec<Arc<Gauge>>, now: Time) -> Self {
         Self { shards, read_at: now, busy_micros: 0 }
     }
 
-    /// The load since the last reading, when that is long enough ago.
+    /// Returns the load since the last reading, or `None` if that was less than `READ_INTERVAL`
+    /// ago.
     pub(crate) fn read(&mut self, now: Time) -> Option<Load> {
         let span = now.since(self.read_at);
         if span < READ_INTERVAL {
@@ -52,7 +53,7 @@ impl Gauges {
         let worked = u128::from(busy - self.busy_micros);
         let could = span.as_micros() * self.shards.len().max(1) as u128;
         (self.read_at, self.busy_micros) = (now, busy);
-        // A round of work that began before the last reading counts when it ends.
+        // Work is counted when it finishes, so it may include time from before the last reading.
         let busy_permille = (worked * 1_000 / could).min(1_000) as u16;
         Some(Load { busy_permille, waiting_bytes })
     }

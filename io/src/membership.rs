@@ -1,4 +1,4 @@
-//! Who lives, as gossip shows it to whoever serves clients.
+//! The gossip membership, as exposed to the server.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,26 +6,27 @@ use std::sync::Arc;
 use sprawl_core::cluster::gossip::{GossipCounters, MemberEvent, Members};
 use sprawl_core::time::WallTime;
 
-/// How many events are remembered.
+/// Maximum number of member events retained.
 pub const EVENTS_MAX: usize = 256;
 
-/// The members at one moment, and how it came to that. Measured figures (response times, loads,
-/// counters) are as of the last change or a few seconds old.
+/// A snapshot of the members, with recent events. Measurements (response times, loads, counters)
+/// date from the last change, or are a few seconds old.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
     /// The members.
     pub members: Arc<Members>,
-    /// What became of members, oldest first, at most [`EVENTS_MAX`], each with the time on this
-    /// node's wall clock at which it came to know it.
+    /// Up to [`EVENTS_MAX`] member events, oldest first, each with the local wall time at which
+    /// this node learned of it.
     pub events: Arc<VecDeque<(WallTime, MemberEvent)>>,
-    /// What the gossip has counted since the start.
+    /// Gossip counters since the start.
     pub counters: GossipCounters,
-    /// How many steps slower than a healthy node this one probes.
+    /// The local health score: the number of steps by which this node probes more slowly than a
+    /// healthy one.
     pub slowness: u32,
 }
 
 impl Membership {
-    /// Before gossip has said anything.
+    /// The membership before gossip has reported anything.
     pub(crate) fn nobody(members: Members) -> Self {
         Self {
             members: Arc::new(members),

@@ -1,5 +1,7 @@
-//! Room that comes back: the tables of the database are rewritten without what was deleted, when
-//! that is much, the disk is full or somebody asks, one pass at a time and beside everything else.
+//! Reclaims disk space by compacting deleted data out of the database.
+//!
+//! A pass runs when much data was deleted, when the disk is full, or on request. Passes run in the
+//! background, one at a time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,27 +11,27 @@ use crate::call::Ended;
 use crate::storage::{Reclaim, Storage};
 use crate::sync::watch::{Follower, Signal};
 
-/// How far it is.
+/// The progress of compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reclaimed {
-    /// Whether a pass is under way.
+    /// Whether a pass is running.
     pub is_running: bool,
-    /// How many parts of it, or of the last one, are done.
+    /// Number of finished parts of the current or last pass.
     pub done: usize,
-    /// How many parts it has.
+    /// Total number of parts of that pass.
     pub of: usize,
-    /// Up to which number requests to rewrite everything are done.
+    /// The number of the latest full compaction request that has completed.
     pub completed: u64,
 }
 
-/// What is wanted next, and how often everything was.
+/// The next pass to run, and the number of full compaction requests so far.
 #[derive(Debug, Default)]
 struct Wanted {
     what: Option<Reclaim>,
     asked: u64,
 }
 
-/// Who asks for it, and sees how far it is.
+/// A handle for requesting compaction and reading its progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Reclaimer {
     wanted: Arc<(Mutex<Wanted>, Notify)>,
@@ -37,7 +39,7 @@ pub(crate) struct Reclaimer {
 }
 
 impl Reclaimer {
-    /// Begins to wait for whoever asks, until the node stops.
+    /// Spawns the task that runs requested passes until the node stops.
     pub(crate) fn start(storage: impl Storage, mut stopped: Follower<Option<Ended>>) -> Self {
         let signal = Signal::new(Reclaimed::default());
         let reclaimer = Self { wanted: Arc::default(), shown: signal.follow() };
@@ -56,7 +58,7 @@ impl Reclaimer {
                 let progress = move |done, of| {
                     show.set(Reclaimed { is_running: true, done, of, completed });
                 };
-                // Most looks for much find nothing, and are no pass.
+                // Most `Much` checks find nothing to compact, so they are not reported as a pass.
                 if what != Reclaim::Much {
                     progress(0, 0);
                 }
@@ -73,8 +75,8 @@ impl Reclaimer {
         wanted.what.take().map(|what| (what, wanted.asked))
     }
 
-    /// Asks for a pass, unless one is wanted that does as much; gives the number of the last
-    /// request to rewrite everything.
+    /// Requests a pass, unless one of at least this scope is pending. Returns the number of the
+    /// latest full compaction request.
     pub(crate) fn ask(&self, what: Reclaim) -> u64 {
         let mut wanted = self.wanted.0.lock().unwrap_or_else(PoisonError::into_inner);
         wanted.what = wanted.what.max(Some(what));

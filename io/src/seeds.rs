@@ -1,4 +1,4 @@
-//! Seed addresses and seed names. Names are resolved again each time the seeds are asked.
+//! Seed addresses and seed names. Names are resolved again each time the seeds are contacted.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};

@@ -1,21 +1,22 @@
-//! Where loops run that may block or must not be held up: in production each on a thread of its
-//! own, in simulation all as tasks of the one thread that there is. The others are tasks of the
-//! runtime that serves connections (docs/adr/0014).
+//! Spawns the node's long-running loops.
 //!
-//! A loop that panics ends the node: what it did nobody does any more, and other nodes take over
-//! from a process that has ended, not from one that looks alive. In simulation the panic ends the
-//! run, and is what it found.
+//! In production, each loop that may block or must not be delayed gets its own thread. The others
+//! are tasks on the runtime that serves connections (ADR 0014). In simulation, all loops are tasks
+//! on one thread.
+//!
+//! A panic in a loop stops the node, because other nodes fail over from a stopped process but not
+//! from one that still looks alive. In simulation, a panic fails the run.
 
 use std::future::Future;
 
 use crate::call::Ended;
 use crate::sync::watch::Signal;
 
-/// How many threads block for one loop at most.
+/// Maximum number of blocking threads per loop.
 #[cfg(not(madsim))]
 const BLOCKING_MAX: usize = 8;
 
-/// Sets a loop going under a name.
+/// Spawns a loop on its own named thread.
 #[cfg(not(madsim))]
 pub(crate) fn spawn<F>(name: String, stop: &Signal<Option<Ended>>, task: F) -> std::io::Result<()>
 where
@@ -30,7 +31,7 @@ where
     Ok(())
 }
 
-/// Sets a loop going under a name.
+/// Spawns a loop as a task. The simulator has only one thread.
 #[cfg(madsim)]
 pub(crate) fn spawn<F>(_: String, stop: &Signal<Option<Ended>>, task: F) -> std::io::Result<()>
 where
@@ -40,7 +41,7 @@ where
     Ok(())
 }
 
-/// Sets a loop going beside those that serve connections.
+/// Spawns a loop as a task on the runtime that serves connections.
 pub(crate) fn spawn_beside<F>(stop: &Signal<Option<Ended>>, task: F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -54,14 +55,14 @@ where
     }
 }
 
-/// Ends the node where its loop panics.
+/// Runs `task`, and halts the node if it panics.
 #[cfg(not(madsim))]
 async fn guarded(stop: Signal<Option<Ended>>, task: impl Future<Output = ()>) {
     use std::panic::AssertUnwindSafe;
 
     use futures_util::FutureExt as _;
 
-    // Nobody sees what the loop has left half done: the process ends.
+    // The process exits after a panic, so half-updated state is never observed.
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let why = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no reason is given");

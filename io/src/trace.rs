@@ -1,4 +1,5 @@
-//! What simulation sees of a running node. Production looks away at no cost.
+//! Hooks through which the simulator observes a running node. In production they compile to
+//! nothing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,24 +12,24 @@ use sprawl_core::state_machine::Machine;
 use sprawl_core::testing::raft_model::RaftEvent;
 use sprawl_core::time::Now;
 
-/// Watches every step of a machine, before and after.
+/// Observes a state machine before and after each step.
 pub trait Trace<M: Machine>: Send + Sync + 'static {
-    /// An input is about to be handled.
+    /// Called before an input is handled.
     fn input(&self, machine: &M, now: Now, input: &M::Input);
 
-    /// It was handled; these are its effects, none performed yet.
+    /// Called after an input was handled, with its effects, before any of them is performed.
     fn handled(&self, machine: &M, effects: &[M::Effect]);
 }
 
-/// Watches the node's member of the metadata's group.
+/// Observes the node's member of the metadata Raft group.
 pub trait TraceRaft {
-    /// Who is told what the member stores and applies; nobody, where nobody asks.
+    /// Returns the observer of Raft events. The default ignores them.
     fn raft(&self) -> Observer {
         Observer::default()
     }
 }
 
-/// Watches a whole node.
+/// Observes all state machines of a node, and its Raft member.
 pub trait Witness: Trace<Control> + Trace<Shard> + Trace<Gossip> + TraceRaft {}
 
 impl<T: Trace<Control> + Trace<Shard> + Trace<Gossip> + TraceRaft> Witness for T {}
@@ -49,22 +50,22 @@ impl<T: TraceRaft + ?Sized> TraceRaft for Arc<T> {
     }
 }
 
-/// Who is told what the node's member of the metadata's group stores and applies.
+/// An optional callback for the events of the node's Raft member.
 #[derive(Clone, Default)]
 pub struct Observer(Option<Arc<dyn Fn(NodeId, RaftEvent) + Send + Sync>>);
 
 impl Observer {
-    /// One that is told what which member does, when it does it.
+    /// Creates an observer that is called with the member's id and each event as it happens.
     pub fn new(tell: impl Fn(NodeId, RaftEvent) + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(tell)))
     }
 
-    /// Whether anybody wants to know.
+    /// Whether a callback is set.
     pub(crate) fn is_somebody(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Tells that a member did something, if anybody wants to know.
+    /// Reports an event. The event is built only if a callback is set.
     pub(crate) fn tell(&self, member: NodeId, event: impl FnOnce() -> RaftEvent) {
         if let Some(tell) = &self.0 {
             tell(member, event());
@@ -78,7 +79,7 @@ impl fmt::Debug for Observer {
     }
 }
 
-/// Sees nothing.
+/// A tracer that does nothing.
 #[derive(Clone, Copy, Debug)]
 pub struct Untraced;
 

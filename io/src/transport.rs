@@ -1,27 +1,27 @@
-//! How what a shard sends reaches another one.
+//! Message transport between the shards of one node.
 //!
-//! In a node the shards are neighbours in one process: a channel carries each message as it is.
+//! The shards share a process, so messages travel over channels without serialization.
 
 use sprawl_core::broker::event::Message;
 use sprawl_core::ids::ShardId;
 use tokio::sync::mpsc;
 
-/// Carries messages between shards, in order per pair, each at most once.
+/// Delivers messages between shards: at most once, and in order for each pair of shards.
 pub trait Transport: Clone + Send + Sync + 'static {
-    /// Sends a message on its way. It is lost when the receiver is gone, which the sender learns
-    /// from its own deadlines.
+    /// Sends a message. It is lost if the receiver has stopped, which the sender detects by
+    /// timeout.
     fn send(&self, from: ShardId, to: ShardId, message: Message);
 }
 
-/// The shards of one node.
+/// A `Transport` over in-process channels.
 #[derive(Clone, Debug)]
 pub struct Neighbours {
     shards: std::sync::Arc<[mpsc::UnboundedSender<(ShardId, Message)>]>,
 }
 
 impl Neighbours {
-    /// Connects shards by where each receives. What is under way between them is bounded by what
-    /// each of them has under way itself (core's `FORWARDS_MAX`, `PULLS_MAX`, `WATCHERS_MAX`).
+    /// Creates a transport from each shard's channel. The channels are bounded by the work that the
+    /// shards have in flight (core's `FORWARDS_MAX`, `PULLS_MAX`, `WATCHERS_MAX`).
     #[must_use]
     pub fn new(shards: Vec<mpsc::UnboundedSender<(ShardId, Message)>>) -> Self {
         Self { shards: shards.into() }

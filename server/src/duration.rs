@@ -1,5 +1,5 @@
-//! The duration and time grammar of flags, variables, files and requests: `90`, `1h30m`, `PT10S`;
-//! RFC 3339 or a date.
+//! Parsing and formatting of durations (`90`, `1h30m`, `PT10S`) and times (RFC 3339 or a date), for
+//! flags, environment variables, configuration files and requests.
 
 use std::num::NonZero;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::iso8601::{Config, EncodedConfig, TimePrecision};
 use time::format_description::well_known::{Iso8601, Rfc3339};
 
-/// The longest span that is read: a hundred years, so that sums of spans stay in range.
+/// The longest accepted duration: 100 years, so that sums of durations cannot overflow.
 pub const SPAN_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 const SECOND_NANOS: u64 = 1_000_000_000;
@@ -34,17 +34,17 @@ const SPAN_FORMS: &str = "write seconds as a number, or 250ms, 10s, 1h30m, 7d or
 const NO_FIXED_LENGTH: &str = "months and years have no fixed length; write days, such as 30d";
 const TOO_LONG: &str = "it is longer than 100 years";
 
-/// A text that is not a duration, and the reason.
+/// Error for an invalid duration. Holds the input and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is no duration: {1}")]
 pub struct BadSpan(String, &'static str);
 
-/// Parses a duration: a number of seconds, numbers with units in descending order (`1h30m`,
-/// `2 days`), or ISO 8601 without years and months (`PT10S`, `P1DT12H`).
+/// Parses a duration: a number of seconds, numbers with units in descending order (`1h30m`, `2
+/// days`), or ISO 8601 without years and months (`PT10S`, `P1DT12H`).
 ///
 /// # Errors
 ///
-/// [`BadSpan`] for anything else, negative numbers and spans above [`SPAN_MAX`].
+/// Fails for any other input, for negative numbers and for durations above [`SPAN_MAX`].
 pub fn parse(text: &str) -> Result<Duration, BadSpan> {
     let trimmed = text.trim();
     let span = match trimmed.strip_prefix(['P', 'p']) {
@@ -123,7 +123,8 @@ fn term(number: f64, unit_nanos: u64) -> Result<Duration, &'static str> {
     Duration::try_from_secs_f64(seconds).map_err(|_| TOO_LONG)
 }
 
-/// A span within JSON: a number of seconds, or text; written as a number of seconds.
+/// A duration in JSON. Deserializes from a number of seconds or a string, and serializes as
+/// seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span(pub Duration);
 
@@ -167,12 +168,12 @@ impl Visitor<'_> for SpanVisitor {
 
 const MOMENT_FORMS: &str = "write RFC 3339, such as 2026-11-21T07:00:00Z, or a date, 2026-11-21";
 
-/// A text that is not a time, and the reason.
+/// Error for an invalid time. Holds the input and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is no time: {1}")]
 pub struct BadMoment(String, &'static str);
 
-/// Parses a time, to the millisecond; times before 1970 become the start of 1970.
+/// Parses a time with millisecond precision. Times before 1970 are clamped to the Unix epoch.
 ///
 /// Accepts RFC 3339, also without seconds or with an offset such as `+0100` or `UTC`, and a date
 /// alone, which means midnight UTC. An offset without a sign is positive, because a query string
@@ -180,7 +181,7 @@ pub struct BadMoment(String, &'static str);
 ///
 /// # Errors
 ///
-/// [`BadMoment`] for anything else, including a time of day without a time zone.
+/// Fails for any other input, including a time of day without a time zone.
 pub fn moment(text: &str) -> Result<WallTime, BadMoment> {
     let bad = |why| BadMoment(text.chars().take(40).collect(), why);
     let (date, rest) = text.trim().split_at_checked(10).ok_or_else(|| bad(MOMENT_FORMS))?;
@@ -212,21 +213,21 @@ fn offset(zone: &str) -> String {
     }
 }
 
-/// RFC 3339 with three digits after the second, whatever they are.
+/// RFC 3339 with exactly three fractional digits.
 const MILLIS: EncodedConfig = Config::DEFAULT
     .set_time_precision(TimePrecision::Second { decimal_digits: NonZero::new(3) })
     .encode();
 
-/// A moment as RFC 3339 with milliseconds, in UTC: the texts have one order with the moments.
+/// Formats a time as RFC 3339 in UTC with milliseconds. The strings sort in time order.
 #[must_use]
 pub fn rfc3339(moment: WallTime) -> String {
     let nanos = i128::from(moment.0) * 1_000_000;
     let moment = OffsetDateTime::from_unix_timestamp_nanos(nanos);
-    // Beyond the year 9999 there is no RFC 3339; a clock that says so is not believed either.
+    // RFC 3339 ends at the year 9999. A later time is invalid and gives an empty string.
     moment.ok().and_then(|moment| moment.format(&Iso8601::<MILLIS>).ok()).unwrap_or_default()
 }
 
-/// What the wall clock shows.
+/// Returns the current wall-clock time.
 #[must_use]
 pub fn wall_now() -> WallTime {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);

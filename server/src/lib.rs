@@ -1,8 +1,8 @@
-//! The face of a node: its HTTP API, its configuration, and what the commands share.
+//! The Sprawl server library: the HTTP API, node configuration, and code shared by the binaries.
 //!
-//! [`serve`](serve::serve) takes a listener and a running node and answers clients until it is
-//! told to stop. It runs alike under tokio and in simulation. Configuration and the readings of
-//! the host exist in the real world only.
+//! [`serve`](serve::serve) takes listeners and a running node, and serves clients until shutdown.
+//! It runs the same way under Tokio and in simulation. Configuration and host statistics are not
+//! compiled for simulation.
 
 pub mod api;
 #[cfg(not(no_compat))]
@@ -25,5 +25,5 @@ pub mod text;
 #[doc(hidden)]
 pub use compat::*;
 
-/// The version of this build, as `--version`, `/health` and the metrics show it.
+/// The version of this build, as reported by `--version`, `/health` and the metrics.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

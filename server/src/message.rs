@@ -1,4 +1,4 @@
-//! The JSON form of a message, the same on every path by which one is read.
+//! The JSON representation of a message, shared by fetch, pull, SSE and WebSocket.
 
 use std::borrow::Cow;
 
@@ -19,63 +19,63 @@ use crate::duration;
 /// Such a request gets 422 instead of 400.
 pub(crate) const IMPOSSIBLE_VALUE: &str = "impossible value: ";
 
-/// A message, as every read gives it.
+/// A message, as returned by every read endpoint.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Message {
-    /// What names it; the same id again is the same message.
+    /// Message id, used for deduplication.
     #[schema(value_type = String)]
     id: MessageId,
-    /// Its topic.
+    /// Topic name.
     #[schema(value_type = String)]
     topic: TopicName,
-    /// The number of its partition within the topic.
+    /// Partition number within the topic.
     partition: u32,
-    /// Its offset in the partition.
+    /// Offset in the partition.
     offset: u64,
-    /// Its key, if it has one.
+    /// Message key, or `null`.
     key: Option<String>,
-    /// Who numbers its messages, if somebody does, and its number.
+    /// Producer name, if the message was published with a producer and a `sequence`.
     #[serde(skip_serializing_if = "Option::is_none")]
     producer: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     sequence: Option<u64>,
-    /// The payload, when its bytes are UTF-8.
+    /// Payload as text. Present if the payload is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     payload: Option<Text>,
-    /// The payload in base64, when its bytes are not UTF-8.
+    /// Payload in base64. Present if the payload is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_base64: Option<String>,
-    /// The media type of the payload, where the publisher said one.
+    /// Media type of the payload, if the publisher set one.
     content_type: Option<String>,
-    /// Its headers.
+    /// Message headers.
     #[schema(value_type = std::collections::BTreeMap<String, String>)]
     headers: Headers,
-    /// When it was stored, as RFC 3339.
+    /// Time at which the message was stored (RFC 3339).
     timestamp: String,
-    /// Until when subscriptions do not receive it, where it was delayed.
+    /// Earliest delivery time to subscriptions (RFC 3339). Present if the message was delayed.
     #[serde(skip_serializing_if = "Option::is_none")]
     deliver_at: Option<String>,
-    /// From when on nobody receives it, where it has an end.
+    /// Time after which the message is no longer delivered (RFC 3339). Present if it has a TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<String>,
-    /// How urgent it is, where that is not 4.
+    /// Priority from 0 to 9. Omitted for the default, 4.
     #[serde(skip_serializing_if = "Option::is_none")]
     priority: Option<u8>,
-    /// Which delivery of it this is, from 1; from subscriptions only.
+    /// Delivery attempt, starting at 1. Subscriptions only.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<u32>,
-    /// What acknowledges it; from subscriptions only.
+    /// Token with which to ack, nack or extend this delivery. Subscriptions only.
     #[serde(skip_serializing_if = "Option::is_none")]
     ack_token: Option<String>,
 }
 
 impl Message {
-    /// The message of an entry that was read without a subscription.
+    /// Converts a log entry that was fetched without a subscription.
     ///
     /// # Errors
     ///
-    /// [`BadEntry`] when the entry is no message; it is then damaged.
+    /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Result<Self, BadEntry> {
         let Body::Message(draft) = record.body()? else {
             return Err(BadEntry::Malformed("a note stands where a message should".to_owned()));
@@ -109,20 +109,20 @@ impl Message {
         })
     }
 
-    /// The message of a delivery.
+    /// Converts a delivery to a subscription.
     ///
     /// # Errors
     ///
-    /// [`BadEntry`] when the entry is no message; it is then damaged.
+    /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
     pub fn delivered(delivered: &Delivered) -> Result<Self, BadEntry> {
         Self::delivered_in(delivered, None)
     }
 
-    /// The message of a delivery, with a token that is valid only for the subscription of `scope`.
+    /// Converts a delivery, with an ack token that is valid only for the subscription of `scope`.
     ///
     /// # Errors
     ///
-    /// [`BadEntry`] when the entry is no message; it is then damaged.
+    /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
     pub fn delivered_in(
         delivered: &Delivered,
         scope: Option<TokenScope>,
@@ -134,12 +134,12 @@ impl Message {
     }
 }
 
-/// Bytes that are UTF-8, checked where it is made; a slice of the stored entry, not a copy.
+/// A payload that was validated as UTF-8 on construction. Shares the stored entry's buffer.
 #[derive(Clone)]
 struct Text(Bytes);
 
 impl std::fmt::Debug for Text {
-    /// Payloads are not shown, wherever a message is.
+    /// Prints only the length, so that payloads never reach a log.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
@@ -152,7 +152,7 @@ impl Serialize for Text {
     }
 }
 
-/// A JSON string, or an integer that stands for its decimal text.
+/// A JSON string, or an integer converted to its decimal string.
 pub(crate) struct TextOrInteger(pub(crate) String);
 
 impl<'de> Deserialize<'de> for TextOrInteger {
@@ -185,8 +185,8 @@ impl<'de> Deserialize<'de> for TextOrInteger {
     }
 }
 
-/// Headers as a JSON object, in the order in which they came. The values of a repeated name are
-/// written as one, joined by `, ` as in HTTP.
+/// Message headers as a JSON object, in their original order. The values of a repeated name are
+/// joined with `, `, as in HTTP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Headers(pub Vec<(String, String)>);
 

@@ -1,4 +1,4 @@
-//! Problem documents (RFC 9457): the only form in which a failure is told.
+//! Problem documents (RFC 9457), the format of every API error.
 
 use axum::http::header::{
     ACCEPT_ENCODING, CONNECTION, CONTENT_TYPE, RETRY_AFTER, SEC_WEBSOCKET_VERSION, UPGRADE,
@@ -14,50 +14,50 @@ use crate::service::{ErrorKind, ServiceError};
 
 /// The media type of problem documents.
 pub const MEDIA_TYPE: &str = "application/problem+json";
-/// After how many seconds to try again what was refused for load, or before a leader serves.
+/// `Retry-After` for requests rejected because of overload, or because no leader is serving yet.
 const RETRY_SOON_SECONDS: u32 = 1;
-/// After how many seconds to try again what a full disk refused: room is not made in a moment.
+/// `Retry-After` for requests rejected because the disk is full; freeing space takes longer.
 const RETRY_LATER_SECONDS: u32 = 10;
 
-/// How long the detail of a problem is at most.
+/// Length at which a problem's `detail` is truncated.
 const DETAIL_BYTES_MAX: usize = 2_048;
 
-/// What kind of problem it is; each has a status, a title and a `type` of its own.
+/// The kind of a problem. Each kind has its own `type` and title, and an HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The request is not understood.
+    /// The request cannot be parsed.
     Malformed,
-    /// It is understood, and asks for something that cannot be.
+    /// The request is well-formed, but a value is invalid.
     Impossible,
-    /// A page of another site asks, through somebody's browser.
+    /// A browser sent the request for a page whose origin is not allowed.
     Foreign,
-    /// There is no such endpoint.
+    /// The endpoint does not exist.
     NoEndpoint,
-    /// There is no such topic, partition or subscription.
+    /// The topic, partition, subscription or other resource does not exist.
     Absent,
-    /// The endpoint knows other methods.
+    /// The endpoint does not support the HTTP method.
     Method,
-    /// The endpoint is a WebSocket and is not asked for as one.
+    /// The endpoint requires a WebSocket upgrade.
     UpgradeRequired,
-    /// The body did not arrive in time.
+    /// The request body did not arrive in time.
     TooSlow,
-    /// What is asked for contradicts what exists.
+    /// The request conflicts with the current state.
     Conflict,
-    /// The body is larger than the node takes.
+    /// The request body exceeds the size limit.
     TooLarge,
-    /// The body is compressed, which the node does not undo.
+    /// The request body has a `Content-Encoding`, which is not supported.
     Encoded,
-    /// Stored data is damaged.
+    /// Stored data is corrupt.
     Damaged,
-    /// The node is overloaded, and the client has its share of what it takes on.
+    /// The node is overloaded, and the client has exceeded its fair share.
     OverShare,
-    /// More is waiting than the node takes on.
+    /// The node is overloaded, and its queues are full.
     Overloaded,
-    /// The node, or the partition, does not serve yet, or no longer.
+    /// The node or the partition is not serving.
     NotReady,
-    /// The disk takes no more writes.
+    /// The disk is full, so writes are rejected.
     DiskFull,
-    /// What became of the request is not known.
+    /// The request may or may not have taken effect.
     OutcomeUnknown,
 }
 
@@ -111,88 +111,89 @@ impl Kind {
     }
 }
 
-/// What became of the message of a publish.
+/// Whether a published message was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Stored {
-    /// It is committed.
+    /// The message is committed.
     Yes,
-    /// It is not stored and will not be.
+    /// The message was not stored and will not be.
     No,
-    /// It may be stored, or may yet be; publish again under the same id to find out.
+    /// The message may have been stored, or may still be. Publish it again with the same id to find
+    /// out.
     Unknown,
 }
 
-/// A failure on its way to the client.
+/// An API error, which is sent to the client as a problem document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     kind: Kind,
     detail: String,
     publish: Option<(Option<String>, Stored)>,
-    /// After how many seconds to try again, where that is known.
+    /// Seconds after which to retry, if known.
     retry_after: Option<u32>,
 }
 
-/// A problem document, as the client reads it.
+/// An error response in the format of RFC 9457.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct ProblemDocument<'a> {
-    /// Names the kind of problem.
+    /// URN that identifies the kind of problem.
     #[serde(rename = "type")]
     #[schema(example = "urn:sprawl:problem:malformed")]
     kind: String,
-    /// The kind in words.
+    /// Short name of the kind of problem.
     title: &'a str,
-    /// The HTTP status.
+    /// HTTP status code.
     status: u16,
-    /// What happened, to what, and what to do.
+    /// Human-readable explanation. The wording may change between versions.
     detail: &'a str,
-    /// The detail again, for clients that look for this name.
+    /// Copy of `detail`, for clients that expect an `error` field.
     error: &'a str,
-    /// The id of the message, in answers to a publish.
+    /// Message id. Only in responses to a publish.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<&'a str>,
-    /// What became of the message, in answers to a publish.
+    /// Whether the message was stored. Only in responses to a publish.
     #[serde(skip_serializing_if = "Option::is_none")]
     stored: Option<Stored>,
-    /// After how many seconds to try again: what the header `Retry-After` says.
+    /// Seconds to wait before retrying; the same value as the `Retry-After` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after: Option<u32>,
 }
 
 impl Problem {
-    /// A problem of this kind; the detail says what happened, to what, and what to do.
+    /// Creates a problem. `detail` should say what failed, on which value, and what to do about it.
     #[must_use]
     pub fn new(kind: Kind, detail: impl Into<String>) -> Self {
         let (detail, retry_after) = (cut(detail.into()), kind.retry_after());
         Self { kind, detail, publish: None, retry_after }
     }
 
-    /// The answer to a request whose fate is not known.
+    /// Creates the problem for a request that may or may not have taken effect.
     #[must_use]
     pub fn outcome_unknown() -> Self {
         ServiceError::timed_out().into()
     }
 
-    /// Says what became of the message of a publish, and which one it was.
+    /// Adds the message id and the `stored` state of a failed publish.
     #[must_use]
     pub fn of_publish(self, id: Option<String>, stored: Stored) -> Self {
         Self { publish: Some((id, stored)), ..self }
     }
 
-    /// Says which field it is about.
+    /// Prefixes the detail with a field name.
     #[must_use]
     pub fn about(self, field: &str) -> Self {
         Self { detail: cut(format!("{field}: {}", self.detail)), ..self }
     }
 
-    /// Whether the detail names this field as unknown or missing, as it is or as a path's last.
+    /// Returns whether the detail already quotes `field`, or the last segment of a dotted path.
     #[must_use]
     pub fn names(&self, field: &str) -> bool {
         let last = field.rsplit('.').next().unwrap_or(field);
         self.detail.contains(&format!("'{last}'")) || self.detail.contains(&format!("`{last}`"))
     }
 
-    /// What kind of problem it is.
+    /// Returns the kind of problem.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.kind
@@ -204,7 +205,7 @@ impl Problem {
         &self.detail
     }
 
-    /// The document that tells it.
+    /// Returns the document to send to the client.
     #[must_use]
     pub fn document(&self) -> ProblemDocument<'_> {
         let (status, name, title) = self.kind.describe();
@@ -225,7 +226,7 @@ impl Problem {
     }
 }
 
-/// What is told of a failure, without most of what a client wrote where it should not.
+/// Truncates a detail, which may quote client input of any length.
 fn cut(mut detail: String) -> String {
     if detail.len() > DETAIL_BYTES_MAX {
         detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
@@ -252,7 +253,7 @@ impl From<ServiceError> for Problem {
         };
         let mut problem = Self::new(kind, error.to_string());
         if let Some(retry_after) = error.retry_after() {
-            // Whole seconds: later rather than too early.
+            // Round up to whole seconds, so that the client never retries too early.
             problem.retry_after = Some(retry_after.as_secs() as u32 + 1);
         }
         problem

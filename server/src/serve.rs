@@ -1,4 +1,4 @@
-//! The accept loop: connections in, a bounded number of them, and a graceful end.
+//! The accept loop: enforces the connection limit, and drains connections on shutdown.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -21,26 +21,26 @@ use crate::origins::AllowedOrigins;
 use crate::service::Service;
 pub use crate::settings::Settings;
 
-/// How many connections the port for health has at once.
+/// Maximum number of concurrent connections on the health port.
 const PROBES_MAX: usize = 64;
-/// How long the loop rests after an `accept` that failed, for want of descriptors mostly.
+/// Backoff after a failed `accept`, whose usual cause is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Where a node listens for requests.
+/// The sockets on which a node accepts HTTP requests.
 #[derive(Debug)]
 pub struct Doors {
-    /// For all of the API.
+    /// Serves the full API.
     pub api: TcpListener,
-    /// For the health pages alone. Their connections are not counted among those of clients, and
-    /// they answer until the process ends.
+    /// Serves only the health endpoints. Its connections do not count towards the client connection
+    /// limit, and it keeps serving until the process exits.
     pub health: Option<TcpListener>,
 }
 
-/// Answers clients of `node` until `stop` returns.
+/// Serves the HTTP API of `node` until `stop` completes.
 ///
-/// Then it accepts no more, cuts long polls short, finishes what is in flight and returns when the
-/// last connection has ended, at the latest after [`Limits::drain_wait_max`]. The node itself goes
-/// on: whoever started it shuts it down afterwards.
+/// It then stops accepting connections, ends long polls, and finishes in-flight requests. It
+/// returns when the last connection has closed, or after [`Limits::drain_wait_max`]. The node keeps
+/// running; the caller shuts it down afterwards.
 pub async fn serve(
     doors: Doors,
     node: NodeHandle,
@@ -50,7 +50,7 @@ pub async fn serve(
     serve_with_origins(doors, node, settings, AllowedOrigins::default(), stop).await;
 }
 
-/// Like [`serve`], and lets browser pages of `origins` use the API.
+/// Like [`serve`], but also allows browser requests from `origins`.
 pub async fn serve_with_origins(
     doors: Doors,
     node: NodeHandle,
@@ -84,7 +84,7 @@ pub async fn serve_with_origins(
     }
 }
 
-/// Accepts connections and has each served, for as long as it is polled.
+/// Accepts connections and spawns a task for each, until the future is dropped.
 async fn admit(
     listener: TcpListener,
     slots: Arc<Semaphore>,
@@ -111,7 +111,7 @@ async fn accept(
 ) -> std::io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
     let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
     let (stream, address) = listener.accept().await?;
-    // Answers are written whole; waiting for more to send with them would only delay them.
+    // Responses are written in one piece, so Nagle's algorithm would only delay them.
     stream.set_nodelay(true)?;
     Ok((stream, address, slot))
 }

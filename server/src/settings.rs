@@ -5,43 +5,43 @@ use std::time::Duration;
 
 use crate::host::Host;
 
-/// How many bytes the head of a request may have: request line and headers.
+/// Maximum size of a request head (request line and headers) in bytes.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
-/// How many headers a request may have.
+/// Maximum number of headers in a request.
 pub const HEADERS_MAX: usize = 100;
 
-/// What the face of a node is started with.
+/// Settings of the HTTP server.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The address that the node tells others, `host:port`.
+    /// The node's advertised address, as `host:port`.
     pub address: String,
-    /// Random bytes, from which the ids are made that clients did not give.
+    /// Random seed for the ids that the server generates when a client gives none.
     pub entropy: [u8; 32],
-    /// Who reads the host's figures for `/metrics` and `/health`; nobody does in simulation.
+    /// Source of host statistics for `/metrics` and `/health`; `None` in simulation.
     pub host: Option<Arc<dyn Host>>,
-    /// How much is taken on.
+    /// Resource limits and timeouts.
     pub limits: Limits,
-    /// Whether what the node keeps is gone when it ends.
+    /// Whether the node stores data only in memory, and loses it on exit.
     pub in_memory: bool,
 }
 
-/// How much the face takes on.
+/// Resource limits and timeouts of the HTTP server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of a request's body.
+    /// Maximum size of one request body in bytes.
     pub body_bytes_max: usize,
-    /// Bytes of all bodies that are held at once. One client holds half of them at most; what is
-    /// beyond is refused.
+    /// Maximum total size of all buffered request bodies in bytes. One client may use at most half;
+    /// further requests are rejected.
     pub bodies_bytes_max: usize,
-    /// How long a body may take to arrive.
+    /// Time allowed for receiving a request body.
     pub body_wait_max: Duration,
-    /// How long the head of a request may take, and so how long a connection may be idle.
+    /// Time allowed for receiving a request head. This is also the idle timeout of a connection.
     pub head_wait_max: Duration,
-    /// How long a client may take nothing of its answer before the connection is cut.
+    /// Time after which a connection is closed if the client does not read its response.
     pub write_wait_max: Duration,
-    /// Connections at once; the next one waits in the listener's queue.
+    /// Maximum number of concurrent connections. Further ones wait in the listen backlog.
     pub connections_max: usize,
-    /// How long connections may take to end after the stop.
+    /// Time allowed for connections to finish during shutdown.
     pub drain_wait_max: Duration,
 }
 

@@ -1,4 +1,5 @@
-//! The size grammar of flags, variables, files and requests: `4096`, `20GB`, `1.5GiB`, `512Mi`.
+//! Parsing and formatting of sizes (`4096`, `20GB`, `1.5GiB`, `512Mi`), for flags, environment
+//! variables, configuration files and requests.
 
 /// The unit prefixes in ascending order, starting at kilo.
 const PREFIXES: &str = "kmgtp";

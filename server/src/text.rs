@@ -1,4 +1,4 @@
-//! Text as editors and shells produce it: byte order marks, encodings, and boolean words.
+//! Helpers for text from editors and shells: byte order marks, encodings, positions and booleans.
 
 /// The UTF-8 byte order mark.
 const BOM: &[u8] = b"\xef\xbb\xbf";

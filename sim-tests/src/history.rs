@@ -1,4 +1,5 @@
-//! What the clients did and saw: the only ground for judging the messages.
+//! The history of client operations in a single-node run. The message invariants are checked
+//! against it alone.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -7,8 +8,8 @@ use sprawl_core::ids::Offset;
 
 use crate::plan::{Filter, Keeping};
 
-/// What clients count beside what they store and see: a set of seeds that holds none of one kind
-/// says nothing of it.
+/// Kinds of client activity that are counted. A set of seeds in which a kind never occurs has not
+/// tested it.
 pub(crate) const CONFLICTS: &str = "conflicts of conditions";
 pub(crate) const DELAYED: &str = "delayed";
 pub(crate) const EXPIRED: &str = "expired";
@@ -46,40 +47,40 @@ pub(crate) const KINDS: [&str; 17] = [
     REPEATED,
 ];
 
-/// How one try to publish ended.
+/// The outcome of one publish attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Try {
-    /// Stored, at this place.
+    /// The message is stored at this position.
     Acknowledged { partition: u32, offset: Offset, duplicate: bool },
-    /// Its number is stored, at this place, perhaps under another id.
+    /// The message's sequence number is stored at this position, possibly under another id.
     Repeats { partition: u32, offset: Offset },
-    /// Not stored, by this try, now or ever.
+    /// This attempt did not store the message, and never will.
     Refused,
-    /// Nobody knows: no answer, or one that says so.
+    /// There was no response, or the response says that the outcome is unknown.
     Unknown,
 }
 
-/// A message's number among those of its producer.
+/// A producer's name and a message's sequence number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Number {
     pub(crate) producer: String,
     pub(crate) number: u64,
 }
 
-/// What a message bears beside its payload.
+/// The attributes of a message other than its id and payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub(crate) key: Option<String>,
-    /// The header that filters look at.
+    /// The value of the header that filters match on.
     pub(crate) kind: Option<String>,
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) delay_ms: u64,
     pub(crate) priority: Option<u64>,
-    /// Whether subscribers cannot take it.
+    /// Whether subscribers always fail to process the message.
     pub(crate) poison: bool,
-    /// The only offset at which it may stand.
+    /// The expected offset: the message may be stored only there.
     pub(crate) expected: Option<u64>,
-    /// Its producer and its number, which another id may bear too.
+    /// The producer and sequence number. Messages with other ids may share them.
     pub(crate) number: Option<Number>,
 }
 
@@ -89,17 +90,18 @@ pub(crate) struct Published {
     pub(crate) topic: u32,
     pub(crate) payload: Vec<u8>,
     pub(crate) terms: Terms,
-    /// When the first try was sent, in simulated milliseconds.
+    /// Time of the first attempt, in simulated milliseconds.
     pub(crate) sent_ms: u64,
     pub(crate) tries: Vec<Try>,
-    /// Tries that have not ended.
+    /// Number of attempts in flight.
     pub(crate) open: u32,
-    /// When somebody first knew that it stands: it was stored between `sent_ms` and then.
+    /// Time at which a client first knew that the message is stored. It was stored between
+    /// `sent_ms` and this time.
     pub(crate) known_ms: Option<u64>,
 }
 
 impl Published {
-    /// Where an answer said that it stands.
+    /// Returns the acknowledged partition and offset.
     pub(crate) fn place(&self) -> Option<(u32, Offset)> {
         self.tries.iter().find_map(|one| match one {
             Try::Acknowledged { partition, offset, .. } => Some((*partition, *offset)),
@@ -107,7 +109,7 @@ impl Published {
         })
     }
 
-    /// Where answers said that its number stands, if it has one.
+    /// Returns the positions reported for the message's sequence number, if it has one.
     pub(crate) fn number_places(&self) -> impl Iterator<Item = (u32, Offset)> {
         let numbered = self.terms.number.is_some();
         self.tries.iter().filter(move |_| numbered).filter_map(|one| match one {
@@ -118,22 +120,23 @@ impl Published {
         })
     }
 
-    /// Somebody saw it, or was told that it is stored.
+    /// Records that a client read the message or received an acknowledgement for it.
     pub(crate) fn known(&mut self, now_ms: u64) {
         self.known_ms = Some(self.known_ms.map_or(now_ms, |before| before.min(now_ms)));
     }
 
-    /// The earliest time at which it may expire, if it does.
+    /// Returns the earliest time at which the message may expire, if it has a TTL.
     pub(crate) fn expires_from(&self) -> Option<u64> {
         self.terms.ttl_ms.map(|ttl| self.sent_ms + ttl)
     }
 
-    /// The latest time at which it expires, if it does and anybody knows that it was stored.
+    /// Returns the latest time at which the message expires, if it has a TTL and is known to be
+    /// stored.
     pub(crate) fn expires_by(&self) -> Option<u64> {
         Some(self.known_ms? + self.terms.ttl_ms?)
     }
 
-    /// Whether each try was refused, so that it must stand nowhere.
+    /// Whether every attempt was rejected, so that the message must not be stored.
     pub(crate) fn is_refused(&self) -> bool {
         self.open == 0 && self.tries.iter().all(|one| *one == Try::Refused)
     }
@@ -147,53 +150,53 @@ pub(crate) struct Seen {
     pub(crate) partition: u32,
     pub(crate) offset: Offset,
     pub(crate) payload: Vec<u8>,
-    /// Which delivery of it this is, as the node counts; 0 without a subscription.
+    /// The delivery attempt as reported by the node, or 0 for a read without a subscription.
     pub(crate) attempt: u64,
 }
 
-/// A request by which a client saw something: what the node did for it, it did in between.
+/// The interval between a request and its response, within which the node served it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Asked {
-    /// When it was sent.
+    /// Time at which the request was sent.
     pub(crate) from_ms: u64,
-    /// When its answer came.
+    /// Time at which the response arrived.
     pub(crate) to_ms: u64,
-    /// How often the node had started when it was sent.
+    /// Number of node starts before the request was sent.
     pub(crate) starts: u64,
-    /// How often when its answer came.
+    /// Number of node starts before the response arrived.
     pub(crate) starts_after: u64,
-    /// Whether the node had another pull of the subscription under way meanwhile.
+    /// Whether the node served another pull of the same subscription concurrently.
     pub(crate) overlapped: bool,
 }
 
-/// What a subscriber has received of one message.
+/// The deliveries of one message to one subscriber.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Received {
     pub(crate) count: u64,
-    /// How often the node had started before the first time.
+    /// Number of node starts before the first delivery.
     pub(crate) starts: u64,
-    /// Whether its acknowledgement was taken, or may have been.
+    /// Whether an acknowledgement was accepted, or may have been.
     pub(crate) acknowledged: bool,
 }
 
-/// A subscription.
+/// A subscription's settings and deliveries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Subscribed {
     pub(crate) topics: Vec<u32>,
     pub(crate) latest: bool,
     pub(crate) filter: Option<Filter>,
     pub(crate) max_deliver: u64,
-    /// When its first answer came, in simulated milliseconds.
+    /// Time at which the subscribe request first succeeded, in simulated milliseconds.
     pub(crate) answered_ms: Option<u64>,
-    /// What came, by topic and id.
+    /// Delivered messages, by topic and id.
     pub(crate) received: BTreeMap<(u32, String), Received>,
-    /// The newest first delivery of each key, by topic and partition, and the run of the node
-    /// that made it.
+    /// The offset of the newest first delivery, and the boot that made it, by topic, partition and
+    /// key.
     pub(crate) newest: BTreeMap<(u32, u32, String), (Offset, u64)>,
 }
 
 impl Subscribed {
-    /// Whether a message is one that its filter lets pass.
+    /// Whether a message matches the subscription's filter.
     pub(crate) fn wants(&self, terms: &Terms) -> bool {
         match &self.filter {
             None => true,
@@ -207,75 +210,74 @@ impl Subscribed {
     }
 }
 
-/// A removal that a reader has noticed.
+/// An advance of a topic's start offset, as observed by a reader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Removal {
     pub(crate) topic: u32,
-    /// The first offset that was left.
+    /// The new start offset.
     pub(crate) start: Offset,
-    /// When that was known.
+    /// Time of the observation.
     pub(crate) at_ms: u64,
 }
 
-/// A look for the first message of a time or later.
+/// A lookup of the first message stored at or after a given time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sought {
     pub(crate) topic: u32,
-    /// The time that was asked for, in simulated milliseconds.
+    /// The requested time, in simulated milliseconds.
     pub(crate) time_ms: u64,
-    /// The first offset that was retained.
+    /// The topic's start offset.
     pub(crate) start: Offset,
-    /// The first offset that was given, or where to go on.
+    /// The first offset returned, or the next offset if no message was returned.
     pub(crate) found: Offset,
-    /// When the answer came.
+    /// Time at which the response arrived.
     pub(crate) at_ms: u64,
 }
 
-/// All of it.
+/// Everything that the clients of a run did and observed.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) published: BTreeMap<String, Published>,
     pub(crate) subscribed: BTreeMap<String, Subscribed>,
-    /// By how much a time may differ.
+    /// Tolerance for comparing times.
     pub(crate) tolerance_ms: u64,
-    /// The last place in each topic that a publisher was told.
+    /// The highest acknowledged offset of each topic.
     pub(crate) ends: BTreeMap<u32, Offset>,
-    /// How each topic is kept, by its number.
+    /// Retention settings, by topic number.
     pub(crate) keeping: Vec<Keeping>,
-    /// Up to which offset somebody has asked for a topic's removal.
+    /// The highest offset below which a purge was requested, by topic.
     pub(crate) purged: BTreeMap<u32, Offset>,
-    /// Removals in the order in which they were noticed, each further than those before it.
+    /// Removals in the order in which they were observed. Start offsets increase within a topic.
     pub(crate) removals: Vec<Removal>,
-    /// Offsets that a reader was led past without a message, with when that was first.
+    /// Offsets that a read skipped without returning a message, with the time of the first skip.
     pub(crate) skipped: BTreeMap<(u32, Offset), u64>,
-    /// What readers found by time.
+    /// Results of lookups by time.
     pub(crate) sought: Vec<Sought>,
-    /// Messages that were asked for by id when they were known to be stored, and not found, with
-    /// when that was.
+    /// Lookups by id that did not find a message known to be stored, with their times.
     pub(crate) unfound: Vec<(String, u64)>,
     /// Dead letters that were read.
     pub(crate) buried: Buried,
-    /// Messages given to readers and subscribers.
+    /// Number of messages returned to readers and subscribers.
     pub(crate) seen: u64,
-    /// Acknowledgements of subscribers that were taken.
+    /// Number of accepted subscriber acknowledgements.
     pub(crate) acknowledged: u64,
-    /// What else happened, and how often.
+    /// Counts of other activity, by the names in `KINDS`.
     pub(crate) work: BTreeMap<&'static str, u64>,
 }
 
 impl History {
-    /// How many messages were acknowledged to publishers.
+    /// Returns the number of messages acknowledged to publishers.
     pub(crate) fn stored(&self) -> usize {
         self.published.values().filter(|message| message.place().is_some()).count()
     }
 
-    /// How often a client did or saw something.
+    /// Returns the total number of client operations.
     pub(crate) fn operations(&self) -> u64 {
         self.stored() as u64 + self.seen + self.acknowledged + self.work.values().sum::<u64>()
     }
 
-    /// Whether a message may have given way by a time: its topic is compacted, and a newer one of
-    /// its key was sent.
+    /// Whether compaction may have removed a message by `at_ms`: its topic is compacted, and a
+    /// newer message with the same key was sent.
     pub(crate) fn gave_way(&self, message: &Published, offset: Offset, at_ms: u64) -> bool {
         let keeping = self.keeping.get(message.topic as usize);
         let is_newer = |other: &Published| {
@@ -290,12 +292,12 @@ impl History {
             && self.published.values().any(is_newer)
     }
 
-    /// Notes that something happened so many times more.
+    /// Adds `times` to the count of a kind of activity.
     pub(crate) fn count(&mut self, what: &'static str, times: u64) {
         *self.work.entry(what).or_insert(0) += times;
     }
 
-    /// A reader of a topic was told where it begins.
+    /// Records a topic's start offset as reported to a reader.
     pub(crate) fn begins(&mut self, topic: u32, start: Offset, at_ms: u64) {
         let before = self.removals.iter().filter(|removal| removal.topic == topic);
         let before = before.map(|removal| removal.start).max().unwrap_or_default();
@@ -304,7 +306,7 @@ impl History {
         }
     }
 
-    /// Where a topic begins, as far as anybody was told.
+    /// Returns the highest start offset reported for a topic.
     pub(crate) fn start_of(&self, topic: u32) -> Offset {
         let of = self.removals.iter().filter(|removal| removal.topic == topic);
         of.map(|removal| removal.start).max().unwrap_or_default()
@@ -314,9 +316,9 @@ impl History {
 /// A dead letter as it was read back.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeadLetter {
-    /// Where it stands among the dead letters of its topic.
+    /// Its offset in the dead-letter topic.
     pub(crate) place: u64,
-    /// Where it comes from.
+    /// The topic and offset of the original message.
     pub(crate) topic: u32,
     pub(crate) offset: u64,
     pub(crate) id: String,
@@ -327,26 +329,26 @@ pub(crate) struct DeadLetter {
 /// The dead letters of all topics.
 #[derive(Debug, Default)]
 pub(crate) struct Buried {
-    /// Where each stands, by subscription, topic and id.
+    /// The offset of each dead letter, by subscription, topic and id.
     letters: BTreeMap<(String, u32, String), u64>,
-    /// Topics whose dead letters a fault destroyed.
+    /// Topics whose dead letters were corrupted by a fault.
     damaged: BTreeSet<u32>,
 }
 
 impl Buried {
-    /// Notes a dead letter; says where else it stands, if it does.
+    /// Records a dead letter, and returns the offset of another copy, if there is one.
     pub(crate) fn note(&mut self, letter: DeadLetter) -> Option<u64> {
         let DeadLetter { place, topic, id, subscription, .. } = letter;
         let before = self.letters.insert((subscription, topic, id), place);
         before.filter(|before| *before != place)
     }
 
-    /// Something of a topic's dead letters is destroyed: nobody knows what stood there.
+    /// Records that a fault corrupted a topic's dead letters, so that their contents are unknown.
     pub(crate) fn damage(&mut self, topic: u32) {
         self.damaged.insert(topic);
     }
 
-    /// Whether a subscription's message stands there, or may have.
+    /// Whether a message was, or may have been, dead-lettered for a subscription.
     pub(crate) fn has(&self, subscription: &str, topic: u32, id: &str) -> bool {
         let place = (subscription.to_owned(), topic, id.to_owned());
         self.damaged.contains(&topic) || self.letters.contains_key(&place)

@@ -1,8 +1,9 @@
-//! Whole Sprawl nodes in a seeded simulation: `cargo sim run --seeds 100`.
+//! Deterministic simulation of complete Sprawl nodes: `cargo sim run --seeds 100`.
 //!
-//! The drivers, the core and the HTTP API are those of production; the network is madsim's, the
-//! disk and the clocks are ours. A seed is expanded to a plan, a plan is run, and what the clients
-//! and the disk have seen is held against the invariants.
+//! The drivers, the core and the HTTP API are the production code. The network, the disk, the
+//! object store and the clocks are simulated, and madsim schedules the tasks. A seed expands to a
+//! plan, the plan is run, and everything that the clients and the disk observed is checked against
+//! the invariants.
 
 #[cfg(madsim)]
 mod cli;
@@ -33,8 +34,7 @@ mod until;
 #[cfg(madsim)]
 mod worlds;
 
-/// A run is millions of small things that are made and dropped: with the system's allocator it
-/// takes a third longer.
+/// A run makes millions of small allocations, and takes a third longer with the system allocator.
 #[cfg(madsim)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

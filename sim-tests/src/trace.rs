@@ -1,5 +1,5 @@
-//! What the simulator sees of the machines: each input and effect, with payload, goes into one
-//! chain hash, and past the checkers.
+//! Observes the state machines of a single-node run. Every input and effect, including its payload,
+//! is added to the chain hash and passed to the invariant checkers.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -26,13 +26,13 @@ use crate::invariants::{BoundsHold, CommitNeverRegresses, Findings, PullsUnderWa
 use crate::time::elapsed;
 use crate::until::Until;
 
-/// The only node.
+/// The timeline lane of the only node.
 const NODE: Lane = Lane::Machine(0);
 
-/// What watches a node, in either world: of one type, so that a node is compiled once.
+/// The observer type of both worlds. Sharing one type means that the node is compiled only once.
 pub(crate) type Witnesses = Arc<dyn Witness>;
 
-/// Watches the machines of a run.
+/// The observer of a single-node run.
 #[derive(Clone)]
 pub(crate) struct SimTrace {
     inner: Arc<Mutex<Watched>>,
@@ -45,10 +45,10 @@ struct Watched {
     findings: Findings,
     commits: CommitNeverRegresses,
     view: Arc<View>,
-    /// Publishes that wait for their answers, by the shard at whose door they came.
+    /// Publishes that await a response, by entry shard and request id.
     publishes: BTreeMap<(ShardId, RequestId), (TopicName, Draft)>,
     pulls: PullsUnderWay,
-    /// Turns one byte of one payload over in the hash: a run that is different on purpose.
+    /// Whether to change one payload byte, to check that the chain hash detects it.
     tamper: bool,
 }
 
@@ -75,12 +75,12 @@ impl SimTrace {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a payload byte is to be changed on purpose; true once.
+    /// Whether to change a payload byte now. Returns true at most once.
     pub(crate) fn take_tamper(&self) -> bool {
         std::mem::take(&mut self.lock().tamper)
     }
 
-    /// Something that the world did: it is hashed, and printed in a short log.
+    /// Adds an action of the world to the chain hash, the timeline and the short log.
     pub(crate) fn world(&self, event: &str) {
         let mut watched = self.lock();
         watched.chronicle.event(event);
@@ -90,27 +90,27 @@ impl SimTrace {
         watched.story.happens(Lane::World, Kind::Fault, None, || event.to_owned());
     }
 
-    /// A fault of a class strikes.
+    /// Records an injected fault for coverage.
     pub(crate) fn strikes(&self, class: &'static str) {
         self.lock().coverage.strikes(class, elapsed());
     }
 
-    /// What faults have met.
+    /// Returns the protocol phases that the faults coincided with.
     pub(crate) fn reached(&self) -> Reached {
         self.lock().coverage.reached()
     }
 
-    /// The newest view that control has shown.
+    /// Returns the latest metadata view published by the control state machine.
     pub(crate) fn view(&self) -> Arc<View> {
         self.lock().view.clone()
     }
 
-    /// Something that a client saw: it is hashed.
+    /// Adds a client's observation to the chain hash.
     pub(crate) fn client(&self, event: &impl Hash) {
         self.lock().chronicle.event(event);
     }
 
-    /// A process starts: what the former one had under way is gone.
+    /// Records a process start, and drops the previous process's pending requests.
     pub(crate) fn started(&self) {
         let mut watched = self.lock();
         watched.story.happens(NODE, Kind::Process, None, || "starts".to_owned());
@@ -120,24 +120,24 @@ impl SimTrace {
         watched.pulls.restarted();
     }
 
-    /// How often a pull of a subscription came to the node while it worked on another.
+    /// Returns how many pulls of a subscription arrived while the node was serving another.
     pub(crate) fn overlaps(&self, subscription: &str) -> u64 {
         self.lock().pulls.overlaps(subscription)
     }
 
-    /// A pull that has had no answer for so long, if there is one.
+    /// Describes a pull that has had no response for `age`, if there is one.
     pub(crate) fn stuck(&self, age: Duration) -> Option<String> {
         self.lock().pulls.stuck(elapsed().saturating_sub(age))
     }
 
-    /// The chain hash so far, and over how many events.
+    /// Returns the chain hash so far, and the number of events.
     pub(crate) fn chain(&self) -> (u64, u64) {
         self.lock().chronicle.sum()
     }
 }
 
 impl Watched {
-    /// Remembers what a client asks of a shard.
+    /// Records a client's publish or pull request to a shard.
     fn asked(&mut self, id: (ShardId, RequestId), request: &Request) {
         match request {
             Request::Publish(Submission { topic, draft, .. }) => {
@@ -155,7 +155,7 @@ impl Watched {
         }
     }
 
-    /// Looks at a shard's answers before they leave.
+    /// Checks a shard's responses before they are sent.
     fn answers(&mut self, shard: ShardId, effects: &[ShardEffect]) {
         for effect in effects {
             let ShardEffect::Reply { id, response } = effect else {
@@ -250,21 +250,21 @@ impl Trace<Control> for SimTrace {
     }
 }
 
-/// How a run is watched.
+/// Options for observing and stopping a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Watch {
     pub(crate) log: Log,
-    /// Who is told what happens.
+    /// The timeline that records the run's events.
     pub(crate) story: Story,
-    /// Where the chain hash after each event is noted.
+    /// Receives the chain hash after each event.
     pub(crate) ticks: Option<Ticks>,
-    /// Change one payload byte on purpose.
+    /// Whether to change one payload byte, to check that the chain hash detects it.
     pub(crate) tamper: bool,
     pub(crate) until: Until,
 }
 
 impl Watch {
-    /// Nobody looks at what happens, only at what came of it.
+    /// Returns options that run to the end, and print and record nothing.
     pub(crate) fn none() -> Self {
         Self {
             log: Log::None,

@@ -1,4 +1,4 @@
-//! How far a run is followed: to its end, or until somebody has seen what they came for.
+//! Conditions that stop a run early: a time limit, or the violation of a given invariant.
 
 use std::pin::pin;
 use std::task::Poll;
@@ -7,23 +7,23 @@ use std::time::Duration;
 use crate::invariants::Findings;
 use crate::time::elapsed;
 
-/// When a run is broken off; by default never.
+/// The condition on which a run stops early. The default never stops it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Until {
-    /// When so much simulated time has passed.
+    /// Stop after this much simulated time.
     pub(crate) time: Option<Duration>,
-    /// When this invariant is violated.
+    /// Stop when this invariant is violated.
     pub(crate) violated: Option<&'static str>,
 }
 
 impl Until {
-    /// Whether its time is over.
+    /// Whether the time limit has passed.
     pub(crate) fn is_late(self) -> bool {
         self.time.is_some_and(|time| elapsed() > time)
     }
 
-    /// Lets a world live until then. It is looked at only when it wakes by itself: a timer would be
-    /// an event more, and the run another one.
+    /// Runs `world` until it finishes or the condition holds. The condition is checked only when
+    /// the world wakes anyway: a timer would add an event and change the run.
     pub(crate) async fn follow(self, findings: &Findings, life: impl Future<Output = ()>) {
         let mut life = pin!(life);
         let is_over = || self.is_late() || self.violated.is_some_and(|name| findings.has(name));

@@ -1,5 +1,5 @@
-//! Recovery of a partition: a stored state and the entries behind it, each with the checksum that
-//! makes it believed or without. Damage is said; nothing panics.
+//! Fuzzes partition recovery with a checkpoint and the entries after it, each with or without a
+//! valid checksum. Corruption must be reported without a panic.
 #![no_main]
 
 use bytes::Bytes;
@@ -7,9 +7,8 @@ use libfuzzer_sys::fuzz_target;
      use sprawl_core::broker::log::{HEADER_BYTES, Recovery};
           use sprawl_core::ids::PartitionId;
 
-/// The partition that everything claims to be of.
 const PARTITION: PartitionId = PartitionId(7);
-/// The most entries of one log.
+/// Maximum number of entries per input.
 const ENTRIES_MAX: usize = 64;
 
 fuzz_target!(|data: &[u8]| {
@@ -28,8 +27,8 @@ fuzz_target!(|data: &[u8]| {
     let _ = (replica.id(), replica.last(), replica.damaged());
 });
 
-/// The parts of an input: a length of two bytes, whose top bit says that a checksum is to be put
-/// in, and so many bytes.
+/// Splits an input into parts. Each is a two-byte length followed by that many bytes. The top bit
+/// of the length asks for a valid checksum.
 struct Parts<'a>(&'a [u8]);
 
 impl<'a> Iterator for Parts<'a> {
@@ -55,7 +54,7 @@ fn sealed_state(frame: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// An entry that claims its place in the log, and has the checksum for it.
+/// Patches `index` and a valid checksum into an entry.
 fn sealed_entry(data: &[u8], index: u64) -> Vec<u8> {
     let mut bytes = data.to_vec();
     if bytes.len() < HEADER_BYTES + 4 {

@@ -1,5 +1,5 @@
-//! The configuration: any arguments, any variables and any file are a configuration or one line
-//! that says what is wrong.
+//! Fuzzes configuration loading. Any combination of arguments, environment variables and file must
+//! produce a configuration or a one-line error.
 #![no_main]
 
 use std::path::PathBuf;
@@ -26,8 +26,8 @@ static FOLDER: LazyLock<TempDir> = LazyLock::new(|| {
     made.expect("a folder for the file")
 });
 
-// Lines up to an empty one are arguments, or variables where they begin with `$`; the rest is the
-// file.
+// Lines before the first empty line are arguments, or environment variables if they start with `$`.
+// The rest is the configuration file.
 fuzz_target!(|data: &[u8]| {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let (head, file) = text.split_once("\n\n").unwrap_or((text, ""));
@@ -41,7 +41,7 @@ fuzz_target!(|data: &[u8]| {
         let mut given = variables.iter().filter_map(|line| line[1..].split_once('='));
         given.find(|(key, _)| *key == name).map(|(_, value)| value.to_owned())
     };
-    // A flag that names another file would read what is on this machine.
+    // Drop `--config`, which would read an arbitrary file on this machine.
     let arguments = arguments.into_iter().filter(|argument: &&str| !argument.contains("config"));
     match config::read(arguments.map(str::to_owned).collect(), &variable) {
         Ok(_) => {}

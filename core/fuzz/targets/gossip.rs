@@ -1,5 +1,5 @@
-//! Gossip: any bytes as a datagram and as either side of an exchange, behind the wrap that they
-//! need to be looked at. A machine takes them, keeps its bounds, and says nothing too long.
+//! Fuzzes gossip with arbitrary bytes, in a valid envelope, as a datagram and as either side of a
+//! state exchange. The state machine must keep its invariants and send no oversized datagram.
 #![no_main]
 
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! The identity file: whatever stands in it, a node gets an identity or one line that says why
-//! not, and a file that was refused is left as it is.
+//! Fuzzes the identity file. Any content must produce an identity or a one-line error, and a
+//! rejected file must stay unchanged.
 #![no_main]
 
 use std::io;
@@ -10,7 +10,7 @@ use libfuzzer_sys::fuzz_target;
      use sprawl_io::data_dir::{Identity, IdentityError, Name, enter};
                     use sprawl_io::storage::Files;
 
-/// One file in memory.
+/// A single in-memory file.
 struct OneFile(Mutex<Vec<u8>>);
 
 impl OneFile {

@@ -1,4 +1,4 @@
-//! A stored entry: as it lies there, and with the checksum that makes its content believed.
+//! Fuzzes the decoding of a stored entry, both as is and with a valid checksum patched in.
 #![no_main]
 
 use bytes::Bytes;
@@ -6,7 +6,6 @@ use libfuzzer_sys::fuzz_target;
      use sprawl_core::broker::log::{HEADER_BYTES, Record, peek_offset};
                use sprawl_core::ids::PartitionId;
 
-/// The partition that the entries claim to be of.
 const PARTITION: PartitionId = PartitionId(7);
 
 fuzz_target!(|data: &[u8]| {
@@ -26,7 +25,7 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(opened, Ok(again), "an entry that was sealed does not open");
 });
 
-/// The bytes with the checksum that belongs to them.
+/// Returns `data` with a valid checksum patched in.
 fn sealed(data: &[u8]) -> Bytes {
     let mut bytes = data.to_vec();
     let place = crc32c::crc32c(&PARTITION.0.to_le_bytes());

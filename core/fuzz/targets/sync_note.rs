@@ -1,4 +1,4 @@
-//! The note of the last sync: a file of any content is a number that was noted, or is refused.
+//! Fuzzes the sync marker file. Any content must decode to a sequence number or be rejected.
 #![no_main]
 
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
  use note::Note;
 
-/// What the room expects of its house, which is not there without a database.
+/// Provides the `crate::storage` path that the included module imports from.
 mod storage {
     pub(crate) use sprawl_io::storage::OpenError;
 }

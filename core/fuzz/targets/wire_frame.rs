@@ -1,5 +1,5 @@
-//! The codec: any bytes as any value that is stored or sent. What decodes is the same value again
-//! after it was written and read once more.
+//! Fuzzes the codec with arbitrary bytes as each stored or transmitted type. A value that decodes
+//! must survive a round trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -7,7 +7,7 @@ use libfuzzer_sys::fuzz_target;
           use sprawl_core::cluster::metadata::Change;
      use sprawl_core::wire;
 
-/// Decodes bytes as one kind of value.
+/// Decodes bytes as the given type, and checks the round trip.
 macro_rules! same_again {
     ($kind:ty, $frame:expr) => {
         if let Ok(value) = wire::decode::<$kind>($frame) {

@@ -1,4 +1,5 @@
-//! What a shard lends to the partition that it works on: time, where effects go, the budgets.
+//! The context that a shard passes to a partition for one input: the time, the effect list, and the
+//! resources that all partitions of the shard share.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,45 +24,45 @@ use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// How many reads of the disk a shard has under way at most.
+/// The maximum number of disk and object store reads in flight per shard.
 pub(super) const READS_MAX: usize = 256;
 
-/// A read under way.
+/// A read in flight.
 #[derive(Debug)]
 pub(crate) struct Asked {
     pub(crate) partition: PartitionId,
     pub(crate) what: Reading,
-    /// Whether the object store is asked, and not the disk.
+    /// Whether the read goes to the object store instead of the disk.
     pub(crate) is_recalled: bool,
 }
 
-/// What a read of the disk is for.
+/// The purpose of a read, which determines how its result is handled.
 #[derive(Clone, Debug)]
 pub(crate) enum Reading {
-    /// A reader without subscription.
+    /// A fetch: a read without a subscription.
     Fetch(Fetch),
-    /// The search for where such a reader begins, by time: where it says, if all messages are
-    /// older.
+    /// A seek by time for the start of a fetch. If all messages are older, the fetch starts at its
+    /// own `from`.
     FetchFrom(Fetch, WallTime),
-    /// A subscription's messages.
+    /// A pull of a subscription.
     Pull(Box<Pulling>),
-    /// The search for where a subscription of this birth begins, by time: here, if all messages are
-    /// older.
+    /// A seek by time for the start of a subscription, identified by its id and the change that
+    /// created it. If all messages are older, it starts at the given offset.
     Begin(SubscriptionId, ChangeIndex, Offset, WallTime),
-    /// A message that becomes a dead letter.
+    /// A message to be dead-lettered.
     Bury(Burial),
-    /// Delayed messages from this offset on, which a trim carries along.
+    /// The delayed messages from this offset on, which a trim carries into the partition's state.
     Carry(Offset),
     /// Entries for a follower.
     Entries {
-        /// Which one.
+        /// The follower.
         to: DiskId,
         /// The first entry.
         from: EntryIndex,
     },
 }
 
-/// Where a dead letter comes from.
+/// The partition and message that a dead letter was created from.
 #[derive(Clone, Debug)]
 pub(crate) struct Grave {
     pub(crate) partition: PartitionId,
@@ -119,22 +120,22 @@ impl DeadLetters {
     }
 }
 
-/// The budgets of a shard, in bytes, and who may be evicted next.
+/// The memory accounting of a shard, in bytes, and the eviction order of its cache.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) in_flight: usize,
-    /// All bytes that were ever in flight.
+    /// Total bytes submitted to the disk since the shard started.
     pub(crate) entered: u64,
     pub(crate) cached: usize,
-    /// What waits for its commit; it is in memory, and cannot be evicted.
+    /// Bytes of uncommitted entries. They are cached and cannot be evicted.
     pub(crate) uncommitted: usize,
-    /// The partition of each entry in memory, in the order in which they came; and of some that are
-    /// there no more, until there are so many.
+    /// The partition of each cached entry, oldest first. It also holds stale items for entries that
+    /// are no longer cached, until it grows to `evictions_max`.
     pub(crate) evictions: VecDeque<PartitionId>,
     pub(crate) evictions_max: usize,
 }
 
-/// Where a shard keeps what it lends.
+/// The state that all partitions of a shard share.
 #[derive(Debug, Default)]
 pub(crate) struct Bench {
     pub(crate) options: ShardOptions,
@@ -146,23 +147,24 @@ pub(crate) struct Bench {
     /// Settle requests that a handover has stopped holding, and whether each is confirmed.
     pub(crate) settlements: VecDeque<(RequestId, bool)>,
     next_read: ReadId,
-    /// How much was wanted of the object store.
+    /// The number of object store operations started so far, which is also the id of the latest.
     works: u64,
-    /// Held once for each state that is on its way there.
+    /// A counting semaphore: each state upload in flight holds one clone.
     pub(crate) keeps: Arc<()>,
-    /// From when on the next object may be put there that is not full: where there is time, and
-    /// where a disk needs room.
+    /// The next upload slot for a partial segment: for normal uploads, and for urgent ones that
+    /// free disk space.
     next_small: [Time; 2],
-    /// Where subscriptions are to begin, when too much is being read to look for it: as soon as a
-    /// read is done. Each of them becomes a cursor, and so there are no more than of those.
+    /// Seeks for the start of a subscription that wait for a free read slot. Bounded by the number
+    /// of cursors, because each seek creates one.
     pub(crate) put_off: BTreeSet<(PartitionId, SubscriptionId)>,
-    /// What is to be read for followers, when too much is being read: at most once for each.
+    /// Reads for followers that wait for a free read slot. Each follower has at most one for
+    /// replication and one for backfill.
     put_off_scans: BTreeMap<(PartitionId, DiskId, bool), (EntryIndex, usize)>,
-    /// What a replication wants done, while it is asked.
+    /// A reusable buffer for the actions that a call into replication returns.
     pub(crate) duties: Vec<Duty>,
-    /// The images that its partitions send and collect.
+    /// The slots for the snapshots that the shard's partitions send and receive.
     pub(crate) images: Images,
-    /// The newest view.
+    /// The latest cluster metadata.
     pub(crate) view: Arc<View>,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) clock: ClusterClock,
@@ -173,13 +175,13 @@ impl Bench {
         Self { options, clock: ClusterClock::new(origin), ..Self::default() }
     }
 
-    /// The next partition in which a subscription's beginning is looked for, when a read is free.
+    /// Removes and returns the next deferred seek, if a read slot is free.
     pub(crate) fn next_put_off(&mut self) -> Option<(PartitionId, SubscriptionId)> {
         if self.reads.len() < READS_MAX { self.put_off.pop_first() } else { None }
     }
 
-    /// When it is the turn of one more object that is not full: one after the other, so far apart.
-    /// Those that are urgent wait for one another alone.
+    /// Reserves the next upload slot for a partial segment. Slots are `interval` apart. Urgent
+    /// uploads have their own sequence of slots.
     pub(crate) fn turn(&mut self, is_urgent: bool, now: Time, pause: Duration) -> Time {
         let next = &mut self.next_small[usize::from(is_urgent)];
         let turn = now.max(*next);
@@ -193,10 +195,10 @@ impl Bench {
     }
 }
 
-/// Lent for one input.
+/// The time, effect list and shard resources for handling one input.
 pub(crate) struct Desk<'a> {
     pub(crate) now: Now,
-    /// A lone node's cluster time: its wall clock at the start, and its monotone clock since.
+    /// The shard's estimate of cluster time at `now`.
     pub(crate) cluster_time: WallTime,
     pub(crate) effects: &'a mut Vec<ShardEffect>,
     pub(crate) bench: &'a mut Bench,
@@ -217,28 +219,29 @@ impl Desk<'_> {
         &mut self.bench.counters
     }
 
-    /// The time of the input.
+    /// The monotonic time and cluster time of the input.
     pub(crate) fn moment(&self) -> Moment {
         Moment { time: self.now.since_start, cluster: self.cluster_time }
     }
 
-    /// The time by which it is judged whether a message's time is over.
+    /// The time that message TTLs are checked against.
     pub(crate) fn ttl_time(&self) -> WallTime {
         if planted(Bug::TtlByTheWallClock) { self.now.wall } else { self.cluster_time }
     }
 
-    /// Whether the disk takes what the node itself wants to note.
+    /// Whether the disk has free space for new entries.
     pub(crate) fn may_write(&self) -> bool {
         self.bench.disk == DiskSpace::Free
     }
 
-    /// The number of something that is wanted of the object store.
+    /// Allocates the id of an object store operation.
     pub(crate) fn number_work(&mut self) -> u64 {
         self.bench.works += 1;
         self.bench.works
     }
 
-    /// Names a read and remembers what it is for, or hands it back: too many are under way.
+    /// Registers a read and returns its id. Returns the purpose as the error if `READS_MAX` reads
+    /// are in flight.
     pub(crate) fn read(
         &mut self,
         partition: PartitionId,
@@ -253,8 +256,8 @@ impl Desk<'_> {
         Ok(self.bench.next_read)
     }
 
-    /// Has entries read for a follower, now or as soon as a read is done. Those that are older than
-    /// its state come beside the others.
+    /// Reads entries for a follower, now or when a read slot is free. The flag in `key` marks a
+    /// backfill read, which is deferred separately from the follower's replication read.
     pub(crate) fn scan(
         &mut self,
         place: (PartitionId, DiskId, bool),
@@ -272,7 +275,7 @@ impl Desk<'_> {
         }
     }
 
-    /// A read is done: followers are read for whose turn it is.
+    /// Starts deferred reads for followers while read slots are free.
     pub(crate) fn scan_put_off(&mut self) {
         while self.bench.reads.len() < READS_MAX
             && let Some((place, (from, bytes_max))) = self.bench.put_off_scans.pop_first()
@@ -281,19 +284,19 @@ impl Desk<'_> {
         }
     }
 
-    /// Whether the disk has no room, and as much waits for it as there may be.
+    /// Whether the disk is out of space and the limit on bytes in flight is reached.
     pub(crate) fn is_flooded(&self) -> bool {
         !self.may_write() && self.bench.ledger.in_flight >= self.bench.options.in_flight_bytes
     }
 
-    /// Whether as much waits for replicas on other nodes, in all partitions together, as there is
-    /// memory for entries.
+    /// Whether the entries that wait only for followers, summed over all partitions, exceed the
+    /// cache size.
     pub(crate) fn is_held_up(&self) -> bool {
         let Ledger { in_flight, uncommitted, .. } = self.bench.ledger;
         uncommitted - in_flight > self.bench.options.cache_bytes
     }
 
-    /// Enters a new entry into the budgets.
+    /// Charges a new entry to the memory budget.
     pub(crate) fn account(&mut self, partition: PartitionId, record: &Record) {
         let ledger = &mut self.bench.ledger;
         ledger.in_flight += record.len();
@@ -304,43 +307,43 @@ impl Desk<'_> {
     }
 }
 
-/// A reader that wants messages at or above its offset.
+/// A request for the messages at or above an offset, without a subscription.
 #[derive(Clone, Debug)]
 pub(in crate::broker) struct Fetch {
     pub(in crate::broker) reply: ReplyTo,
     pub(in crate::broker) from: Offset,
     pub(in crate::broker) count_max: usize,
-    /// The id of the message at `from`, when no other will do.
+    /// For a lookup by id: the id of the message at `from`. No other message is returned.
     pub(in crate::broker) only: Option<MessageId>,
-    /// Until when it waits for the first one.
+    /// The deadline of the wait for the first message.
     pub(in crate::broker) until: Time,
 }
 
-/// Messages of a subscription on their way to a reader.
+/// A pull whose reserved messages are being read.
 #[derive(Clone, Debug)]
 pub(in crate::broker) struct Pulling {
     pub(in crate::broker) reply: ReplyTo,
     pub(super) subscription: SubscriptionId,
-    /// All that is leased for it.
+    /// The messages leased for this pull.
     pub(super) runs: Vec<Run>,
-    /// How many of the runs were read.
+    /// The number of `ranges` that have been read.
     pub(super) runs_read: usize,
-    /// How often the disk was asked.
+    /// The number of disk reads so far.
     pub(crate) reads: usize,
     pub(super) records: Vec<Record>,
-    /// Messages that gave way to newer ones of their keys.
+    /// Messages that compaction replaced with newer ones of the same key.
     pub(crate) superseded: BTreeSet<Offset>,
     pub(crate) round: Round,
 }
 
 impl Pulling {
-    /// How many bytes it may still bring.
+    /// The bytes that may still be added to the response.
     pub(super) fn room(&self) -> usize {
         DELIVERY_BYTES_MAX.saturating_sub(self.records.iter().map(Record::len).sum())
     }
 
-    /// The next run is read; false when it is not whole, and so the last one: what is left of it
-    /// is not overtaken by the next.
+    /// Adds the records of the next range. Returns `false` if the range is incomplete: the pull
+    /// must then stop, so that later ranges do not overtake the rest of it.
     pub(super) fn take(&mut self, records: Vec<Record>) -> bool {
         let whole = self.runs.get(self.runs_read).is_some_and(|run| run.count == records.len());
         self.runs_read += 1;
@@ -348,8 +351,8 @@ impl Pulling {
         whole
     }
 
-    /// The next run is read where messages may have given way to newer ones: those have that stand
-    /// before one that was read.
+    /// Like `add_range`, for a compacted segment. An offset that is missing before the last record
+    /// read counts as superseded.
     pub(super) fn take_sparse(&mut self, mut records: Vec<Record>) -> bool {
         let Some(run) = self.runs.get(self.runs_read).copied() else { return false };
         let there: BTreeSet<Offset> = records.iter().map(|one| one.header().offset).collect();
@@ -363,10 +366,10 @@ impl Pulling {
     }
 }
 
-/// How many messages one read finds at most to have given way to newer ones.
+/// The maximum messages that one read marks as superseded by compaction.
 const SUPERSEDED_MAX: u64 = 10_000;
 
-/// The factor by which a pull reads further ahead after a round without a wanted message.
+/// The factor by which the read-ahead grows after a round without a deliverable message.
 const READ_AHEAD_GROWTH: usize = 8;
 
 /// The limits of one round of a pull.

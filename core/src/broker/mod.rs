@@ -1,4 +1,4 @@
-//! The life of a message: the data plane.
+//! The data plane: shards that admit, route, store, replicate and deliver messages.
 
 pub mod admission;
 mod context;
@@ -20,8 +20,8 @@ pub use crate::compat::broker::*;
 pub use options::{ArchiveOptions, ShardOptions};
 pub use shard::{Shard, ShardSeed};
 
-/// How long the data plane takes to answer a publish at most: it waits for its topic, for the node
-/// that leads its partition, for its turn and for its commit.
+/// The longest time that the data plane takes to respond to a publish. It is the sum of the waits
+/// for topic creation, forwarding to the leader, admission and the commit.
 pub const PUBLISH_ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(
     routing::TOPIC_WAIT.as_secs()
         + routing::ROUTE_WAIT.as_secs()

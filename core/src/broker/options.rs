@@ -8,30 +8,31 @@ use super::replication::message::APPEND_BYTES_MAX;
 use super::replication::{IN_FLIGHT_BYTES_MAX, Thresholds};
 use crate::cluster::creation::CreationPolicy;
 
-/// How much a shard takes on, and how often it stores states.
+/// The memory, checkpoint, backfill and archive settings of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardOptions {
-    /// Bytes of entries kept in memory for readers.
+    /// Size of the cache of entries for readers, in bytes.
     pub cache_bytes: usize,
-    /// For how long they are kept there at most; none for as long as there is room.
+    /// Maximum age of a cached entry. With `None`, entries are evicted only to free space.
     pub cache_age: Option<Duration>,
-    /// Bytes of entries that the disk may have before it; publishes beyond wait for their turn.
+    /// Maximum bytes of entries that are not yet durable. Further publishes wait in the admission
+    /// queue.
     pub in_flight_bytes: usize,
-    /// Bytes of publishes that may wait for their turn; those beyond are refused.
+    /// Capacity of the admission queue, in bytes. Further publishes are rejected.
     pub waiting_bytes: usize,
-    /// After how many committed entries a partition's state is stored with the next ones.
+    /// Number of committed entries after which a partition adds a checkpoint to its next write.
     pub checkpoint_entries: u64,
-    /// From how many retained bytes on a new copy of a partition is given the state and what
-    /// follows it, and what is older behind that.
+    /// Retained size, in bytes, from which a new replica starts with a snapshot and the entries
+    /// after it, and backfills the older entries afterwards.
     pub newest_first_bytes: u64,
-    /// How many bytes of what is older such a copy asks for at a time.
+    /// Maximum size of one backfill request, in bytes.
     pub older_bytes: u32,
-    /// How many of these bytes all copies of the shard take a second; none for as many as come.
+    /// Combined backfill rate of the shard's replicas, in bytes per second; `None` for no limit.
     pub older_rate: Option<NonZeroU64>,
-    /// For how long a delayed message stays at least from when it is due, where its topic retains
-    /// messages for so long: [`DUE_KEPT`] at most.
+    /// Minimum time that a delayed message is retained after it is due, unless the topic's
+    /// retention is shorter. At most [`DUE_KEPT`].
     pub due_kept: Duration,
-    /// How logs go to the object store; none where there is no such store.
+    /// Archive settings; `None` if the node has no object store.
     pub archive: Option<ArchiveOptions>,
     /// The limits on creating topics and subscriptions.
     pub creation: CreationPolicy,
@@ -62,18 +63,18 @@ impl Default for ShardOptions {
     }
 }
 
-/// When entries go to the object store, and when they leave the disks.
+/// Settings for uploading entries to the object store and evicting them from local disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ArchiveOptions {
-    /// How many bytes of entries make an object.
+    /// Target size of a segment, in bytes of entries.
     pub segment_bytes: u64,
-    /// After what time fewer do, or later, where many partitions have as few.
+    /// Age at which a partial segment is uploaded; later if many partitions have one.
     pub segment_age: Duration,
-    /// For how long the disks keep what is archived; a disk that is full keeps none of it.
+    /// Time for which archived entries stay on local disks. A full disk keeps none of them.
     pub keep: Duration,
-    /// For how long an object stays of which nothing is retained: readers may be at it.
+    /// Time for which an object stays after retention has removed it, so that readers can finish.
     pub linger: Duration,
-    /// How many bytes a second go there at most, of all partitions that the node leads.
+    /// Upload limit in bytes per second, over all partitions that the node leads.
     pub rate: Option<NonZeroU64>,
 }
 

@@ -1,4 +1,4 @@
-//! What nodes ask one another for their clients, and what they answer.
+//! The requests that nodes forward to each other on behalf of clients, and their responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,31 +8,31 @@ use crate::cluster::dht::Route;
 use crate::ids::{Epoch, PartitionId, TopicName};
 use crate::zoo::{Bug, planted};
 
-/// How often a request is handed from node to node at most: its time to live in hops.
+/// The maximum number of times that a request is forwarded between nodes.
 pub const HOPS_MAX: u8 = 3;
-/// How many partitions one request may be about, and how many routes one answer tells.
+/// The maximum partitions in one request, and the maximum route hints in one response.
 pub const ROUTES_TOLD_MAX: usize = 10_000;
 
-/// What a node asks of another one.
+/// A request forwarded to another node.
 #[derive(Clone, Debug, Hash)]
 pub struct Ask {
-    /// How often it was handed on.
+    /// The hop count.
     pub hops: Hops,
-    /// For how long whoever asks waits for the answer, counted from the arrival.
+    /// The time for which the sender waits for the response, counted from the request's arrival.
     pub lasts: Duration,
-    /// The partitions that it is about, ascending, and the reigns in which whoever asks believes
-    /// the asked one to lead them; none for what names no partition.
+    /// The partitions of the request in ascending order, each with the leader epoch in which the
+    /// sender believes that the receiver leads it. Empty if the request names no partition.
     pub believed: Vec<(PartitionId, Epoch)>,
     /// The request.
     pub request: Arc<Request>,
 }
 
-/// What a node answers another one.
+/// The response to a forwarded request.
 #[derive(Clone, Debug, Hash)]
 pub struct Answer {
-    /// Who leads partitions that the asked one does not lead, or not in the reign that was named.
+    /// The current leaders of partitions that the receiver does not lead in the requested epoch.
     pub routes: Vec<Told>,
-    /// What became of the request.
+    /// The outcome of the request.
     pub response: Response,
 }
 
@@ -42,42 +42,42 @@ impl From<Response> for Answer {
     }
 }
 
-/// A route with the name and number of its partition.
+/// A redirect: the current route of a partition, with its topic and number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Told {
     /// The topic.
     pub topic: TopicName,
     /// The number of the partition within the topic.
     pub number: u32,
-    /// Who leads it, as of which reign.
+    /// The leader and its epoch.
     pub route: Route,
 }
 
-/// Why a call has no answer.
+/// The reason that a call got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CallFailed {
-    /// It certainly did not arrive, and will not.
+    /// The request did not arrive and never will.
     NotDelivered,
-    /// It may have arrived, and may have had its effect.
+    /// The request may have arrived and taken effect.
     Unknown,
 }
 
-/// How often a request may be handed on, and how often it was.
+/// The hop count of a forwarded request.
 ///
-/// HopBound: what is left and what was taken are [`HOPS_MAX`] together, wherever a request arrives.
+/// Invariant `HopBound`: at every node, `left` and `taken` add up to [`HOPS_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Hops {
-    /// How often it may still be.
+    /// The number of times that the request may still be forwarded.
     pub left: u8,
-    /// How often it was.
+    /// The number of times that the request has been forwarded.
     pub taken: u8,
 }
 
 impl Hops {
-    /// A client's request, at the node that it came to.
+    /// The hop count of a request at the node that received it from the client.
     pub const NONE: Self = Self { left: HOPS_MAX, taken: 0 };
 
-    /// After one more; `None` when there was none left.
+    /// Returns the count after one more hop, or `None` if no hop is left.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         let counted = self.taken == 0 || !planted(Bug::HopsCountedOnce);
@@ -86,7 +86,7 @@ impl Hops {
         Some(Self { left, taken: self.taken.saturating_add(1) })
     }
 
-    /// Whether each was counted.
+    /// Whether `HopBound` holds, which means that every hop was counted.
     #[must_use]
     pub fn hold(self) -> bool {
         u16::from(self.left) + u16::from(self.taken) == u16::from(HOPS_MAX)

@@ -1,4 +1,4 @@
-//! What a shard tells of itself.
+//! Status reports and counters.
 
 use std::time::Duration;
 
@@ -12,43 +12,43 @@ use crate::ids::{
 use crate::state_machine::DiskSpace;
 use crate::time::WallTime;
 
-/// What a shard holds and has counted since its start.
+/// A shard's status and counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ShardStatus {
-    /// The version of the view that it acts by.
+    /// The version of the shard's metadata view.
     pub view: ChangeIndex,
-    /// Whether the disk takes writes.
+    /// Whether the disk accepts writes.
     pub disk: DiskSpace,
-    /// Its partitions.
+    /// The status of each partition.
     pub partitions: Vec<PartitionStatus>,
-    /// Its counters.
+    /// The counters since the shard started.
     pub counters: Counters,
-    /// What its lookups of other nodes' partitions came to.
+    /// Statistics of route lookups for other nodes' partitions.
     pub lookups: Lookups,
-    /// Bytes of entries that the disk has before it.
+    /// Bytes of entries that are being written to disk.
     pub in_flight_bytes: u64,
-    /// What it takes on, and who waits.
+    /// The status of admission control.
     pub admission: AdmissionStatus,
-    /// Bytes of entries held in memory for reading.
+    /// Bytes of entries in the read cache.
     pub cached_bytes: u64,
 }
 
-/// How much more is asked of a shard than it takes on.
+/// A shard's load, measured by how full its admission queue is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LoadLevel {
-    /// Nobody waits for a turn.
+    /// The queue is empty.
     #[default]
     Calm,
-    /// Less than half of the room for those who wait is taken.
+    /// The queue is less than half full.
     Elevated,
-    /// Half of it or more is: one client at least is sent away.
+    /// The queue is at least half full, and at least one client is being shed.
     High,
-    /// Seven eighths or more are.
+    /// The queue is at least seven eighths full.
     Severe,
 }
 
 impl LoadLevel {
-    /// In a word.
+    /// The level's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -60,110 +60,110 @@ impl LoadLevel {
     }
 }
 
-/// What a shard's gate lets through.
+/// The status of a shard's admission control.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AdmissionStatus {
-    /// How much more is asked than that.
+    /// The load level.
     pub level: LoadLevel,
-    /// Bytes of publishes that wait for their turn.
+    /// Bytes of publishes in the admission queue.
     pub waiting_bytes: u64,
-    /// How many clients they are of.
+    /// The number of clients with queued publishes.
     pub waiting_clients: u64,
-    /// How many bytes the disk may have before it.
+    /// The current limit on bytes being written to disk.
     pub window_bytes: u64,
-    /// How long a commit takes, smoothed.
+    /// The smoothed commit latency.
     pub commit_latency: Duration,
 }
 
-/// How far a subscription has come in a partition.
+/// A subscription's backlog in one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Backlog {
     /// The subscription.
     pub subscription: SubscriptionId,
-    /// How many messages it has not acknowledged, those among them that it will not want, and those
-    /// that are not due.
+    /// The number of unacknowledged messages, including those that are not due yet or will be
+    /// filtered out.
     pub pending: u64,
-    /// How many of them are with its consumers.
+    /// The number of those that are leased to consumers.
     pub in_flight: u64,
 }
 
-/// One partition, as its replica sees it.
+/// The status of a partition's replica on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PartitionStatus {
     /// The partition.
     pub partition: PartitionId,
-    /// Its topic.
+    /// The partition's topic.
     pub topic: TopicName,
-    /// Its number within the topic.
+    /// The partition's number within the topic.
     pub number: u32,
-    /// The epoch in which it acts.
+    /// The replica's current leader epoch.
     pub epoch: Epoch,
-    /// Whether it leads and its Start entry is committed.
+    /// Whether the replica leads and its `Start` entry is committed.
     pub serving: bool,
-    /// The last entry of the log that this node's disk holds, committed or not.
+    /// The last entry that is durable on this node, committed or not.
     pub persisted: EntryIndex,
     /// The last committed entry.
     pub commit: EntryIndex,
-    /// The offset that the next committed message will have.
+    /// The offset of the next message to be committed.
     pub end: Offset,
-    /// The first offset that it retains.
+    /// The first retained offset.
     pub start: Offset,
-    /// What its disk retains of committed entries, about.
+    /// Approximate usage of committed entries on disk.
     pub disk: Held,
-    /// What its memory holds for readers.
+    /// Usage of the read cache.
     pub memory: Held,
-    /// What the object store holds of it, where it serves.
+    /// Usage of the object store. Set only on a serving leader.
     pub archive: ArchiveStatus,
-    /// How many messages are not due yet.
+    /// The number of messages that are not due yet.
     pub delayed: u64,
-    /// How far its subscriptions have come, where it serves.
+    /// The backlog of each subscription. Set only on a serving leader.
     pub backlogs: Vec<Backlog>,
-    /// How many ids its dedup window holds.
+    /// The number of ids in the dedup window.
     pub window_ids: u64,
-    /// The hash chain over its committed entries.
+    /// The hash chain over the committed entries.
     pub chain: u64,
-    /// What is wrong with its log, if anything is.
+    /// The corruption in the log, if any.
     pub damaged: Option<Unreadable>,
-    /// Where it leads: the other replicas.
+    /// The status of each follower. Set only on the leader.
     pub followers: Vec<FollowerStatus>,
 }
 
 impl PartitionStatus {
-    /// How many messages it retains, wherever they are.
+    /// The number of retained messages across all tiers.
     #[must_use]
     pub fn messages(&self) -> u64 {
         self.end.0 - self.start.0 - self.archive.superseded
     }
 }
 
-/// How far a partition is archived.
+/// A partition's status in the object store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ArchiveStatus {
-    /// What is retained and archived, also where disks still have it.
+    /// The retained messages that are archived, including those that are still on disk.
     pub held: Held,
-    /// How many messages gave way to newer ones of their keys.
+    /// The number of messages removed by compaction.
     pub superseded: u64,
-    /// How many bytes of committed entries are not archived yet.
+    /// Bytes of committed entries that are not archived yet.
     pub waiting_bytes: u64,
-    /// Why nothing was archived when it was tried last.
+    /// The error of the last archiving attempt, if it failed.
     pub problem: Option<String>,
 }
 
-/// What one tier holds of a partition, or of several.
+/// The usage of one storage tier by one or more partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Held {
-    /// How many messages.
+    /// The number of messages.
     pub messages: u64,
-    /// How many bytes of entries.
+    /// Bytes of entries.
     pub bytes: u64,
-    /// The time of the first message, about: at most that of an entry a little before it.
+    /// The approximate time of the first message. It may be that of a slightly earlier entry.
     pub oldest: Option<WallTime>,
     /// The time of the last message.
     pub newest: Option<WallTime>,
 }
 
 impl Held {
-    /// Both together.
+    /// Combines two usages.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self {
@@ -175,42 +175,42 @@ impl Held {
     }
 }
 
-/// How far a follower is, as its leader knows.
+/// A follower's progress, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FollowerStatus {
     /// The node.
     pub disk: DiskId,
-    /// The last entry that it holds durably.
+    /// The last entry that is durable on the follower.
     pub held: EntryIndex,
-    /// Whether it receives what is appended: not while the two logs are compared, or where they do
-    /// not go together.
+    /// Whether the follower receives new entries. False while its log is being reconciled or
+    /// replaced, or has diverged.
     pub is_streaming: bool,
 }
 
-/// What a shard has counted since its start.
+/// A shard's counters since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Counters {
     /// Messages committed for a client.
     pub published: u64,
-    /// Bytes of their payloads.
+    /// Payload bytes of those messages.
     pub published_bytes: u64,
-    /// Publishes that found their id in the window.
+    /// Publishes that were detected as duplicates.
     pub duplicates: u64,
-    /// Messages given to readers without subscription.
+    /// Messages returned by fetches, without a subscription.
     pub fetched: u64,
-    /// Messages given to subscribers, repeats included.
+    /// Messages delivered to subscribers, including redeliveries.
     pub delivered: u64,
-    /// Deliveries beyond a message's first.
+    /// Redeliveries.
     pub redelivered: u64,
-    /// Acknowledgements taken.
+    /// Accepted acknowledgements.
     pub acknowledged: u64,
-    /// Messages given back by their subscribers.
+    /// Nacked messages.
     pub given_back: u64,
-    /// Leases made longer.
+    /// Lease extensions.
     pub extended: u64,
-    /// Messages not delivered because their time was over.
+    /// Messages not delivered because their TTL expired.
     pub expired: u64,
-    /// Messages not delivered because a filter did not want them.
+    /// Messages skipped by a subscription's filter.
     pub filtered: u64,
     /// Pulls after which a limit on unacknowledged messages held further ones back.
     pub pulls_throttled: u64,
@@ -218,31 +218,31 @@ pub struct Counters {
     pub dead_lettered: u64,
     /// Attempts to store a dead letter that failed and will be repeated.
     pub dead_letter_failures: u64,
-    /// Messages that retention removed, or a client.
+    /// Messages removed by retention or by a purge.
     pub trimmed: u64,
     /// Retention passes that stopped at a delayed message which could not be carried.
     pub retention_blocked: u64,
-    /// Reads that met an entry which is damaged.
+    /// Reads that hit a corrupt entry.
     pub unreadable: u64,
-    /// Publishes that had to wait for their turn.
+    /// Publishes that waited in the admission queue.
     pub queued: u64,
-    /// Publishes refused for the load, of clients that had their share waiting and of others.
+    /// Publishes shed because of overload, whether or not the client was over its share.
     pub shed: u64,
-    /// Requests refused.
+    /// Rejected requests.
     pub refused: u64,
-    /// Requests that ended unknown.
+    /// Requests that ended with an unknown outcome.
     pub unknown: u64,
-    /// Requests handed to another shard.
+    /// Requests forwarded to another shard.
     pub forwarded: u64,
-    /// Requests handed to another node, each try of them.
+    /// Attempts to forward a request to another node.
     pub calls: u64,
-    /// Of them, those after the first try.
+    /// Forwarding attempts that were retries.
     pub call_retries: u64,
-    /// Requests taken from other nodes.
+    /// Requests received from other nodes.
     pub asked: u64,
-    /// How often the breaker of another node opened.
+    /// Times that the circuit breaker for another node opened.
     pub breakers_opened: u64,
-    /// Reads that memory answered.
+    /// Reads served from the cache.
     pub cache_hits: u64,
     /// Reads that went to the disk.
     pub cache_misses: u64,

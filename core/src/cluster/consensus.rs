@@ -1,4 +1,5 @@
-//! What the metadata's consensus tells control, and what control asks of it.
+//! The interface between the control machine and the metadata Raft group: status and membership
+//! changes.
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,34 +7,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ids::{ChangeIndex, DiskId, NodeId};
 use crate::time::Time;
 
-/// How the metadata's Raft group stands, as this node sees it.
+/// This node's view of the metadata Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RaftStatus {
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// The term.
+    /// The current term.
     pub term: u64,
-    /// Whether this node leads and has applied an entry of its term.
+    /// Whether this node is the leader and has applied an entry of its term.
     pub is_leader_ready: bool,
-    /// When a majority last answered this leader.
+    /// The time at which a quorum last acknowledged this leader.
     pub quorum_acked: Option<Time>,
-    /// The voters; of a change of them that is under way, the old and the new ones.
+    /// The voters. During a membership change, the union of the old and the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// Of these, those that only the old or only the new ones have: no majority can be counted on
-    /// with them yet.
+    /// Voters that are in only one of the old and new configurations. They cannot be relied on for
+    /// a quorum yet.
     pub undecided: BTreeSet<NodeId>,
-    /// Whether a change of the group is under way, of its voters or its learners: openraft refuses
-    /// another one meanwhile.
+    /// Whether a change of voters or learners is in progress. Meanwhile openraft rejects further
+    /// changes.
     pub is_joint: bool,
-    /// Who receives the log and does not vote, and how far the leader knows that they have it: 0
-    /// while it does not.
+    /// The learners, each with the log index that the leader knows it has, or 0 if unknown.
     pub learners: BTreeMap<NodeId, u64>,
-    /// How far this node has applied the log.
+    /// The last log index that this node has applied.
     pub applied: ChangeIndex,
 }
 
 impl RaftStatus {
-    /// A group of one.
+    /// Returns the status of a single-node group.
     #[must_use]
     pub fn alone(node: NodeId, applied: ChangeIndex) -> Self {
         Self {
@@ -47,23 +47,23 @@ impl RaftStatus {
     }
 }
 
-/// A change of the Raft group that the leader is to make. It shows in the status, or was lost and
-/// is asked for again.
+/// A Raft membership or leadership change for the leader to carry out. The controller repeats the
+/// request if it does not appear in the status.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RaftChange {
-    /// Send this node the log.
+    /// Start replicating the log to a node.
     AddLearner {
-        /// Its Raft id.
+        /// The node's Raft id.
         node: NodeId,
-        /// Its identity.
+        /// The node's disk id.
         disk: DiskId,
-        /// Where it is reached.
+        /// The node's peer address.
         address: SocketAddr,
     },
-    /// Have these nodes vote, by joint consensus; former voters go on as learners.
+    /// Replace the voters by joint consensus. Former voters become learners.
     Voters(BTreeSet<NodeId>),
-    /// Forget a node that does not vote.
+    /// Remove a learner.
     Remove(NodeId),
-    /// Have another voter lead.
+    /// Transfer leadership to another voter.
     HandOver,
 }

@@ -1,16 +1,16 @@
 //! Limits on the creation of topics and subscriptions.
 //!
-//! The node that takes a request checks its own policy before it proposes a change. Applying a
+//! The node that receives a request checks its own policy before it proposes a change. Applying a
 //! change never consults a policy, so nodes with different options still hold the same metadata.
 
 use super::topic::DEAD_LETTERS;
 use crate::error::Refused;
 use crate::ids::TopicName;
 
-/// The default limit of topics, and of subscriptions.
+/// The default limit on topics, and on subscriptions.
 const COUNT_DEFAULT: usize = 1_000_000;
 
-/// The topics and subscriptions that a node creates for its clients.
+/// Limits on the topics and subscriptions that a node creates for its clients.
 ///
 /// Topics that a node needs for its own dead letters and events are exempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
-//! The one-hop lookup: from the hash of a topic and a partition to its owners at an epoch.
+//! One-hop lookup from a topic and partition number to the partition's leader and replicas.
 //!
-//! Every node has the assignment itself, in its view; the cache in front of it also knows what
-//! owners elsewhere have said since. Of two answers the one of the higher epoch is right: a stale
-//! one costs one redirect, never a wrong answer.
+//! Every node has the full assignment in its metadata view. A cache in front of the view also holds
+//! newer routes learned from redirects. The route with the higher epoch wins. A stale route costs
+//! one redirect and never causes a wrong response.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,17 +17,17 @@ pub use super::topic::topic_key;
 pub use crate::compat::cluster::dht::*;
 use crate::ids::{DiskId, Epoch, PartitionId, TopicName};
 
-/// How many routes the cache holds at most.
+/// The maximum number of cached routes.
 pub const ROUTES_MAX: usize = 16_384;
 
-/// Who owns a partition, as of an epoch.
+/// The leader and replicas of a partition in one leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Route {
     /// The partition.
     pub partition: PartitionId,
-    /// The reign of the first of the owners.
+    /// The leader epoch.
     pub epoch: Epoch,
-    /// The leader, and after it whoever else holds a copy.
+    /// The leader, followed by the other replicas.
     pub owners: Vec<DiskId>,
 }
 
@@ -38,28 +38,28 @@ impl Route {
         Self { partition: partition.id, epoch: partition.epoch, owners }
     }
 
-    /// The age of what it says: of two routes the greater one is right. A partition of a later
-    /// name belongs to a topic that was deleted and made again.
+    /// The sort key of the route: the greater one is newer. A higher partition id means that the
+    /// topic was deleted and re-created.
     fn age(&self) -> (PartitionId, Epoch) {
         (self.partition, self.epoch)
     }
 }
 
-/// What the lookups of a node came to since its start.
+/// Counts of a node's lookups since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Lookups {
-    /// Answered by the cache.
+    /// Lookups served from the cache.
     pub hits: u64,
-    /// Answered by the view, because the cache had nothing or something older.
+    /// Lookups served from the view, because the cached route was missing or older.
     pub misses: u64,
-    /// Answers of an owner that named another one, of a later epoch.
+    /// Redirects that supplied a newer route.
     pub redirects: u64,
 }
 
-/// Where this node finds the owners of partitions.
+/// This node's route cache.
 ///
-/// Invariants, checked by `check`: (1) no more than [`ROUTES_MAX`] routes; (2) each stands once in
-/// the order in which they came.
+/// Invariants, checked by `check`: (1) it holds at most [`ROUTES_MAX`] routes; (2) each route
+/// appears once in the insertion order.
 #[derive(Clone, Debug, Default)]
 pub struct Dht {
     routes: BTreeMap<(TopicName, u32), Route>,
@@ -68,7 +68,7 @@ pub struct Dht {
 }
 
 impl Dht {
-    /// The owners of a partition, by the newest that this node knows; `None` for what there is not.
+    /// Returns the newest known route to a partition, or `None` if the partition does not exist.
     pub fn find(&mut self, view: &View, topic: &TopicName, number: u32) -> Option<Route> {
         let agreed = view.partition_number(topic, number)?;
         let place = (topic.clone(), number);
@@ -87,8 +87,8 @@ impl Dht {
         }
     }
 
-    /// Another node was asked, and says who the owner is. What is no later than what is known
-    /// changes nothing; whether it was later.
+    /// Records a route from another node's redirect, unless it is no newer than the cached one.
+    /// Returns whether it was newer.
     pub fn redirected(&mut self, topic: &TopicName, number: u32, route: Route) -> bool {
         let place = (topic.clone(), number);
         let known = self.routes.get(&place);
@@ -100,29 +100,29 @@ impl Dht {
         is_later
     }
 
-    /// What the lookups came to.
+    /// Returns the lookup counts.
     #[must_use]
     pub fn lookups(&self) -> Lookups {
         self.lookups
     }
 
-    /// How many routes the cache holds.
+    /// Returns the number of cached routes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.routes.len()
     }
 
-    /// Whether the cache holds no route.
+    /// Returns whether the cache is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.routes.is_empty()
     }
 
-    /// Checks the invariants that [`Dht`] lists.
+    /// Checks the invariants of [`Dht`].
     ///
     /// # Errors
     ///
-    /// Says what is out of bounds.
+    /// Describes the violated invariant.
     pub fn check(&self) -> Result<(), String> {
         if self.routes.len() > ROUTES_MAX || self.order.len() != self.routes.len() {
             let (routes, order) = (self.routes.len(), self.order.len());
@@ -143,8 +143,8 @@ impl Dht {
     }
 }
 
-/// What an owner answers whoever asks it under `epoch`: nothing when it is the leader of that
-/// epoch, or the route that is right as far as it knows.
+/// Returns the route to redirect a request for `epoch` to, or `None` if this node is the leader in
+/// that epoch or does not know the partition.
 #[must_use]
 pub fn redirect(view: &View, me: DiskId, partition: PartitionId, epoch: Epoch) -> Option<Route> {
     let agreed = view.partitions.get(&partition)?;
@@ -152,7 +152,7 @@ pub fn redirect(view: &View, me: DiskId, partition: PartitionId, epoch: Epoch) -
     (!is_mine).then(|| Route::of(agreed))
 }
 
-/// The table for people: each topic under its key, with the routes of its partitions by number.
+/// Lists the routing table for display: each topic with its key and its routes in partition order.
 pub fn topic_map(view: &View) -> impl Iterator<Item = (Key, &Topic, Vec<Route>)> {
     view.topics.values().map(|topic| {
         let parts =
@@ -173,7 +173,7 @@ mod tests {
         text.parse().expect("a name")
     }
 
-    /// A node with one topic of two partitions.
+    /// A single-node view with one topic of two partitions.
     fn view() -> View {
         let mut view = crate::cluster::metadata::founded();
         let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(dht.find(&view, &topic, 1), Some(later));
         assert_eq!(dht.lookups(), Lookups { hits: 2, misses: 1, redirects: 1 });
 
-        // The view goes past what the redirect said.
+        // The view overtakes the redirect.
         let mut past = view.clone();
         for boot in 2..5 {
             let index = past.version.next();

@@ -1,4 +1,4 @@
-//! What passes between the control machine and the world.
+//! Inputs, effects, requests and responses of the control machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,132 +21,132 @@ use crate::ids::{
 use crate::state_machine::DiskSpace;
 use crate::time::{Time, WallTime};
 
-/// What happened to the control machine.
+/// An input to the control machine.
 #[derive(Clone, Debug, Hash)]
 pub enum ControlInput {
-    /// A client asks for something that the metadata must agree to.
+    /// A client's administrative request arrived.
     Requested {
-        /// Names the request in the reply.
+        /// The id to use in the reply.
         id: RequestId,
-        /// What is asked.
+        /// The request.
         request: ControlRequest,
     },
-    /// The metadata log committed a change; they come in the log's order, each once.
+    /// The metadata Raft group committed a change. Changes arrive in log order, each once.
     Decided {
-        /// Its position in the log.
+        /// The change's position in the log.
         index: ChangeIndex,
-        /// What was agreed.
+        /// The change.
         change: Change,
-        /// The metadata after it.
+        /// The metadata after the change.
         view: Arc<View>,
     },
-    /// The metadata were replaced by a later snapshot of them; decided changes go on after it.
+    /// A newer snapshot replaced the metadata. Committed changes continue after it.
     Installed {
-        /// The metadata as the snapshot has them.
+        /// The metadata in the snapshot.
         view: Arc<View>,
     },
-    /// The Raft group of the metadata stands differently, or a majority has answered again.
+    /// The status of the metadata Raft group changed, or a majority responded again.
     Raft(RaftStatus),
-    /// The control machine of another node sent something.
+    /// A message from another node's control machine arrived.
     Heard {
-        /// Which run of which node.
+        /// The sender's disk id and boot.
         from: (DiskId, Boot),
-        /// What it sent.
+        /// The message.
         message: ControlMessage,
     },
-    /// Gossip judges nodes differently.
+    /// Gossip's view of node liveness changed.
     Judged(Arc<Verdicts>),
-    /// A shard says something.
+    /// A shard sent a report.
     Reported {
-        /// Which shard.
+        /// The reporting shard.
         from: ShardId,
-        /// What it says.
+        /// The report.
         report: Report,
     },
-    /// The disk began or ceased to take writes.
+    /// The disk became full, or has free space again.
     DiskSpace(DiskSpace),
-    /// A sync failed. It is the last input: nothing is answered after it.
+    /// A sync failed. This is the last input, and no responses follow it.
     DiskFailed,
-    /// The time that `wakeup` named has come.
+    /// The time returned by `wakeup` has come.
     Woke,
 }
 
-/// What the control machine wants done.
+/// An action that the control machine asks its driver to perform.
 #[derive(Clone, Debug, Hash)]
 pub enum ControlEffect {
-    /// Have this change agreed and stored; it comes back as `Decided`.
+    /// Propose a metadata change. Once committed, it arrives as `Decided`.
     Propose(Change),
-    /// The same, but by this node as the leader that it is now, or not at all: nobody hands it on.
+    /// Like `Propose`, but only in this node's current term as Raft leader; it is never forwarded.
     Decide(Change),
-    /// Carry a message to the control machine of another node, or lose it.
+    /// Send a message to another node's control machine. It may be lost.
     Send {
-        /// To whom.
+        /// The destination node.
         to: DiskId,
-        /// To which run of it, by the way by which that run was heard; `None` means the registered
-        /// one, where the metadata have it.
+        /// The destination's boot, reached by the route that its messages came from. `None` means
+        /// the registered boot, at its registered address.
         run: Option<Boot>,
-        /// What.
+        /// The message.
         message: ControlMessage,
     },
-    /// Ask the shards what their logs end with; `Reported` answers, once for each of them.
+    /// Request the log ends from the shards, which each respond with `Reported`.
     AskShards {
-        /// Who asks.
+        /// The requesting node.
         asker: DiskId,
-        /// What.
+        /// The request.
         ask: AskLogEnds,
     },
-    /// Change the Raft group that this node leads.
+    /// Reconfigure the Raft group, which this node leads.
     Reconfigure(RaftChange),
-    /// This run is registered: who the node is in the cluster, and who else is.
+    /// Announce that this boot is registered, with the node's identity and the other members.
     Joined(Joined),
-    /// Cluster time goes on like this.
+    /// Publish the updated cluster clock.
     Tell(ClusterClock),
-    /// The node stops, with this one line; it is the last effect.
+    /// Stop the node with this error. This is the last effect.
     Halt(Halt),
-    /// Show all shards, and whoever else reads it, the newest view.
+    /// Publish the latest view to all shards and other readers.
     Show(Arc<View>),
-    /// Make known only who the nodes are and where: no shard is shown this view yet, because this
-    /// run is registered in it and does not know cluster time.
+    /// Publish only the view's nodes and addresses. The shards do not get the view yet, because
+    /// this boot is registered in it but does not know cluster time.
     Meet(Arc<View>),
-    /// Answer a request.
+    /// Respond to a client request.
     Reply {
-        /// The request.
+        /// The request's id.
         id: RequestId,
-        /// The answer.
+        /// The response.
         response: ControlResponse,
     },
 }
 
-/// Why a node may not go on. Its data are as they were.
+/// The reason why a node must stop. Its data is left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Halt {
-    /// It was refused when it asked to be registered.
+    /// The node's registration was rejected.
     #[error("{0}")]
     Refused(JoinRefused),
-    /// A later start of the same identity has registered.
+    /// A later boot with the same disk id has registered.
     #[error(
         "this data directory was copied or rolled back: the cluster has registered start {known} \
          of it, this is start {mine}; start with an empty directory"
     )]
     Outdated {
-        /// This run.
+        /// This boot.
         mine: Boot,
-        /// The registered one.
+        /// The registered boot.
         known: Boot,
     },
-    /// The cluster was recovered without what this directory knows of it.
+    /// An unsafe recovery discarded metadata that this data directory has committed.
     #[error(
         "the cluster was recovered from a node that had never heard of this one's registration: \
          start with an empty directory"
     )]
     Forgotten,
-    /// The identity was retired: the node has left, or another took its place.
+    /// The node was decommissioned or replaced.
     #[error("this node was retired from the cluster; start it with an empty directory")]
     Retired,
 }
 
 impl Halt {
-    /// Whether no later start from the same directory may go on either.
+    /// Whether the error also applies to every later boot from this data directory.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
@@ -156,161 +156,161 @@ impl Halt {
     }
 }
 
-/// What a client asks of the metadata.
+/// A client's administrative request.
 #[derive(Clone, Debug, Hash)]
 pub enum ControlRequest {
-    /// Make a durable subscription, and the topics that it names plainly and that do not exist.
+    /// Create a durable subscription, and any missing topics that it names without wildcards.
     Subscribe {
-        /// Its id; the same id again is the same subscription.
+        /// The subscription's id. Repeating the request with the same id is idempotent.
         id: SubscriptionId,
-        /// What it means.
+        /// The topic patterns to subscribe to.
         topics: Vec<TopicPattern>,
-        /// Where it begins in partitions that already exist.
+        /// The start position in partitions that already exist.
         from: StartFrom,
-        /// How its messages are delivered.
+        /// The delivery settings.
         delivery: DeliveryAsked,
     },
-    /// Remove a subscription.
+    /// Delete a subscription.
     Unsubscribe {
-        /// Its id.
+        /// The subscription's id.
         id: SubscriptionId,
     },
-    /// Make a topic, or keep it in another way.
+    /// Create a topic, or change its configuration.
     ConfigureTopic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// What changes.
+        /// The settings to change.
         patch: ConfigPatch,
-        /// Whether what the patch does not name goes back to its default.
+        /// Whether to reset the settings that are not in the patch to their defaults.
         reset: bool,
     },
-    /// Make a topic of what a cluster has archived of it.
+    /// Restore a topic from a cluster's archive in the object store.
     RestoreTopic(RestoredTopic),
-    /// Have partitions that no disk holds any more begin anew.
+    /// Recreate partitions that no longer have a complete replica.
     Regain {
-        /// Their topic.
+        /// The partitions' topic.
         topic: TopicName,
-        /// Which ones, and with what of the object store; `None` is with nothing.
+        /// The partitions, each with the checkpoint to restore from; `None` starts it empty.
         partitions: Vec<(PartitionId, Option<Origin>)>,
     },
-    /// Remove a topic and all that it holds.
+    /// Delete a topic and all its messages.
     DeleteTopic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
     },
-    /// Have a node leave the cluster for good.
+    /// Remove a node from the cluster permanently.
     Decommission {
         /// The node.
         disk: DiskId,
-        /// How.
+        /// The decommission mode.
         how: Leaving,
     },
-    /// Archive in another object store, or for the first time in one.
+    /// Set or replace the cluster's object store.
     Archive {
-        /// What marks it.
+        /// The new store's marker.
         store: StoreMark,
-        /// What marks the one until now.
+        /// The current store's marker, if any.
         instead_of: Option<StoreMark>,
     },
-    /// Even out what nodes have to do, as soon as that can be.
+    /// Rebalance replicas and leaders as soon as possible.
     Rebalance,
-    /// This run is about to end: have others take over what it leads. It is answered when they
-    /// have, and as unknown where that takes too long; nothing else is to be expected of this run.
+    /// Start a controlled shutdown, which hands over this node's leaderships. The response comes
+    /// when the handover is complete, or is `Unknown` on timeout. The node must then stop.
     Farewell,
-    /// Say how the control plane stands, as this node sees it.
+    /// Return this node's view of the control plane.
     Status,
-    /// Write or remove settings, all or none.
+    /// Write or remove settings atomically.
     Set(Vec<SettingUpdate>),
     /// Change the delivery settings of a subscription.
     UpdateSubscription {
-        /// Its id.
+        /// The subscription's id.
         id: SubscriptionId,
         /// The settings to change.
         patch: DeliveryAsked,
     },
 }
 
-/// What became of a [`ControlRequest`].
+/// The response to a [`ControlRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ControlResponse {
-    /// The subscription exists, and each of its partitions has committed where it begins.
+    /// The subscription exists, and each of its partitions has committed its start offset.
     Subscribed {
-        /// What it means.
+        /// The subscription's topic patterns.
         topics: Vec<TopicPattern>,
     },
-    /// It is agreed and stored.
+    /// The change is committed.
     Done,
-    /// How the control plane stands.
+    /// The status of the control plane.
     Status(ControlStatus),
-    /// It did not happen and will not.
+    /// The request was rejected, and has no effect.
     Refused(Refused),
-    /// It may have happened; the same request again finds out.
+    /// The outcome is unknown. Repeat the request to find out.
     Unknown,
 }
 
-/// What a shard tells control.
+/// A report from a shard to the control machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Report {
-    /// A message waits for a topic that the view does not have.
+    /// A publish is waiting for a topic that is not in the view.
     TopicWanted(TopicName),
-    /// A dead letter or an event of the node itself waits for its topic. No limit applies.
+    /// A dead letter or a node event is waiting for its topic. No limit applies to creating it.
     InternalTopicWanted(TopicName),
-    /// A partition has committed where a subscription begins.
+    /// A partition has committed a subscription's start offset.
     CursorFixed {
         /// The subscription.
         subscription: SubscriptionId,
-        /// The change that made it.
+        /// The metadata change that created the subscription.
         created: ChangeIndex,
         /// The partition.
         partition: PartitionId,
     },
-    /// Somebody took messages of a subscription; said now and then.
+    /// A consumer is using the subscription. Sent periodically.
     Used(SubscriptionId),
-    /// The leader of a partition wants another set to count.
+    /// A partition's leader proposes an ISR change.
     Adjust(Adjustment),
-    /// The controller is to be told that something is wrong with a partition.
+    /// A slow or corrupt replica, to be reported to the controller.
     Complaint(Complaint),
-    /// What logs of this shard end with.
+    /// The log ends of this shard's partitions.
     LogEnds {
-        /// Who asked.
+        /// The requesting node.
         asker: DiskId,
-        /// The answer.
+        /// The log ends.
         ends: LogEnds,
     },
 }
 
-/// How the control plane stands, as one node sees it.
+/// The status of the control plane, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ControlStatus {
-    /// Whether this run is registered.
+    /// Whether this boot is registered.
     pub is_registered: bool,
-    /// Whether this node decides for the cluster.
+    /// Whether this node is the active controller.
     pub acts: bool,
-    /// The Raft group of the metadata; nobody leads it while none has been heard of lately whom a
-    /// majority answers.
+    /// The status of the metadata Raft group. It shows no leader unless one with a majority was
+    /// seen recently.
     pub raft: RaftStatus,
     /// Cluster time.
     pub time: WallTime,
-    /// By how much this node's wall clock differs from it, if that is too much.
+    /// The difference between this node's wall clock and cluster time, if it is excessive.
     pub clock_off: Option<Duration>,
-    /// Who is heard, on a voter; nobody elsewhere.
+    /// The heartbeat sessions. Empty unless this node is a voter.
     pub sessions: Vec<SessionStatus>,
-    /// Messages of other nodes that made no sense, or came too late to matter.
+    /// The number of messages from other nodes that were ignored as invalid or stale.
     pub ignored: u64,
 }
 
-/// A node as its heartbeats show it.
+/// A node's status according to its heartbeats.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SessionStatus {
     /// The node.
     pub disk: DiskId,
-    /// Its registered run.
+    /// The node's registered boot.
     pub boot: Boot,
-    /// For how long it has been silent.
+    /// The time since its last heartbeat.
     pub silent: Duration,
-    /// How far it has applied the metadata.
+    /// The last metadata change that it has applied.
     pub applied: ChangeIndex,
-    /// What its wall clock showed last, and when by this node's monotone clock; `None` while it
-    /// has not been heard.
+    /// Its last reported wall clock, and the local monotonic time of that report; `None` before the
+    /// first heartbeat.
     pub wall: Option<(WallTime, Time)>,
 }

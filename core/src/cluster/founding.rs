@@ -1,13 +1,13 @@
-//! Who founds a cluster, when several nodes start with nothing: at most one of them, and only when
-//! all whom it knows of have said that they have nothing either.
+//! Cluster bootstrap: decides which of several empty nodes creates the cluster. At most one does,
+//! and only after all of its seeds have reported that they have no cluster either.
 //!
-//! A node's *set* is the identities behind its listed seeds, and its own. It founds when each of
-//! the set has answered, in this start, that it belongs to no cluster and has the same set, and its
-//! own identity is the lowest of them. Two nodes whose sets meet and who both found would have the
-//! same set, and so the same lowest. So "each lists all", "each lists the others" and "all list the
-//! first" each found exactly one cluster.
+//! A node's *set* is the disk ids of its seeds plus its own. A node bootstraps when every member of
+//! the set has responded, during this boot, that it has no cluster and has the same set, and the
+//! node's own id is the lowest. If two nodes with overlapping sets both bootstrapped, they would
+//! have the same set and so the same lowest id. The seed layouts "each lists all", "each lists the
+//! others" and "all list the first" therefore each create exactly one cluster.
 //!
-//! A node that belongs, or has ever belonged, to a cluster does not come here.
+//! A node that has ever belonged to a cluster never bootstraps.
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,75 +17,75 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ClusterId, DiskId};
 use crate::zoo::{Bug, planted};
 
-/// How many seeds a node lists at most.
+/// The maximum number of seeds of a node.
 pub const SEEDS_MAX: usize = 64;
 
-/// How often silent seeds are asked before the word of an operator counts who has a cluster founded
-/// without them: one of them may belong to one, and only be slow.
+/// The number of rounds in which seeds are queried before a forced bootstrap (`--found`) goes ahead
+/// without them. An unresponsive seed may belong to a cluster and only be slow.
 const TOLD_AFTER: u32 = 5;
 
-/// What a node without a cluster asks its seeds.
+/// The request that a node without a cluster sends to its seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedQuestion {
-    /// Who asks.
+    /// The sender.
     pub disk: DiskId,
 }
 
-/// What a seed answers.
+/// A seed's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedAnswer {
-    /// Who answers.
+    /// The responding node.
     pub disk: DiskId,
-    /// The cluster that it belongs to.
+    /// The seed's cluster, if it has one.
     pub cluster: Option<ClusterId>,
-    /// Its set, when it belongs to none and has heard from all its seeds.
+    /// The seed's set, if it has no cluster and all of its own seeds have responded.
     pub set: Option<BTreeSet<DiskId>>,
 }
 
-/// What a node without a cluster is to do.
+/// The next step for a node without a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Found one.
+    /// Bootstrap a new cluster.
     Found,
-    /// Join the cluster that this seed belongs to.
+    /// Join the cluster of this seed.
     Join(SocketAddr),
-    /// Ask again, for one of these reasons.
+    /// Query the seeds again.
     Wait(Waiting),
 }
 
-/// Why a node neither founds nor joins yet.
+/// The reason why a node can neither bootstrap nor join yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// These seeds have not answered.
+    /// These seeds have not responded.
     Silent(Vec<SocketAddr>),
-    /// This seed has other seeds, or has not heard from all of its own.
+    /// This seed has a different set, or is still waiting for its own seeds.
     Differs(SocketAddr),
-    /// This seed founds.
+    /// This seed has a lower disk id, so this node does not bootstrap.
     Lower(SocketAddr),
-    /// A seed name has no address yet.
+    /// A seed name has not resolved to an address yet.
     Unresolved,
 }
 
-/// A node without a cluster, among its seeds.
+/// The bootstrap state of a node without a cluster.
 #[derive(Clone, Debug)]
 pub struct Founding {
     me: DiskId,
     seeds: BTreeSet<SocketAddr>,
-    /// The newest answer of each seed that has given one in this start; at most as many as there
-    /// are seeds.
+    /// The latest response of each seed during this boot. Bounded by the number of seeds.
     answers: BTreeMap<SocketAddr, SeedAnswer>,
-    /// The seed that was last asked to let this node in, and did not.
+    /// The seed through which joining last failed.
     turned_away: Option<SocketAddr>,
-    /// Whether silence does not count in the end: an operator knows better.
+    /// Whether the operator forces the bootstrap despite unresponsive seeds.
     is_told: bool,
-    /// How often all seeds were asked.
+    /// The number of completed query rounds.
     rounds: u32,
-    /// Whether a seed name has no address. It counts as a silent seed.
+    /// Whether a seed name has no address. It counts as an unresponsive seed.
     has_unresolved: bool,
 }
 
 impl Founding {
-    /// A node that has just started with nothing. `is_told` founds though seeds stay silent.
+    /// Creates the state of an empty node. With `is_forced` the node bootstraps even if seeds stay
+    /// unresponsive.
     #[must_use]
     pub fn new(me: DiskId, seeds: BTreeSet<SocketAddr>, is_told: bool) -> Self {
         let (answers, has_unresolved) = (BTreeMap::new(), false);
@@ -98,43 +98,44 @@ impl Founding {
         (self.seeds, self.has_unresolved) = (seeds, has_unresolved);
     }
 
-    /// Whom to ask.
+    /// Returns the seeds to query.
     pub fn seeds(&self) -> impl Iterator<Item = SocketAddr> + '_ {
         self.seeds.iter().copied()
     }
 
-    /// What to ask them.
+    /// Returns the request to send to the seeds.
     #[must_use]
     pub fn question(&self) -> SeedQuestion {
         SeedQuestion { disk: self.me }
     }
 
-    /// What to answer when others ask. Nobody founds by agreement with one that may found alone.
+    /// Returns the response to other nodes' requests. A forced node reports no set, so that no
+    /// other node bootstraps on the strength of its agreement.
     #[must_use]
     pub fn answer(&self) -> SeedAnswer {
         let set = self.set().filter(|_| !self.is_told);
         SeedAnswer { disk: self.me, cluster: None, set }
     }
 
-    /// All seeds were asked once, and had time to answer.
+    /// Records the end of a round: all seeds were queried and had time to respond.
     pub fn asked(&mut self) {
         self.rounds = self.rounds.saturating_add(1);
     }
 
-    /// A seed has answered; an address that is no seed's is not heard.
+    /// Records a seed's response. Responses from other addresses are ignored.
     pub fn answered(&mut self, seed: SocketAddr, answer: SeedAnswer) {
         if self.seeds.contains(&seed) {
             self.answers.insert(seed, answer);
         }
     }
 
-    /// A seed that belongs to a cluster could not let this node in: it has died, has left, or does
-    /// not know who leads. The next one that belongs to one is asked.
+    /// Records that joining through `seed` failed: it is down, has left, or does not know the
+    /// leader. The next attempt uses the next seed that has a cluster.
     pub fn turned_away(&mut self, seed: SocketAddr) {
         self.turned_away = Some(seed);
     }
 
-    /// Who is behind the seeds, and this node; unknown until all have answered.
+    /// The disk ids of the seeds and of this node; `None` until all seeds have responded.
     fn set(&self) -> Option<BTreeSet<DiskId>> {
         if self.has_unresolved {
             return None;
@@ -146,7 +147,7 @@ impl Founding {
         behind.chain([Some(self.me)]).collect()
     }
 
-    /// What to do, by what is known.
+    /// Decides the next step from the responses so far.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let belongs = |(_, answer): &(&SocketAddr, &SeedAnswer)| answer.cluster.is_some();
@@ -165,7 +166,7 @@ impl Founding {
             let silent = self.seeds.iter().filter(|seed| !self.answers.contains_key(seed));
             return Verdict::Wait(Waiting::Silent(silent.copied().collect()));
         };
-        // This node's own answer to itself, where it lists itself, says nothing about others.
+        // A node that lists itself as a seed ignores its own response.
         let others = || self.answers.iter().filter(|(_, answer)| answer.disk != self.me);
         if let Some((&seed, _)) = others().find(|(_, answer)| answer.set.as_ref() != Some(&set)) {
             return Verdict::Wait(Waiting::Differs(seed));
@@ -191,7 +192,7 @@ mod tests {
         SocketAddr::from(([10, 0, 0, number as u8], 7_946))
     }
 
-    /// Nodes that ask one another, one question at a time.
+    /// Nodes that query each other, one request at a time.
     struct World {
         nodes: Vec<Node>,
         clusters: usize,
@@ -213,7 +214,7 @@ mod tests {
             Self { nodes: disks.iter().enumerate().map(node).collect(), clusters: 0 }
         }
 
-        /// A node asks a seed and does what follows.
+        /// Node `at` queries `seed` and acts on the resulting decision.
         fn ask(&mut self, at: usize, seed: usize) {
             let asked = &self.nodes[seed];
             let answer = match asked.cluster {
@@ -235,7 +236,7 @@ mod tests {
             }
         }
 
-        /// Everybody asks everybody, often enough.
+        /// Has every node query all its seeds, for enough rounds to converge.
         fn settle(&mut self) {
             for _ in 0..2 * self.nodes.len() + 2 {
                 for at in 0..self.nodes.len() {
@@ -249,7 +250,7 @@ mod tests {
         }
     }
 
-    /// The ways in which people list seeds.
+    /// The seed list of node `at` in each of the common layouts.
     fn listed(style: usize, at: usize, count: usize) -> Vec<usize> {
         match style {
             0 => (0..count).collect(),
@@ -293,7 +294,8 @@ mod tests {
             lists in prop::collection::vec(prop::collection::btree_set(0_usize..5, 1..5), 5),
             order in prop::collection::vec((0_usize..5, 0_usize..5), 0..300),
         ) {
-            // Each lists whom it likes. Two may found only if neither lists the other.
+            // The seed lists are arbitrary. Two nodes may both bootstrap only if neither lists the
+            // other.
             let mut world = World::new(&[3, 1, 4, 2, 5], |at| lists[at].iter().copied().collect());
             let mut founders: Vec<usize> = Vec::new();
             for (at, seed) in order {

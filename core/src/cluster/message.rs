@@ -1,4 +1,4 @@
-//! What the control machines of different nodes send one another.
+//! Messages between the control machines of different nodes.
 
 use core::net::SocketAddr;
 
@@ -11,46 +11,47 @@ use crate::ids::{
 use crate::level::{BASE_LEVEL, Versioned};
 use crate::time::WallTime;
 
-/// A message between control machines. Any of them may be lost, doubled, or come late: whoever
-/// waits for an answer asks again.
+/// A message between control machines. Any message may be lost, duplicated or delayed, so a node
+/// that waits for a response retries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ControlMessage {
-    /// From a node to every voter: I live.
+    /// A heartbeat, from a node to every voter.
     Heartbeat(Heartbeat),
-    /// From a voter to whoever sent it a heartbeat.
+    /// A voter's response to a heartbeat.
     HeartbeatAnswer(HeartbeatAnswer),
-    /// From a node whose run is not registered, to any node, which hands it on to the leader.
+    /// A registration request from an unregistered boot. Any node accepts it and forwards it to the
+    /// leader.
     Join {
-        /// What the node says of itself.
+        /// The registration.
         said: Registration,
-        /// The cluster that it belonged to before.
+        /// The cluster that the node already belongs to, if any.
         cluster: Option<ClusterId>,
-        /// Who handed it on and will hand the answer back.
+        /// The node that forwarded the request and will relay the response.
         via: Option<DiskId>,
     },
-    /// From the controller to a node: what do these partitions' logs end with?
+    /// The controller's request for a node's log ends.
     AskLogEnds(AskLogEnds),
-    /// To the controller: this.
+    /// The response to `AskLogEnds`.
     LogEnds(LogEnds),
-    /// To the controller: something is wrong with a partition.
+    /// A replica's report of a problem to the controller.
     Complaint(Complaint),
-    /// What came of a `Join`, to the node or to whoever handed it on.
+    /// The response to `Join`, sent to the joining node or to the node that forwarded the request.
     JoinAnswer {
-        /// The node that asked.
+        /// The joining node.
         disk: DiskId,
-        /// Its run.
+        /// The joining node's boot.
         boot: Boot,
-        /// What came of it.
+        /// The result.
         answer: JoinAnswer,
     },
-    /// From a node at which somebody subscribes, to one that leads partitions of the subscription:
-    /// where has it begun?
+    /// Asks the leader of some partitions whether a subscription's start offsets are committed.
+    /// Sent by the node that received the subscribe request.
     AskBegun(Begun),
-    /// In which of the partitions that were asked about the subscription has begun.
+    /// The response to `AskBegun`: the requested partitions whose start offset is committed.
     Begun(Begun),
-    /// From a node to every voter: this run is about to end, and others are to take over from it.
+    /// Announces a controlled shutdown to every voter, so that other nodes take over.
     Farewell,
-    /// To the controller: what nodes have to do is to be evened out now.
+    /// Asks the controller to rebalance replicas and leadership now.
     Rebalance,
 }
 
@@ -72,204 +73,208 @@ impl Versioned for ControlMessage {
     }
 }
 
-/// Partitions of a subscription, at most [`BEGUN_MAX`].
+/// A list of at most [`START_QUERY_PARTITIONS_MAX`] partitions of a subscription, in a start offset
+/// request or response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Begun {
     /// The subscription.
     pub subscription: SubscriptionId,
-    /// The change that made it.
+    /// The change that created the subscription.
     pub created: ChangeIndex,
-    /// The partitions, ascending.
+    /// The partitions, in ascending order.
     pub partitions: Vec<PartitionId>,
 }
 
-/// How many partitions a [`Begun`] names at most.
+/// The maximum number of partitions in a [`SubscriptionPartitions`].
 pub const BEGUN_MAX: usize = 1_000;
 
-/// A sign of life.
+/// A node's periodic liveness message to the voters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// When it was sent by the sender's monotone clock, in microseconds; it comes back.
+    /// The send time on the sender's monotonic clock, in microseconds. Echoed in the response.
     pub sent: u64,
-    /// What the sender's wall clock shows.
+    /// The sender's wall clock.
     pub wall: WallTime,
-    /// How far the sender has applied the metadata.
+    /// The last metadata change that the sender has applied.
     pub applied: ChangeIndex,
-    /// Whether the sender's disk takes no more.
+    /// Whether the sender's disk is full.
     pub is_full: bool,
 }
 
-/// What a replica of a partition has the controller told.
+/// A problem that a replica reports to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Complaint {
-    /// From its leader: a member holds up the others, and cannot be removed.
+    /// From the leader: an ISR member delays commits and cannot be removed.
     Slow {
         /// The partition.
         partition: PartitionId,
-        /// The leader's epoch.
+        /// The leader epoch.
         epoch: Epoch,
     },
-    /// A member of its set does not hold what it acknowledged.
+    /// An ISR member has lost entries that it acknowledged.
     Damaged {
         /// The partition.
         partition: PartitionId,
-        /// The epoch in which that was found: a later leader finds out for itself.
+        /// The epoch in which the loss was detected. A later leader checks for itself.
         epoch: Epoch,
-        /// The member.
+        /// The affected member.
         member: DiskId,
     },
 }
 
-/// What a voter answers.
+/// A voter's response to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeartbeatAnswer {
-    /// [`Heartbeat::sent`], as it came.
+    /// The echo of [`Heartbeat::sent`].
     pub sent: u64,
-    /// What the voter's wall clock shows.
+    /// The voter's wall clock.
     pub wall: WallTime,
-    /// Cluster time, in microseconds; nothing while the voter does not know it itself.
+    /// Cluster time in microseconds; `None` while the voter does not know it.
     pub time: Option<u64>,
-    /// What cluster time has reached at least, in microseconds, as far as the voter's disk says.
+    /// A lower bound on cluster time, in microseconds, from the times stored on disk.
     pub reached: u64,
-    /// What the voter knows of the node that asks.
+    /// The sender's registration according to the voter's metadata.
     pub known: Known,
-    /// Whether the voter decides for the cluster now: it leads, and a majority answers it.
+    /// Whether the voter is the active controller: the Raft leader, recently acknowledged by a
+    /// quorum.
     pub acts: bool,
 }
 
-/// What a voter's metadata say of a node.
+/// A node's registration according to a voter's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Known {
-    /// Nothing.
+    /// The node is not registered.
     Unknown,
-    /// This run of it has registered.
+    /// This boot of the node is registered.
     Run(Boot),
-    /// It was retired.
+    /// The node was retired.
     Retired,
 }
 
-/// From the controller to a node: what do these partitions' logs end with?
+/// The controller's request for the log ends of some partitions on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AskLogEnds {
-    /// Names the question; it comes back.
+    /// The request id, echoed in the response.
     pub number: u64,
     /// The partitions.
     pub partitions: Vec<PartitionId>,
 }
 
 impl AskLogEnds {
-    /// The number with which a node that shuts down asks its own shards to commit their delivery
-    /// state. The controller numbers its questions from 1.
+    /// The request id that a node uses during shutdown to have its own shards commit their delivery
+    /// state. The controller's ids start at 1.
     pub const DRAIN: u64 = 0;
 }
 
-/// What a node answers.
+/// The response to a [`LogEndsQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogEnds {
-    /// [`AskLogEnds::number`], as it came.
+    /// The echo of [`LogEndsQuery::number`].
     pub number: u64,
-    /// What is known of the partitions that the node holds.
+    /// The log ends of the requested partitions that the node has a replica of.
     pub ends: Vec<(PartitionId, LogEnd)>,
 }
 
-/// What a partition's log ends with on one node.
+/// The end of a partition's log on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogEnd {
     /// The epoch of the last durable entry.
     pub epoch: Epoch,
     /// The last durable entry.
     pub last: EntryIndex,
-    /// The last entry that is known there to be committed.
+    /// The last entry that the node knows to be committed.
     pub commit: EntryIndex,
-    /// Whether the log does not verify, is to be cut below what is committed, or is being filled
-    /// from its end.
+    /// Whether the log fails verification, has to be truncated below the commit index, or is still
+    /// being backfilled.
     pub damaged: bool,
 }
 
-/// What came of a `Join`.
+/// The result of a `Join` request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum JoinAnswer {
-    /// The run is registered.
+    /// The boot is registered.
     Joined(Joined),
-    /// It is not, and why.
+    /// The registration was rejected.
     Refused(JoinRefused),
-    /// Whoever was asked does not lead and does not know who does, or cannot judge it yet: it is to
-    /// be asked again.
+    /// The receiver is not the leader and does not know the leader, or cannot decide yet. The
+    /// joining node retries.
     Elsewhere,
 }
 
-/// A registered run.
+/// The details of a successful registration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Joined {
     /// The node's Raft id.
     pub node: NodeId,
     /// The cluster.
     pub cluster: ClusterId,
-    /// The view that the node must have reached before it acts.
+    /// The metadata version that the node must reach before it starts serving.
     pub index: ChangeIndex,
-    /// Cluster time, in microseconds; nothing while whoever answers does not know it itself.
+    /// Cluster time in microseconds; `None` if the responding node does not know it yet.
     pub time: Option<u64>,
     /// The nodes of the cluster, at most `NODES_MAX`.
     pub members: Vec<MemberAddress>,
 }
 
-/// Where a node of the cluster is reached.
+/// The peer address of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemberAddress {
-    /// Its Raft id.
+    /// The node's Raft id.
     pub node: NodeId,
-    /// Its identity.
+    /// The node's disk id.
     pub disk: DiskId,
-    /// Where other nodes reach it.
+    /// The address for traffic between nodes.
     pub address: SocketAddr,
 }
 
-/// Why a run is not registered. Nothing was changed.
+/// The reason why a registration was rejected. The metadata is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum JoinRefused {
-    /// The directory belongs to another cluster.
+    /// The data directory belongs to another cluster.
     #[error("this data directory belongs to cluster {0}, these nodes are cluster {1}")]
     OtherCluster(ClusterId, ClusterId),
-    /// The identity was retired: another directory took its name, or it left.
+    /// The disk id was retired: the node was replaced or decommissioned.
     #[error("this data directory's identity was retired from the cluster; start with an empty one")]
     Retired,
-    /// The same or a later start of this identity has registered.
+    /// The same or a later boot of this disk id is already registered.
     #[error(
         "this data directory is a copy or was rolled back: its start {asked} is not newer than \
          start {known}, which the cluster knows; start with an empty directory"
     )]
     OldBoot {
-        /// The run that asks.
+        /// The boot that tried to register.
         asked: Boot,
-        /// The registered one.
+        /// The registered boot.
         known: Boot,
     },
-    /// Another process with the same identity lives elsewhere.
+    /// Another process with the same disk id is running at this address.
     #[error(
         "a node with this data directory's identity is running at {0}: start a copy with an empty \
          directory; if the directory was moved, stop that node first"
     )]
     Copied(SocketAddr),
-    /// Another node of the name lives.
+    /// Another running node has the same name.
     #[error("a node of the name '{0}' is running at {1}")]
     NameTaken(String, SocketAddr),
-    /// The cluster has as many nodes as it takes.
+    /// The cluster has the maximum number of nodes.
     #[error("the cluster has as many nodes as it takes")]
     Full,
-    /// The node does not understand what the cluster uses.
+    /// The node does not support the cluster's feature level.
     #[error("the cluster uses feature level {0}, which this version does not know")]
     Level(u32),
-    /// A name, a zone or a capacity is out of range.
+    /// The name, zone or capacity is out of range.
     #[error("the node's name, zone or capacity is out of range")]
     Range,
-    /// Of what the node of the name has nobody else has all, and this is not its disk.
+    /// The name belongs to a different disk, which has the only complete replica of some
+    /// partitions.
     #[error(
         "only the disk of '{0}' has all of what {1} of its partitions hold, and this data \
          directory is another one: start the node with its own (--data-dir); if that is lost for \
          good, `sprawlctl cluster decommission --at-once {0}`, and start this one again"
     )]
     HoldsAlone(String, usize),
-    /// A member starts under the name of another one that is down and cannot be spared.
+    /// A registered node started under the name of another node that is down and cannot be retired
+    /// safely.
     #[error(
         "the name '{0}' is that of another node, which is down and holds partitions that no node \
          that runs has: start this one under its own name"
@@ -278,7 +283,7 @@ pub enum JoinRefused {
 }
 
 impl JoinRefused {
-    /// Whether waiting can help: whoever is in the way may have died a moment ago.
+    /// Returns whether a retry may succeed, because the conflicting node may have just failed.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
@@ -294,8 +299,8 @@ impl JoinRefused {
         }
     }
 
-    /// Whether no later start from the same directory may be registered either. Its boot number
-    /// would pass the registered one at last, and its data are older all the same.
+    /// Returns whether all later boots from the same directory must be rejected too. Their boot
+    /// number would eventually exceed the registered one, although their data is still older.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {

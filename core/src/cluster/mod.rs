@@ -1,4 +1,4 @@
-//! Who there is and what they agree on: the control plane.
+//! The control plane: membership, replicated metadata, the controller and partition placement.
 
 pub mod consensus;
 pub mod control;

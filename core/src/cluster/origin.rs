@@ -1,5 +1,5 @@
-//! What the object store knows beside the log of partitions: where a restored one begins, and which
-//! cluster archives there.
+//! Identifiers of two kinds of objects in the object store: the checkpoints that restored
+//! partitions start from, and the markers that tie a store to a cluster.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NUMBER_MAX, PartitionId,
 };
 
-/// A partition of some cluster, as the object store knows it.
+/// A partition in the object store, qualified by its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Home {
     /// The cluster.
@@ -16,39 +16,38 @@ pub struct Home {
     pub partition: PartitionId,
 }
 
-/// The state of a partition of some cluster as it stands in the object store: what a partition of
-/// another cluster begins with.
+/// A partition checkpoint in the object store, from which a partition of any cluster can be
+/// restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Origin {
-    /// Whose it is.
+    /// The partition that wrote the checkpoint.
     pub home: Home,
-    /// The reign that put it there.
+    /// The leader epoch in which the checkpoint was written.
     pub epoch: Epoch,
-    /// The last entry whose consequences it contains.
+    /// The last entry that the checkpoint covers.
     pub index: EntryIndex,
 }
 
 impl Origin {
-    /// What the names of the states of a cluster's partitions begin with; behind it stands the
-    /// partition.
+    /// Returns the name prefix of all checkpoints of a cluster. The partition id follows it.
     #[must_use]
     pub fn folder(cluster: ClusterId) -> String {
         format!("{cluster}/state/")
     }
 
-    /// What the names of a partition's states begin with.
+    /// Returns the name prefix of a partition's checkpoints.
     #[must_use]
     pub fn prefix(Home { cluster, partition }: Home) -> String {
         format!("{}{:016x}/", Self::folder(cluster), partition.0)
     }
 
-    /// What the object is called. Later states have higher names, and no two have one.
+    /// Returns the object name. Names are unique, and later checkpoints sort higher.
     #[must_use]
     pub fn name(&self) -> String {
         format!("{}{:016x}-{:016x}", Self::prefix(self.home), self.epoch.0, self.index.0)
     }
 
-    /// The state of a partition that has this name.
+    /// Parses an object name; `None` if it does not name a checkpoint of this partition.
     #[must_use]
     pub fn named(home: Home, name: &str) -> Option<Self> {
         let (epoch, index) = name.strip_prefix(&Self::prefix(home))?.split_once('-')?;
@@ -57,20 +56,20 @@ impl Origin {
     }
 }
 
-/// What a node leaves in an object store to have its cluster archive there. A run of it has one
-/// store, so no two stores have the same mark, unless one is a copy of the other.
+/// The marker that a node writes to an object store to make it the cluster's archive. Each boot
+/// uses one store, so two stores have the same marker only if one is a copy of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StoreMark {
-    /// The node.
+    /// The node that wrote the marker.
     pub disk: DiskId,
-    /// Its run.
+    /// The node's boot.
     pub boot: Boot,
-    /// The version of the metadata that it had.
+    /// The node's metadata version at the time.
     pub version: ChangeIndex,
 }
 
 impl StoreMark {
-    /// What the object is called.
+    /// Returns the object name.
     #[must_use]
     pub fn name(&self, cluster: ClusterId) -> String {
         let Self { disk, boot, version } = self;

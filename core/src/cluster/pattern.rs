@@ -1,4 +1,4 @@
-//! Which topics a subscription means: plain names, and patterns over the levels of names.
+//! Topic patterns, which select the topics of a subscription by exact name or with wildcards.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,39 +8,39 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{BadName, NAME_BYTES_MAX, TopicName};
 
-/// A topic's name in which `*` stands for any one level and a last `>` for one or more levels.
+/// A topic name in which `*` matches any one level and a final `>` matches one or more levels.
 ///
-/// A pattern that begins with a wildcard does not mean the system's own topics: those are meant
-/// by their first level.
+/// A pattern that starts with a wildcard does not match system topics. To match those, spell out
+/// their first level.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TopicPattern(Arc<str>);
 
-/// Why a text is no pattern. Nothing was done with it.
+/// The reason why a string is not a valid topic pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadPattern {
-    /// What is not a wildcard breaks the rules of names.
+    /// The literal part is not a valid topic name.
     #[error(transparent)]
     Name(#[from] BadName),
-    /// `*` is beside other characters, or `>` is not a last level of its own.
+    /// A wildcard shares a level with other characters, or `>` is not the last level.
     #[error("'*' stands for a whole level and '>' for the last levels, as in 'a.*.c' and 'a.>'")]
     Wildcard,
 }
 
 impl TopicPattern {
-    /// The pattern as text.
+    /// Returns the pattern as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The one topic that it means, when it has no wildcard.
+    /// Returns the topic name if the pattern has no wildcard.
     #[must_use]
     pub fn plain(&self) -> Option<TopicName> {
         self.0.parse().ok()
     }
 
-    /// Whether it means this topic.
+    /// Returns whether the pattern matches `topic`.
     #[must_use]
     pub fn matches(&self, topic: &TopicName) -> bool {
         if topic.is_system() && self.0.starts_with(['*', '>']) {

@@ -1,4 +1,4 @@
-//! A durable subscription: what it means, where it begins, how its messages are delivered.
+//! Durable subscriptions: their topics, start position, delivery settings and filters.
 
 use std::time::Duration;
 
@@ -9,43 +9,43 @@ use super::pattern::TopicPattern;
 use crate::ids::{ChangeIndex, Offset, SubscriptionId, TopicName};
 use crate::time::WallTime;
 
-/// The most topics and patterns that one subscription names.
+/// The maximum number of topics and patterns in a subscription.
 pub const SUBSCRIPTION_TOPICS_MAX: usize = 1_000;
-/// The most pauses that a subscription lists for its repeats.
+/// The maximum number of steps in a subscription's redelivery backoff.
 pub const BACKOFF_STEPS_MAX: usize = 32;
-/// The most texts of a filter, the names of headers among them.
+/// The maximum number of strings in a filter, including header names.
 pub const FILTER_TEXTS_MAX: usize = 200;
-/// How many bytes they have at most together: thousands of filters have room in a frame.
+/// The maximum total size of a filter's strings, in bytes. Thousands of filters fit in one frame.
 pub const FILTER_BYTES_MAX: usize = 32 << 10;
 /// The value of [`Delivery::expires`] that means "never". It is 1 000 years, so that nodes of
-/// release 0.1.0, which take it for an ordinary duration, keep the subscription too.
+/// release 0.1.0, which treat it as an ordinary duration, keep the subscription too.
 pub const EXPIRES_NEVER: Duration = Duration::from_secs(1_000 * 365 * 24 * 3_600);
 
-/// Where a subscription begins in a partition that exists when it is made.
+/// The start position of a subscription in partitions that exist when it is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum StartFrom {
-    /// With the next message.
+    /// The next message.
     Latest,
-    /// With the first message that is retained.
+    /// The oldest retained message.
     Earliest,
-    /// With this offset, in each partition.
+    /// This offset, in each partition.
     Offset(Offset),
-    /// With the first message stored at this time or later.
+    /// The first message stored at or after this time.
     Time(WallTime),
 }
 
-/// How a subscription's messages are delivered.
+/// The delivery settings of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Delivery {
-    /// How long a delivered message may stay unacknowledged.
+    /// The time for which a delivered message may stay unacknowledged.
     pub ack_wait: Duration,
-    /// How often a message is delivered at most, before it becomes a dead letter.
+    /// The maximum number of delivery attempts before a message is dead-lettered.
     pub max_deliver: u32,
-    /// The pause before the second delivery, the third, and so on; the last one stays.
+    /// The delays before the second, third and later deliveries. The last delay repeats.
     pub backoff: Vec<Duration>,
-    /// Which messages are delivered; the others count as acknowledged.
+    /// Selects the messages to deliver. All others count as acknowledged.
     pub filter: Filter,
-    /// For how long nobody may use it before it is removed.
+    /// The idle time after which the subscription is deleted.
     pub expires: Duration,
 }
 
@@ -68,7 +68,7 @@ impl Delivery {
         (self.expires < EXPIRES_NEVER).then_some(self.expires)
     }
 
-    /// The pause before the delivery with this number, which is 2 or more.
+    /// Returns the backoff before delivery number `attempt`, which is 2 or more.
     #[must_use]
     pub fn pause(&self, attempt: u32) -> Duration {
         let at = (attempt as usize).saturating_sub(2).min(self.backoff.len().saturating_sub(1));
@@ -76,7 +76,8 @@ impl Delivery {
     }
 }
 
-/// What a client says of a delivery; what it does not say is the default, or as it is.
+/// The delivery settings in a client's request. An omitted setting keeps its default or current
+/// value.
 ///
 /// This is a stored form: it cannot gain fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -94,7 +95,7 @@ pub struct DeliveryAsked {
 }
 
 impl DeliveryAsked {
-    /// What is asked, over what is there.
+    /// Returns `base` with this patch applied.
     #[must_use]
     pub fn over(&self, base: &Delivery) -> Delivery {
         Delivery {
@@ -107,29 +108,30 @@ impl DeliveryAsked {
     }
 }
 
-/// Which messages a subscription wants: those that match every part.
+/// A subscription's message filter. A message passes if it meets every condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Filter {
-    /// What the key must be.
+    /// The condition on the message key.
     pub key: Option<Test>,
-    /// Tests of headers, by name. A test reads the first header with exactly that name, or else the
-    /// first one whose name differs only in ASCII case: HTTP does not preserve the case of names.
+    /// Conditions on headers, by name. Each reads the first header with exactly that name, or else
+    /// the first one whose name differs only in ASCII case: HTTP does not preserve the case of
+    /// names.
     pub headers: Vec<(String, Test)>,
 }
 
-/// What a text must be.
+/// A condition on a message key or header value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Test {
-    /// One of these.
+    /// The value equals one of these strings.
     OneOf(Vec<String>),
-    /// Something that begins so.
+    /// The value starts with this string.
     Prefix(String),
-    /// There, or not there.
+    /// The value is present (`true`) or absent (`false`).
     Exists(bool),
 }
 
 impl Test {
-    /// Whether a text that may be absent passes.
+    /// Returns whether a value, which may be absent, meets the condition.
     #[must_use]
     pub fn passes(&self, text: Option<&str>) -> bool {
         match (self, text) {
@@ -150,19 +152,19 @@ impl Test {
 }
 
 impl Filter {
-    /// Whether everything passes.
+    /// Returns whether the filter has no conditions.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.key.is_none() && self.headers.is_empty()
     }
 
-    /// The names of headers and all texts that it compares with.
+    /// Returns the header names and all strings that the filter compares with.
     pub fn texts(&self) -> impl Iterator<Item = &String> {
         let tests = self.headers.iter().map(|(_, test)| test).chain(&self.key);
         self.headers.iter().map(|(name, _)| name).chain(tests.flat_map(Test::texts))
     }
 
-    /// Whether a message with this key and these headers passes.
+    /// Returns whether a message with this key and these headers passes the filter.
     #[must_use]
     pub fn passes(&self, key: Option<&str>, headers: &[(String, String)]) -> bool {
         let header = |name: &str| {
@@ -178,19 +180,20 @@ impl Filter {
 /// A durable subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Subscription {
-    /// Its id.
+    /// The subscription id.
     pub id: SubscriptionId,
-    /// The change that made it: one of the same id after it is another subscription.
+    /// The change that created the subscription. Distinguishes it from a later one with the same
+    /// id.
     pub created: ChangeIndex,
-    /// What it means, ascending.
+    /// The topic names and patterns, sorted.
     pub topics: Vec<TopicPattern>,
-    /// The topics that there are of these.
+    /// The existing topics that match `topics`.
     pub matched: OrdSet<TopicName>,
-    /// Where it began in partitions that were there before it.
+    /// The start position in partitions that are older than the subscription.
     pub from: StartFrom,
-    /// How its messages are delivered.
+    /// The delivery settings.
     pub delivery: Delivery,
-    /// When somebody used it, as far as the metadata know.
+    /// The last use recorded in the metadata.
     pub used: WallTime,
 }
 

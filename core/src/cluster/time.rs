@@ -1,9 +1,9 @@
-//! Cluster time: what retention, TTL, delays and time lookups are measured by.
+//! Cluster time: the clock for retention, TTLs, delayed delivery and lookups by time.
 //!
-//! Clocks decide neither order nor leases. From three voters on cluster time follows the median of
-//! their wall clocks, so that one wrong clock changes nothing. It is advanced by the own monotone
-//! clock, corrected by at most 500 parts in a million, and never goes back. A lone node takes its
-//! wall clock as it was at its start: one that jumps while the node runs changes nothing.
+//! Ordering and leases never depend on it. With three or more voters, cluster time follows the
+//! median of their wall clocks, so one wrong clock has no effect. It advances with the local
+//! monotonic clock, is slewed by at most 500 ppm, and never goes backwards. A single node reads its
+//! wall clock once at startup and ignores later jumps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,64 +11,65 @@ use std::time::Duration;
 use crate::ids::DiskId;
 use crate::time::{Now, Time, WallTime};
 
-/// How fast a difference is worked off: one part in so many of the time that passes, 500 in a
-/// million.
+/// The slew rate: one part in this many of the elapsed time, or 500 ppm.
 const SLEW_DIVISOR: u64 = 2_000;
-/// From what difference to cluster time on a node says that its wall clock is wrong.
+/// The difference from cluster time above which a node reports that its wall clock is wrong.
 pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
-/// For how long what a voter's clock showed is taken for what it shows, advanced.
+/// The time for which a reading of a voter's clock is extrapolated before it is discarded.
 const READING_AGE_MAX: Duration = Duration::from_secs(10);
-/// How many voters' clocks are needed before one of them may be wrong.
+/// The number of voters needed to tolerate one wrong clock.
 const VOTERS_TRUSTED_MIN: usize = 3;
 
-/// The margin by which a stored time must be ahead of the clocks before it is taken for the result
-/// of a wrong clock, and no longer holds cluster time up (rule T6).
+/// The margin by which a stored time must be ahead of the clocks to be attributed to a wrong clock.
+/// Such a time is no longer a lower bound on cluster time (rule T6).
 pub const STORED_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// The start of 2025. A wall clock that shows an earlier time has not been set.
 const WALL_MIN: WallTime = WallTime(1_735_689_600_000);
 
-/// Whether `stored` was written under a clock that was far ahead, given that `now` is right.
+/// Returns whether `stored` was written under a clock that was far ahead, assuming `now` is
+/// correct.
 #[must_use]
 pub fn is_far_ahead(stored: WallTime, now: WallTime) -> bool {
     now >= WALL_MIN && Duration::from_millis(stored.0.saturating_sub(now.0)) > STORED_AHEAD_MAX
 }
 
-/// Cluster time at the start of a node, before it has heard of other clocks.
+/// Returns cluster time at node startup, before any other clock is known.
 ///
-/// It is never before `newest`, the newest time on the disk, with one exception: in a cluster of
-/// fewer than three `nodes` no other clocks can correct a time that is far ahead, so the wall
-/// clock does.
+/// The result is never before `newest`, the newest time on the disk, with one exception: a cluster
+/// of fewer than three `nodes` has no other clocks to correct a time that is far ahead, so the wall
+/// clock is used.
 #[must_use]
 pub fn start_time(wall: WallTime, newest: WallTime, nodes: usize) -> WallTime {
     if nodes < VOTERS_TRUSTED_MIN && is_far_ahead(newest, wall) { wall } else { wall.max(newest) }
 }
 
-/// Cluster time on this node: where it was at one moment, and what is still to be corrected.
+/// This node's estimate of cluster time: a reference point and a correction that is applied
+/// gradually.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ClusterClock {
-    /// The moment, by the monotone clock.
+    /// The reference point on the monotonic clock.
     anchor: Time,
-    /// Cluster time then, in microseconds.
+    /// Cluster time at `anchor`, in microseconds.
     micros: u64,
-    /// What is to be added since then, bit by bit, in microseconds.
+    /// The correction to apply gradually from `anchor` on, in microseconds.
     correction: i64,
 }
 
 impl ClusterClock {
-    /// Goes on from both clocks as they were read together at the start.
+    /// Creates a clock from the readings of the monotonic and wall clocks at startup.
     #[must_use]
     pub fn new(origin: Now) -> Self {
         let micros = origin.wall.0.saturating_mul(1_000);
         Self { anchor: origin.since_start, micros, correction: 0 }
     }
 
-    /// Cluster time at a moment.
+    /// Returns cluster time at `now`.
     #[must_use]
     pub fn at(&self, now: Now) -> WallTime {
         WallTime(self.micros_at(now.since_start) / 1_000)
     }
 
-    /// The same in microseconds.
+    /// Returns cluster time at the monotonic time `at`, in microseconds.
     #[must_use]
     pub fn micros_at(&self, at: Time) -> u64 {
         let elapsed = at.since(self.anchor).as_micros() as u64;
@@ -77,13 +78,13 @@ impl ClusterClock {
         if self.correction < 0 { plain - done } else { plain.saturating_add(done) }
     }
 
-    /// The moment at which cluster time will be `at`; the moment from which it is counted, where
-    /// that was before it.
+    /// Returns the monotonic time at which cluster time reaches `at`, or the reference point if
+    /// `at` is earlier.
     #[must_use]
     pub fn when(&self, at: WallTime) -> Time {
         let span = at.0.saturating_mul(1_000).saturating_sub(self.micros);
         let whole = self.correction.unsigned_abs();
-        // Within the correction every 2 000 microseconds count as one more, or one less.
+        // While slewing, every 2 000 microseconds gain or lose one.
         let under_way = if self.correction < 0 {
             span.saturating_add(span.div_ceil(SLEW_DIVISOR - 1))
         } else {
@@ -99,12 +100,12 @@ impl ClusterClock {
         self.anchor + Duration::from_micros(wait)
     }
 
-    /// Is right at once. Only before anybody has used it: it may go back.
+    /// Steps the clock. It may go backwards, so call this only before the clock is first used.
     pub fn set(&mut self, now: Time, micros: u64) {
         *self = Self { anchor: now, micros, correction: 0 };
     }
 
-    /// Becomes right by and by.
+    /// Starts adjusting the clock gradually towards `micros`.
     pub fn slew(&mut self, now: Time, micros: u64) {
         let here = self.micros_at(now);
         let correction = (i128::from(micros) - i128::from(here))
@@ -112,7 +113,8 @@ impl ClusterClock {
         *self = Self { anchor: now, micros: here, correction: correction as i64 };
     }
 
-    /// By how much a wall clock differs from cluster time, if that is too much.
+    /// Returns the difference between the wall clock and cluster time if it exceeds
+    /// [`CLOCK_OFF_MAX`].
     #[must_use]
     pub fn off(&self, now: Now) -> Option<Duration> {
         let difference = Duration::from_millis(now.wall.0.abs_diff(self.at(now).0));
@@ -120,7 +122,7 @@ impl ClusterClock {
     }
 }
 
-/// What a voter's clock showed.
+/// A reading of a voter's clock.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reading {
     at: Time,
@@ -132,47 +134,49 @@ impl Reading {
         now.since(self.at) <= READING_AGE_MAX
     }
 
-    /// What it would show now.
+    /// Extrapolates the reading to `now`.
     fn advanced(&self, now: Time) -> u64 {
         self.micros.saturating_add(now.since(self.at).as_micros() as u64)
     }
 }
 
-/// The voters' clocks, as their answers have shown them.
+/// The voters' clocks, from their heartbeat responses.
 ///
-/// Bounded by the voters: whoever is none is forgotten when the median is taken.
+/// Bounded by the number of voters: readings of other nodes are dropped when the median is
+/// computed.
 #[derive(Clone, Debug, Default)]
 pub struct VoterClocks {
     walls: BTreeMap<DiskId, Reading>,
-    /// What a voter takes for cluster time.
+    /// Each voter's estimate of cluster time.
     times: BTreeMap<DiskId, Reading>,
-    /// What cluster time has reached at least.
+    /// A lower bound on cluster time.
     reached: Reading,
 }
 
 impl VoterClocks {
-    /// Cluster time has been this late, when the node started at the latest: its disk says so.
+    /// Creates an empty set of readings. `newest`, the newest time on the disk, is a lower bound on
+    /// cluster time at startup.
     #[must_use]
     pub fn after(newest: WallTime) -> Self {
         let reached = Reading { at: Time(0), micros: newest.0.saturating_mul(1_000) };
         Self { reached, ..Self::default() }
     }
 
-    /// What cluster time has reached at least, in microseconds.
+    /// Returns the lower bound on cluster time, in microseconds.
     #[must_use]
     pub fn reached(&self, now: Time) -> u64 {
         self.reached.advanced(now)
     }
 
-    /// A voter's disk says that cluster time has reached this, in microseconds.
+    /// Raises the lower bound on cluster time to the one that a voter reported, in microseconds.
     pub fn reaches(&mut self, now: Time, micros: u64) {
         if micros > self.reached(now) {
             self.reached = Reading { at: now, micros };
         }
     }
 
-    /// A voter answers: what its wall clock shows, and what it takes for cluster time, if it knows.
-    /// `sent` is when it was asked; its answer is taken to be from the middle between then and now.
+    /// Records a voter's wall clock and, if it knows it, its cluster time. Both are assumed to have
+    /// been read halfway between `sent` and `now`.
     pub fn answered(
         &mut self,
         voter: DiskId,
@@ -189,13 +193,13 @@ impl VoterClocks {
         }
     }
 
-    /// What cluster time should be now, in microseconds; `None` where that cannot be said, and on
-    /// the only voter. `here` is what this node takes for it: of an even number of clocks it is
-    /// one more.
+    /// Returns the cluster time to slew towards, in microseconds; `None` if it is unknown or this
+    /// node is the only voter. `local` is this node's estimate, which breaks the tie among an even
+    /// number of clocks.
     pub fn target(&mut self, now: Now, me: DiskId, voters: &[DiskId], here: u64) -> Option<u64> {
         let mut clocks = self.shown(now, me, voters);
         if voters.len() < VOTERS_TRUSTED_MIN {
-            // The first of them goes on as it began, and the others follow it.
+            // The voter with the lowest id runs freely, and the other nodes follow it.
             let first = voters.iter().min().filter(|first| **first != me)?;
             return self.times.get(first).map(|reading| reading.advanced(now.since_start));
         }
@@ -209,13 +213,17 @@ impl VoterClocks {
         Some(clocks[clocks.len() / 2])
     }
 
-    /// What a run begins with, in microseconds: what it is told by voters that know cluster time,
-    /// or else, where all have just started, what more than half of the voters' clocks have reached
-    /// at least, of all voters' clocks the median. It is not ahead of a right clock while more than
-    /// half are right: time that is ahead has ids forgotten and messages removed, time that is
-    /// behind has them wait. Nor is it before what cluster time has reached, as the own disk says
-    /// or a voter's: as many clocks may be behind as like, while others start. The exception is a
-    /// stored time that is far ahead of a time which the clocks confirm.
+    /// Returns the initial cluster time of a boot, in microseconds.
+    ///
+    /// It prefers the time reported by voters that know it. If all voters have just started, it
+    /// uses the latest time that a majority of their clocks have reached, which is the median if
+    /// all have responded. While a majority of clocks are correct, the result is not ahead of a
+    /// correct clock. That is the safe direction: a time that is ahead expires ids and messages
+    /// early, while one that is behind only delays them.
+    ///
+    /// The result is also never below the lower bound from this node's or a voter's disk, because
+    /// any number of clocks may be behind at startup. The exception is a stored time that is far
+    /// ahead of a time which the clocks confirm.
     pub fn beginning(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Option<u64> {
         let clocks = self.shown(now, me, voters);
         let majority = voters.len() / 2 + 1;
@@ -233,7 +241,8 @@ impl VoterClocks {
         Some(if is_confirmed && is_wrong { begins } else { begins.max(reached) })
     }
 
-    /// What the voters' clocks show now, ascending, in microseconds. Others are forgotten.
+    /// Returns the voters' current wall clocks in microseconds, sorted. Drops stale readings and
+    /// those of non-voters.
     fn shown(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Vec<u64> {
         let fresh = |reading: &Reading| reading.is_fresh(now.since_start);
         self.walls.retain(|voter, reading| voters.contains(voter) && fresh(reading));
@@ -248,7 +257,8 @@ impl VoterClocks {
         clocks
     }
 
-    /// Cluster time now, as voters have told it that knew it, in microseconds.
+    /// Returns the median of the cluster times that voters reported, extrapolated to `now`, in
+    /// microseconds.
     #[must_use]
     pub fn told(&self, now: Time) -> Option<u64> {
         let fresh = self.times.values().filter(|reading| reading.is_fresh(now));
@@ -257,8 +267,8 @@ impl VoterClocks {
         told.get(told.len().checked_sub(1)? / 2).copied()
     }
 
-    /// Whether there is no other clock to wait for: all voters have shown theirs, or there are
-    /// fewer than three, of which the first goes by its own.
+    /// Returns whether there is no other clock to wait for: all voters have reported theirs, or
+    /// there are fewer than three and this node is the one that the others follow.
     #[must_use]
     pub fn suffice(&self, me: DiskId, voters: &[DiskId]) -> bool {
         let shown = voters.iter().filter(|voter| **voter == me || self.walls.contains_key(*voter));
@@ -322,13 +332,13 @@ mod tests {
             let here = 1_000_000_000;
             let target = clocks.target(now(0, walls[0]), me, &[me, b, c], here);
             assert_eq!(target, Some(here), "clock {wrong} is wrong");
-            // With one answer only, what this node took for the time is the third.
+            // With only one response, this node's own estimate is the third clock.
             let mut two = VoterClocks::default();
             two.answered(b, (Time(0), Time(0)), WallTime(walls[1]), None);
             assert_eq!(two.target(now(0, walls[0]), me, &[me, b, c], here), Some(here));
             assert!(clocks.suffice(me, &[me, b, c]) && !two.suffice(me, &[me, b, c]));
             assert_eq!(VoterClocks::default().target(now(0, 5), me, &[me, b, c], here), None);
-            // A run that begins trusts two of three, or else the one of two that is behind.
+            // At startup a node trusts two of three clocks, or else the earlier of two.
             let (right, now) = (Some(here), now(0, walls[0]));
             assert_eq!(clocks.beginning(now, me, &[me, b, c]), right);
             assert_eq!(two.beginning(now, me, &[me, b, c]), right);
@@ -351,7 +361,7 @@ mod tests {
         clocks.reaches(Time(7), 9_000_000);
         clocks.reaches(Time(8), 6_000_000);
         assert_eq!(clocks.beginning(now(10, 1_000), me, &[me, b, c]), Some(9_000_003));
-        // Nor by a voter that took them for right.
+        // The bound also holds against a voter that trusted the slow clocks.
         clocks.answered(b, (Time(10), Time(10)), WallTime(1_000), Some(1_000_000));
         assert_eq!(clocks.beginning(now(10, 1_000), me, &[me, b, c]), Some(9_000_003));
     }

@@ -1,4 +1,4 @@
-//! A topic: how it is kept, and into what it is divided.
+//! Topics: their configuration and their division into partitions.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,32 +9,32 @@ use sha2::Sha256;
 
 use crate::ids::{NAME_BYTES_MAX, PartitionId, TopicName};
 
-/// How many partitions a topic has at most.
+/// The maximum number of partitions of a topic.
 pub const PARTITIONS_MAX: u32 = 1_024;
-/// How long messages are retained when the topic does not say.
+/// The default retention time.
 pub const RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// When a publish is acknowledged. What is committed, and so read, is durable on every member of
-/// the set that counts, whatever the level.
+/// The point at which a publish is acknowledged. At every level, consumers see only committed
+/// messages, which are durable on every ISR member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Durability {
-    /// When it is committed: nothing acknowledged is lost while one member of the set keeps its
-    /// disk.
+    /// After the commit. No acknowledged message is lost as long as one ISR member keeps its disk.
     #[default]
     Fsync,
-    /// When every member of the set has received it: what is not synced yet is lost when all of
-    /// them end without order before they have.
+    /// After every ISR member has received the message. Unsynced messages are lost if all members
+    /// crash before syncing them.
     Replicated,
-    /// When the leader has appended it: what the next leader has not received is lost.
+    /// After the leader has appended the message. Messages that the next leader has not received
+    /// are lost.
     Leader,
 }
 
 impl Durability {
-    /// All levels, by their names.
+    /// All levels with their names.
     pub const ALL: [(&'static str, Self); 3] =
         [("fsync", Self::Fsync), ("replicated", Self::Replicated), ("leader", Self::Leader)];
 
-    /// What people call it.
+    /// Returns the level's name in the API.
     #[must_use]
     pub fn name(self) -> &'static str {
         let known = Self::ALL.iter().find(|(_, level)| *level == self);
@@ -42,23 +42,23 @@ impl Durability {
     }
 }
 
-/// Where messages are: from the fastest to the cheapest.
+/// A storage tier, from the fastest to the cheapest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Tier {
-    /// The memory of the nodes, which the disks hold too.
+    /// Node memory. These messages are also on disk.
     Memory,
-    /// The disks.
+    /// Local disks.
     Disk,
     /// The object store.
     Cloud,
 }
 
 impl Tier {
-    /// All tiers, by their names.
+    /// All tiers with their names.
     pub const ALL: [(&'static str, Self); 3] =
         [("memory", Self::Memory), ("disk", Self::Disk), ("cloud", Self::Cloud)];
 
-    /// What people call it.
+    /// Returns the tier's name in the API.
     #[must_use]
     pub fn name(self) -> &'static str {
         let known = Self::ALL.iter().find(|(_, tier)| *tier == self);
@@ -66,33 +66,33 @@ impl Tier {
     }
 }
 
-/// How a topic is kept.
+/// The configuration of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TopicConfig {
-    /// Into how many ranges of the key-hash space it is divided, 1 or more.
+    /// The number of partitions, 1 or more. Each covers a range of the key-hash space.
     pub partitions: u32,
-    /// How many nodes are to hold each partition; in effect the lesser of it and their number.
+    /// The replication factor. In effect it is capped at the number of nodes.
     pub replication: u32,
-    /// How many live ones of these the set that counts is to keep at least, or nothing commits; as
-    /// many as there are copies at most. `None` is half of them, rounded up.
+    /// The minimum number of live ISR members, below which nothing commits. It is capped at the
+    /// number of replicas. `None` means half of the replicas, rounded up.
     pub min_in_sync: Option<u32>,
-    /// When a publish is acknowledged.
+    /// The point at which a publish is acknowledged.
     pub durability: Durability,
-    /// How long a message is retained at least; `None` is for ever.
+    /// The minimum time for which a message is retained; `None` means forever.
     pub retention: Option<Duration>,
-    /// How many bytes of entries a partition retains, about; `None` is without bound.
+    /// The approximate limit on the bytes that a partition retains; `None` means no limit.
     pub retention_bytes: Option<u64>,
-    /// After how long a message that does not say itself is not delivered any more.
+    /// The TTL of messages that do not set their own. Expired messages are not delivered.
     pub ttl: Option<Duration>,
-    /// The largest payload, in bytes, where it is less than what nodes take.
+    /// The maximum payload size in bytes, if lower than the node's limit.
     pub message_bytes_max: Option<u32>,
-    /// Where messages go that cannot be delivered; `None` is [`dead_letters`]' choice.
+    /// The topic for undeliverable messages; `None` selects the default from [`dead_letters`].
     pub dead_letter_topic: Option<TopicName>,
-    /// Whether of archived messages with one key only the newest is kept, and of a key whose newest
-    /// one is empty none.
+    /// Whether archived messages are compacted: only the newest message of each key is kept, and
+    /// none if that one is empty.
     pub compaction: bool,
-    /// Where its messages are to stay, whatever their age: in memory as long as there is room, on
-    /// the disks though they are archived, or nowhere but in the object store. `None` is by age.
+    /// The tier in which messages stay regardless of age: in memory while there is space, on disk
+    /// even after archiving, or only in the object store. `None` moves them by age.
     pub pinned: Option<Tier>,
 }
 
@@ -114,17 +114,17 @@ impl Default for TopicConfig {
     }
 }
 
-/// What is to change in a configuration; what is `None` stays as it is.
+/// A change to a topic's configuration. Fields that are `None` keep their value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ConfigPatch {
-    /// See [`TopicConfig::partitions`]; it is fixed when the topic is made.
+    /// See [`TopicConfig::partitions`]. It cannot change after the topic is created.
     pub partitions: Option<u32>,
     /// See [`TopicConfig::replication`].
     pub replication: Option<u32>,
     /// See [`TopicConfig::min_in_sync`].
     pub min_in_sync: Option<Option<u32>>,
-    /// See [`TopicConfig::durability`]. A higher level holds for what is published when the leaders
-    /// know of it.
+    /// See [`TopicConfig::durability`]. A higher level applies to messages published after the
+    /// partition leaders learn of it.
     pub durability: Option<Durability>,
     /// See [`TopicConfig::retention`].
     pub retention: Option<Option<Duration>>,
@@ -143,7 +143,7 @@ pub struct ConfigPatch {
 }
 
 impl ConfigPatch {
-    /// The configuration that follows from `before`.
+    /// Returns `before` with this patch applied.
     #[must_use]
     pub fn apply(&self, before: &TopicConfig) -> TopicConfig {
         TopicConfig {
@@ -166,15 +166,16 @@ impl ConfigPatch {
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Topic {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// Its configuration.
+    /// The topic's configuration.
     pub config: TopicConfig,
-    /// Its partitions by number; each begins its range of the key-hash space at `slot`.
+    /// The partitions in order of their numbers, each with the start of its key-hash range.
     pub partitions: Vec<Range>,
 }
 
-/// A partition's share of the key-hash space: from `slot` to before the next one's.
+/// A partition's range of the key-hash space: from `slot` up to, but excluding, the next
+/// partition's `slot`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Range {
     /// The first slot of the range.
@@ -183,11 +184,11 @@ pub struct Range {
     pub partition: PartitionId,
 }
 
-/// The first level of the topics that take dead letters.
+/// The first name level of dead-letter topics.
 pub const DEAD_LETTERS: &str = "_dead";
 
-/// Where a topic's messages go that cannot be delivered, unless its configuration says otherwise.
-/// Dead letters themselves go nowhere: `None`.
+/// Returns the default dead-letter topic of `topic`, or `None` if `topic` is itself a dead-letter
+/// topic.
 #[must_use]
 pub fn dead_letters(topic: &TopicName) -> Option<TopicName> {
     if topic.as_str().split('.').next() == Some(DEAD_LETTERS) {
@@ -198,12 +199,12 @@ pub fn dead_letters(topic: &TopicName) -> Option<TopicName> {
     Some(short.parse().expect("a name with a level before it is a name"))
 }
 
-/// A key of the table: a SHA-256.
+/// A lookup key: a SHA-256 hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key([u8; 32]);
 
 impl Key {
-    /// Its first 64 bits, by which nodes are ranked for it.
+    /// Returns the first 64 bits, which placement uses to rank nodes for this key.
     #[must_use]
     pub fn slot(self) -> u64 {
         let (first, _) = self.0.split_first_chunk::<8>().expect("a SHA-256 has 32 bytes");
@@ -211,7 +212,7 @@ impl Key {
     }
 }
 
-/// In 64 hexadecimal digits.
+/// Formats the key as 64 hexadecimal digits.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -224,14 +225,14 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The key of a topic: the SHA-256 of its name.
+/// Returns the key of a topic: the SHA-256 of its name.
 #[must_use]
 pub fn topic_key(topic: &TopicName) -> Key {
     Key(Sha256::digest(topic.as_str().as_bytes()).into())
 }
 
-/// The key of a partition: the SHA-256 of its topic's name, a zero byte, which no name has, and
-/// its number in four bytes, big-endian.
+/// Returns the key of a partition: the SHA-256 of the topic name, a zero byte (which no name
+/// contains) and the partition number as four big-endian bytes.
 #[must_use]
 pub fn key(topic: &TopicName, number: u32) -> Key {
     let hash = Sha256::new().chain_update(topic.as_str().as_bytes()).chain_update([0]);

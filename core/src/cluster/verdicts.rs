@@ -1,20 +1,21 @@
-//! What gossip says of nodes: it steers whom to ask, and declares nobody failed.
+//! Node liveness according to gossip. It only guides which nodes to contact; the controller alone
+//! declares failures.
 
 use std::collections::BTreeMap;
 
 use crate::ids::DiskId;
 
-/// What gossip says of a node. It steers whom to ask, and declares nobody failed.
+/// A node's liveness according to gossip. It only guides which nodes to contact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// It answers.
+    /// The node responds.
     Live,
-    /// It does not, and may be slow.
+    /// The node is unresponsive, but may only be slow.
     Suspect,
-    /// It does not.
+    /// Gossip considers the node failed.
     Failed,
 }
 
-/// What gossip says of the nodes that it knows; at most `NODES_MAX` of them are looked at.
+/// The liveness of all nodes that gossip knows. At most `NODES_MAX` of them are used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Verdicts(pub BTreeMap<DiskId, Verdict>);

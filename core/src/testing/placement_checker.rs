@@ -1,4 +1,4 @@
-//! PlacementAgrees, ReplicasSpread and BoundedLoad: what a simulated cluster's placements must be.
+//! The simulator's checker for the invariants PlacementAgrees, ReplicasSpread and BoundedLoad.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -9,27 +9,28 @@ use crate::digest::Digest;
 use crate::ids::{ChangeIndex, DiskId};
 use crate::state_machine::Broken;
 
-/// How many versions of the metadata are kept for comparison with slower nodes.
+/// The number of metadata versions kept for comparison with slower nodes.
 const VERSIONS_MAX: usize = 10_000;
-/// How many keys are asked for at each version.
+/// The number of sample keys placed at each version.
 const KEYS: u64 = 4;
 
-/// Watches what nodes make of the same metadata.
+/// Checks that all nodes compute the same valid placement from the same metadata.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementWatch {
     seen: BTreeMap<ChangeIndex, u64>,
-    /// How often two nodes were compared.
+    /// The number of views checked.
     pub compared: u64,
 }
 
 impl PlacementWatch {
-    /// A node shows a view: what it has placed in it, and where it would place something now.
+    /// Checks a view that a node has published: its existing placements, and those of some sample
+    /// keys.
     ///
     /// # Errors
     ///
-    /// PlacementAgrees, when another node made something else of the same metadata;
-    /// ReplicasSpread, when owners share a zone while another zone has a node to spare;
-    /// BoundedLoad, when a node is chosen above its bound while another is not.
+    /// - PlacementAgrees: another node computed a different result from the same metadata.
+    /// - ReplicasSpread: replicas share a zone while another zone has an unused node.
+    /// - BoundedLoad: a node above its load bound was chosen over one below it.
     pub fn shown(&mut self, view: &View) -> Result<(), Broken> {
         let mut hash = Digest::default();
         for partition in view.partitions.values() {
@@ -57,7 +58,7 @@ impl PlacementWatch {
     }
 }
 
-/// No zone has two owners more than another one with a node to spare.
+/// Checks that no zone has two more replicas than a zone with an unused node.
 fn check_spread(nodes: &Candidates, owners: &[DiskId]) -> Result<(), Broken> {
     match nodes.neglected(owners) {
         Some((zone, used, most)) => {
@@ -68,7 +69,8 @@ fn check_spread(nodes: &Candidates, owners: &[DiskId]) -> Result<(), Broken> {
     }
 }
 
-/// Whoever is chosen above its bound is chosen because its zone has no other below.
+/// Checks that a node above its load bound is chosen only if its zone has no unused node below the
+/// bound.
 fn check_load(before: &Candidates, owners: &[DiskId]) -> Result<(), Broken> {
     let held: u64 = before.nodes().iter().map(|node| node.held).sum();
     let total = held + owners.len() as u64;

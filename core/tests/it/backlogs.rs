@@ -48,7 +48,7 @@ fn count(node: &Node, counter: fn(&Counters) -> u64) -> u64 {
     node.shards.iter().map(|shard| counter(&shard.status().counters)).sum()
 }
 
-/// A node without a cache, whose subscription wants keys that start with "rare".
+/// Starts a node without a cache, whose subscription filters on the key prefix "rare".
 fn filtered() -> Node {
     let options = ShardOptions { cache_bytes: 0, ..ShardOptions::default() };
     let mut node = Node::start_with(Disk::default(), options);

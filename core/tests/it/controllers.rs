@@ -1,5 +1,6 @@
-//! Several control machines over one perfect log, with messages that are late or lost: joins,
-//! failures, changes of leader, copies, replacements, leaves.
+//! Control plane tests: several control state machines share a reliable metadata log, while their
+//! messages are delayed or lost. Covers joins, failure detection, controller changes, cloned data
+//! directories, replacement, decommissioning and shutdown.
 
 mod cluster;
 mod resubscribe;
@@ -64,7 +65,7 @@ fn a_third_that_dies_at_once_is_one_change_and_comes_back_as_one() {
     world.pass(450);
     assert_eq!(world.down(), [7, 8, 9]);
     assert_eq!(world.fails(), 1, "{:?}", &world.log[before..]);
-    // They go on as after a pause: nothing was lost, and nobody is replaced within half a minute.
+    // The nodes resume with their state intact. No voter is replaced within 30 s.
     for at in [6, 7, 8] {
         world.processes[at].is_paused = false;
     }
@@ -91,7 +92,7 @@ fn a_voter_is_replaced_after_half_a_minute() {
 #[test]
 fn a_new_leader_knows_the_ages() {
     let mut world = World::cluster(6, 4, 1);
-    // A learner dies, and half a second later the leader.
+    // A learner fails, and the controller fails 500 ms later.
     let learner = world
         .processes
         .iter()
@@ -212,7 +213,7 @@ fn a_start_of_all_is_not_before_what_the_disks_have_seen() {
     let applied = world.processes[0].applied;
     (0..3).for_each(|at| world.kill(at));
     world.pass(300);
-    // One of the three is away, and of the others' clocks one is a quarter of an hour late.
+    // One of the three nodes stays down, and one of the other two has a clock 15 minutes slow.
     world.newest = world.moment(0).wall;
     for at in [0, 2] {
         let said = world.processes[at].said.clone();
@@ -243,7 +244,7 @@ fn a_copied_directory_is_refused_while_the_first_one_runs() {
 #[test]
 fn a_run_that_was_overtaken_halts() {
     let mut world = World::cluster(3, 10, 0);
-    // The first one cannot be heard for a while; the copy registers; then the first comes back.
+    // The original is paused, the clone registers, and then the original resumes.
     world.processes[1].is_paused = true;
     let applied = world.processes[1].applied;
     let mut copy = Registration { boot: Boot(2), run: 77, ..world.processes[1].said.clone() };
@@ -256,7 +257,7 @@ fn a_run_that_was_overtaken_halts() {
     world.pass(1_000);
     let overtaken = Some(Halt::Outdated { mine: Boot(1), known: Boot(2) });
     assert_eq!(world.processes[1].halted, overtaken);
-    // A directory that was rolled back starts under a boot that is registered.
+    // A rolled-back directory starts with a boot number that is already registered.
     let old = Registration { run: 5, ..registration(DiskId(3), Boot(1)) };
     let old = world.start_from(old, None, 0);
     world.processes[2].is_paused = true;
@@ -283,7 +284,7 @@ fn a_wiped_node_replaces_its_old_self_and_the_number_of_voters_stays() {
     let id = world.processes[fresh].node.expect("it has joined");
     assert!(world.voters.contains(&id) && world.voters.len() == 3, "{:?}", world.voters);
     assert!(world.voter_changes.iter().all(|voters| voters.len() == 3), "{:?}", world.voters);
-    // The old self comes back with its disk.
+    // The old identity returns with its disk.
     world.processes[2].is_paused = false;
     world.pass(1_000);
     assert_eq!(world.processes[2].halted, Some(Halt::Retired));
@@ -361,7 +362,7 @@ fn a_node_that_leaves_gives_up_its_vote_first() {
     world.ask(0, ControlRequest::Decommission { disk, how: Leaving::Empty });
     world.pass(2_000);
     assert!(!world.voters.contains(&NodeId(0)), "the leader gave its vote to the fourth");
-    // Raft elects another one, as the old leader does not vote any more.
+    // Raft elects a new leader, because the old one is no longer a voter.
     world.leads = None;
     world.elect();
     world.pass(4_000);
@@ -395,7 +396,7 @@ fn of_another_cluster_nobody_joins() {
 #[test]
 fn who_knows_more_than_the_recovered_cluster_halts() {
     let mut world = World::cluster(3, 14, 0);
-    // What it knows is of a history in which it had registered: that was given up.
+    // The node's metadata comes from a history that recovery discarded, in which it had registered.
     let (said, founds) = (registration(DiskId(5), Boot(3)), None);
     let mut view = View::default();
     view.apply(ChangeIndex(1), &Change::Found { cluster: ClusterId(7) });
@@ -436,8 +437,8 @@ proptest! {
         dice in any::<u64>(), count in 4_u128..10, deaths in 1_usize..3, moves in 0_u32..3,
     ) {
         let mut world = World::cluster(count, dice, 3);
-        // A newcomer that lost the answers to its registration was silent until it had one, and may
-        // have been found so.
+        // Skip the startup: a joining node that lost its registration responses sends no heartbeats
+        // until one arrives, and may have been declared failed.
         let settled = world.log.len();
         let mut dead = BTreeSet::new();
         for _ in 0..deaths {
@@ -476,7 +477,7 @@ fn a_run_that_is_told_to_end_is_down_before_it_is_silent() {
     world.pass(150);
     assert_eq!((world.down(), world.fails()), (vec![2], 1));
     assert_eq!(world.processes[1].replies, [ControlResponse::Done]);
-    // It runs on for a while: nobody takes it for back, whoever leads.
+    // The node keeps running for a while. Even a new controller must not mark it as up.
     world.elect();
     world.pass(3_000);
     assert_eq!((world.down(), world.fails()), (vec![2], 1));

@@ -56,7 +56,7 @@ fn refusal(response: &Response) -> Option<Refused> {
     if let Response::Refused(refused) = response { Some(refused.clone()) } else { None }
 }
 
-/// Sends all requests before any is decided, and returns their errors.
+/// Sends all requests before any is committed, and returns their errors.
 pub(crate) fn errors<const N: usize>(
     node: &mut Node,
     requests: [ControlRequest; N],

@@ -1,4 +1,5 @@
-//! What nobody can take: it is stored elsewhere, once, and everything behind it flows.
+//! Dead letters: a message that cannot be delivered is stored once in the dead-letter topic and
+//! does not block later messages.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::world::{Disk, Node, draft, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What stands in a topic: ids and headers.
+/// Returns the id and headers of every message in a topic.
 fn standing(node: &mut Node, topic: &str) -> Vec<(String, Vec<(String, String)>)> {
     let (partition, count_max, wait) = (0, 1_000, Duration::ZERO);
     let (topic, from) = (topic.parse().expect("a name"), FetchFrom::Offset(Offset(0)));
@@ -87,7 +88,7 @@ fn a_dead_letter_that_a_crash_interrupted_is_stored_after_it() {
     node.sync();
     let held = tokens(&mut node);
     settle(&mut node, held, NACK);
-    // The attempt is stored, the dead letter is not.
+    // Sync the delivery attempt, but not the dead letter.
     node.sync_one();
     let mut node = node.crash();
     node.sync();
@@ -95,7 +96,7 @@ fn a_dead_letter_that_a_crash_interrupted_is_stored_after_it() {
     assert_eq!(offsets(&mut node), [0; 0]);
 }
 
-/// More of them than a shard stores at a time.
+/// Produces more dead letters than a shard has in flight at once.
 #[test]
 fn the_dead_letters_of_one_partition_do_not_keep_those_of_another() {
     const EACH: usize = 600;
@@ -130,7 +131,7 @@ fn the_dead_letters_of_one_partition_do_not_keep_those_of_another() {
     assert_eq!(dead, [EACH; 4]);
 }
 
-/// Rejects everything that one pull brings; returns how many messages that was.
+/// Dead-letters all messages of one pull, and returns their number.
 fn reject(node: &mut Node) -> u32 {
     let held = tokens(node);
     let count = settle(node, held, Verdict::Nack { delay: None, dead_letter: true });

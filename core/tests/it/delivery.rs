@@ -1,4 +1,4 @@
-//! What subscribers receive, when, and what becomes of what they cannot take.
+//! Delivery on one node: delays, TTLs, priorities, filters, nacks, patterns, retention and seeks.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn urgent(number: u8) -> Terms {
     Terms { priority: Priority::new(number).expect("a priority"), ..Terms::default() }
 }
 
-/// A node with a subscription to the topic, from its first message.
+/// Starts a node with a subscription to the test topic, from the earliest offset.
 pub(crate) fn subscribed(delivery: DeliveryAsked) -> Node {
     let mut node = Node::start(Disk::default());
     node.subscribe_to(topic().into(), StartFrom::Earliest, delivery);
@@ -136,7 +136,7 @@ fn what_has_just_come_due_stays_for_whoever_was_busy() {
     node.ask_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
     node.publish_on("late", after(60 * SECOND));
     node.sync();
-    // What is removed is removed in blocks, and a block ends with time.
+    // Retention removes whole blocks. Passing time starts a new block.
     node.pass(20 * SECOND);
     node.publish("now");
     node.sync();
@@ -416,7 +416,7 @@ fn a_message_that_is_too_old_is_not_found_by_its_id_and_no_other_is_given() {
     assert_eq!(format!("{:?}", node.answers.remove(&id)), format!("{refused:?}"));
 }
 
-/// Publishes so many messages of which one delivery takes thirteen.
+/// Publishes messages so large that only 13 fit in one pull response.
 fn publish_long(node: &mut Node, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let mut draft = crate::world::draft(&format!("m-{number}"));

@@ -1,5 +1,5 @@
-//! What the controller decides about partitions when nodes fail: whom it asks, who leads, who goes,
-//! where copies are made.
+//! The controller's failover decisions: log end queries, leader election, ISR removal and replica
+//! replacement.
 
 mod balance;
 
@@ -24,9 +24,10 @@ struct World {
     view: View,
     failover: Failover,
     now: Time,
-    /// What nodes answer about every partition.
+    /// The log end that each node reports for every partition. Nodes without an entry do not
+    /// respond.
     ends: BTreeMap<DiskId, LogEnd>,
-    /// How long their answers take, and those under way.
+    /// The delay of log end responses.
     late: Duration,
     answers: Vec<(Time, DiskId, LogEnds)>,
     asked: Vec<(DiskId, AskLogEnds)>,
@@ -34,12 +35,12 @@ struct World {
 }
 
 impl World {
-    /// Nodes 1 to `nodes`, and a topic of some partitions with three copies each.
+    /// Creates nodes 1 to `nodes` and a topic with replication factor 3.
     fn new(nodes: usize, partitions: u32) -> Self {
         Self::zoned(&vec![""; nodes], partitions)
     }
 
-    /// A cluster with a node in each of these zones.
+    /// Creates a cluster with one node per entry of `zones`.
     fn zoned(zones: &[&str], partitions: u32) -> Self {
         let (ends, asked, decided) = (BTreeMap::new(), vec![], vec![]);
         let (view, failover, now) = (View::default(), Failover::default(), Time(0));
@@ -78,7 +79,7 @@ impl World {
         self.one().members().collect()
     }
 
-    /// The controller looks around after some time; who is asked and is to answer does.
+    /// Advances time, delivers the responses that are due, runs failover and performs its actions.
     fn look(&mut self, span: Duration) {
         self.now = self.now + span;
         for (_, from, ends) in self.answers.extract_if(.., |(at, ..)| *at <= self.now) {
@@ -187,7 +188,7 @@ fn who_ends_below_what_is_committed_is_asked_again_before_it_is_damaged() {
         if catches_up {
             assert_eq!((partition.led_by(), standing), (Some(third), Some(Standing::Whole)));
         } else {
-            // Two are to stay: the damaged one is marked, and so is nobody else.
+            // The minimum ISR is 2, so the corrupt replica is marked lost and no member is removed.
             assert_eq!((partition.led_by(), standing), (Some(second), Some(Standing::Lost)));
             assert!(partition.frozen && partition.member(first).is_some());
         }
@@ -212,7 +213,7 @@ fn a_set_that_is_too_small_freezes_and_gets_a_copy_elsewhere_at_once() {
     let frozen = world.one();
     assert!(frozen.frozen && frozen.led_by() == Some(leader) && frozen.in_sync.len() == 2);
     assert_eq!(frozen.replicas.len(), 5, "both others hold a copy from now on");
-    // Nobody of a partition without a leader can give a copy away.
+    // Without a leader, there is no source to copy a replica from.
     world.fail(&[leader]);
     world.look(Duration::ZERO);
     world.look(Duration::ZERO);
@@ -253,7 +254,7 @@ fn nobody_leaves_a_set_before_its_leader_is_heard_however_far_that_is() {
     (0..9).for_each(|_| world.look(LOG_ENDS_WAIT_MAX));
     assert_eq!(world.members(), [leader, second, third], "the leader may be gone too");
     assert!(world.one().frozen && world.view.nodes[&third].down.is_some());
-    // Its answers take longer than the first questions waited.
+    // The leader's responses take longer than the initial query timeout.
     world.late = LOG_ENDS_WAIT * 3;
     world.ends(leader, 1, 0, 0);
     (0..99).for_each(|_| world.look(LOG_ENDS_WAIT / 2));
@@ -271,7 +272,7 @@ fn nobody_is_trusted_where_no_disk_of_the_set_is_whole() {
     world.fail(&[third]);
     (0..3).for_each(|_| world.look(Duration::ZERO));
     assert_eq!(world.members(), [leader, second]);
-    // What the two commit from now on the third does not hold.
+    // The third replica misses everything that the other two commit from here on.
     world.register(third, 2);
     world.ends(third, 1, 8, 7);
     let said = registration(DiskId(7), Boot(1));

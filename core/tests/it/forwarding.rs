@@ -1,4 +1,4 @@
-//! Requests that come to a node that does not lead their partitions.
+//! Forwarding of requests that arrive at a node that does not lead their partition.
 
 mod fencing;
 mod handover;
@@ -24,10 +24,10 @@ use sprawl_core::time::WallTime;
 use self::nodes::{Link, Nodes, disks, id_of, message, name};
 use crate::world::{published, subscription};
 
-/// The longest that a request is tried.
+/// The time limit for retrying a forwarded request.
 const ROUTE_WAIT: Duration = Duration::from_secs(10);
 
-/// Three nodes, each of which leads the topic of its number.
+/// Creates three nodes, where node N leads topic `tN`.
 fn three() -> Nodes {
     let mut nodes = Nodes::new(3);
     for disk in 1..=3 {
@@ -194,13 +194,13 @@ fn what_is_never_delivered_is_refused() {
 #[test]
 fn after_a_try_of_unknown_outcome_nothing_is_refused() {
     let mut nodes = three();
-    // It was stored, and the node that stored it is gone.
+    // The message is stored, and then its leader becomes unreachable.
     nodes.link(2, Link::Deaf);
     let stored = nodes.publish(1, "t2", "a");
     nodes.link(2, Link::Down);
     nodes.pass(ROUTE_WAIT);
     assert!(matches!(nodes.answers[&stored], Response::Unknown), "{:?}", nodes.answers[&stored]);
-    // A node refuses a try, and nobody knows of the one before.
+    // The leader rejects an attempt, but the outcome of an earlier attempt is unknown.
     nodes.link(2, Link::Lossy);
     let refused = nodes.publish(1, "t2", "b");
     nodes.pass(Duration::from_millis(1_500));
@@ -208,7 +208,7 @@ fn after_a_try_of_unknown_outcome_nothing_is_refused() {
     nodes.disk_space(2, DiskSpace::Full);
     nodes.pass(Duration::from_secs(2));
     assert!(matches!(nodes.answers[&refused], Response::Unknown), "{:?}", nodes.answers[&refused]);
-    // The same message again finds the first one.
+    // Publishing the first message again is detected as a duplicate.
     nodes.disk_space(2, DiskSpace::Free);
     let again = nodes.publish(3, "t2", "a");
     assert_eq!(published(nodes.answers.get(&again)), Some((0, true)));
@@ -259,7 +259,7 @@ fn a_node_that_is_behind_is_asked_again() {
     assert_eq!(published(nodes.answers.get(&id)), Some((0, false)));
 }
 
-/// HopBound, of nodes each of which knows of a later owner.
+/// Checks HopBound on a chain of nodes, each of which knows a newer leader.
 #[test]
 fn a_request_is_handed_on_only_so_often() {
     let mut nodes = Nodes::new(6);
@@ -282,13 +282,13 @@ fn a_request_is_handed_on_only_so_often() {
     assert_eq!(published(nodes.answers.get(&id)), Some((0, false)));
 }
 
-/// HopBound, of two nodes that each take the other one for the owner.
+/// Checks HopBound on two nodes that each consider the other the leader.
 #[test]
 fn two_nodes_that_hand_on_to_each_other_come_to_an_end() {
     let mut nodes = three();
     nodes.place("t1", DiskId(2));
     nodes.catch_up(DiskId(1));
-    // Node 2 has not seen it: it takes node 1 for the owner, and node 1 takes it.
+    // Node 2 has not seen the change, so each node forwards to the other.
     nodes.called();
     let id = nodes.publish(1, "t1", "a");
     let other = nodes.publish(2, "t1", "b");
@@ -449,7 +449,7 @@ fn a_dead_letter_goes_to_the_node_that_leads_its_topic() {
 }
 
 proptest! {
-    /// Whatever another node sends, it is understood or it is not.
+    /// Malformed requests and responses from a peer must not cause a panic.
     #[test]
     fn no_bytes_do_harm(bytes in prop::collection::vec(any::<u8>(), 0..200), head in 0_u8..64) {
         let framed = [&[head, 0, 0, 0, 1][..], &bytes].concat();
@@ -485,13 +485,13 @@ fn a_set_that_waits_for_a_dead_member_refuses_at_once_and_answers_repeats() {
         let repeat = nodes.publish(door, "t1", "before");
         assert_eq!(published(nodes.answers.get(&repeat)), Some((0, true)));
     }
-    // It is back: what comes now waits for it.
+    // The member is back, so new publishes wait for it to replicate them.
     nodes.agree(Change::Revive { nodes: gone });
     let waits = nodes.publish(3, "t1", "new");
     assert!(!nodes.answers.contains_key(&waits));
 }
 
-/// A node leads no more while a message waits there for its commit.
+/// The leader changes while messages are waiting for their commit on the old leader.
 #[test]
 fn who_leads_next_has_the_publisher_answered() {
     for is_heard in [true, false] {
@@ -520,7 +520,7 @@ fn who_leads_next_has_the_publisher_answered() {
             let answer = nodes.answers.get(&id);
             match is_heard {
                 true => assert_eq!(published(answer), Some((offset, false))),
-                // Something else is in its place, or before it.
+                // The new leader wrote another entry at or before this index.
                 false => assert!(matches!(answer, Some(Response::Refused(Refused::NotReady)))),
             }
         }
@@ -550,7 +550,7 @@ fn what_a_dead_leader_was_asked_the_next_one_is_asked_at_once() {
     assert_eq!(published(nodes.answers.get(&waits)), Some((0, false)));
 }
 
-/// Who leads next has the entry that says that a message was acknowledged, and not applied it.
+/// The new leader has the ack's log entry, but has not applied it yet.
 #[test]
 fn who_does_not_serve_yet_takes_no_verdict() {
     let mut nodes = Nodes::new(3);

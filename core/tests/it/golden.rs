@@ -1,4 +1,5 @@
-//! The stored forms, byte for byte: a change here is a new format version, never an accident.
+//! Golden tests that pin the stored and wire encodings byte for byte. A change to a snapshot
+//! requires a new format version.
 
 mod peer_requests;
 
@@ -39,7 +40,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The stored forms of one kind: a name and the bytes a line.
+/// The text of a snapshot: one line per value, with its name and its bytes in hex.
 #[derive(Default)]
 struct Forms(String);
 
@@ -369,7 +370,7 @@ fn a_frame_of_another_format_or_with_more_behind_it_is_refused() {
     assert!(matches!(wire::decode::<u64>(&frame), Err(BadFrame::Malformed(_))));
     frame[0] = 2;
     assert_eq!(wire::decode::<u64>(&frame), Err(BadFrame::Format(2)));
-    // A length of 2^40 is refused before anything is allocated for it.
+    // A length of 2^40 is rejected before anything is allocated for it.
     let huge = [1, 253, 0, 0, 0, 0, 0, 1, 0, 0];
     assert_eq!(wire::decode::<String>(&huge), Err(BadFrame::TooLong));
 }

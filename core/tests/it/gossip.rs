@@ -1,5 +1,5 @@
-//! Gossip machines that talk to one another by hand: what a word about a member does, and that no
-//! bytes from outside do harm.
+//! Gossip state machines connected by an in-memory network: discovery, failure detection, leaving,
+//! and robustness against malformed input.
 
 use std::collections::VecDeque;
 
@@ -45,7 +45,7 @@ fn seed(node: u16, boot: u64) -> GossipSeed {
     }
 }
 
-/// Some nodes, and everything between them that is under way; nothing takes time but by `pass`.
+/// Gossip nodes on a network without latency. Time passes only in `advance`.
 struct Town {
     nodes: Vec<Option<Gossip>>,
     now: u64,
@@ -71,7 +71,7 @@ impl Town {
         Self::of((0..count).map(|node| seed(node, 1)).collect())
     }
 
-    /// So many milliseconds pass, one after the other.
+    /// Advances time in steps of one millisecond.
     fn pass(&mut self, millis: u64) {
         for _ in 0..millis {
             self.now += 1_000;
@@ -249,7 +249,7 @@ fn known_members_are_kept_for_the_next_start() {
     assert!(read_contacts(b"\x07").is_err());
 }
 
-/// Real messages of every kind, for bytes to be changed in.
+/// Returns valid messages of every kind, as input for mutation.
 fn samples() -> Vec<Bytes> {
     let mut machine = Gossip::new(seed(1, 1), Now::default());
     let mut effects = Vec::new();

@@ -1,4 +1,4 @@
-//! The life of leases on one node: which tokens settle them, shutdown, and expiry.
+//! Lease lifecycle on one node: valid ack tokens, shutdown, and subscription expiry.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn with_messages(delivery: DeliveryAsked, count: usize) -> Node {
     node
 }
 
-/// Passes time in steps, and returns whether the subscription still exists.
+/// Advances time in steps, and returns whether the subscription still exists.
 fn survives(node: &mut Node, seconds: u32) -> bool {
     for _ in 0..seconds {
         node.pass(SECOND);

@@ -1,4 +1,5 @@
-//! What was acknowledged survives any crash.
+//! Durability on a single node: acknowledged messages survive crashes, and disk faults are
+//! reported.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -130,7 +131,7 @@ fn a_reader_of_a_damaged_log_is_not_told_that_it_saw_the_end() {
 
 #[test]
 fn the_last_message_is_damage_where_the_disk_has_lost_it() {
-    // Entries are read from where they are.
+    // Disable the cache, so that reads go to the disk.
     let options = ShardOptions { cache_bytes: 0, ..ShardOptions::default() };
     let mut node = Node::start_with(Disk::default(), options);
     ["a", "b"].iter().for_each(|id| {
@@ -174,7 +175,7 @@ fn an_unacknowledged_message_comes_again_and_an_acknowledged_one_does_not() {
     assert_eq!(after.iter().map(|&(o, n, _)| (o, n)).collect::<Vec<_>>(), [(1, 2)]);
 }
 
-/// How much time passes at most: less than the two minutes for which ids are remembered.
+/// The limit on elapsed time in one test case. It is below the two-minute dedup window.
 const PASSED_MILLIS_MAX: u64 = 110_000;
 
 #[derive(Clone, Debug)]
@@ -204,8 +205,8 @@ proptest! {
         ..Config::default()
     })]
 
-    /// Whatever happens while ids are remembered: an acknowledged id stands once, at the offset
-    /// that was told.
+    /// Within the dedup window, an acknowledged id is stored exactly once, at the acknowledged
+    /// offset.
     #[test]
     fn an_acknowledged_message_stands_once_at_its_offset(
         steps in prop::collection::vec(step(), 1..120),
@@ -223,7 +224,7 @@ proptest! {
                 }
                 Step::SyncOne => node.sync_one(),
                 Step::Sync => node.sync(),
-                // Beyond that the window forgets.
+                // Stay within the dedup window.
                 Step::Pass(millis) if passed + u64::from(millis) >= PASSED_MILLIS_MAX => {}
                 Step::Pass(millis) => {
                     passed += u64::from(millis);

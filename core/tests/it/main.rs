@@ -1,4 +1,4 @@
-//! Tests of the whole crate, and of the whole workspace, in one binary.
+//! Integration tests of the core crate, built as one binary.
 
 mod backlogs;
 mod controllers;

@@ -12,7 +12,7 @@ use sprawl_core::ids::*;
 
 use crate::world::{Disk, Node, draft, subscription};
 
-/// Publishes one message to each of so many topics, without syncing.
+/// Publishes one message to each of `topics` topics, without syncing.
 fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
     let one = |number: usize| {
         let mut draft = draft("m");

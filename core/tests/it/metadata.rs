@@ -1,4 +1,4 @@
-//! The metadata as a state machine: what each change about nodes does, and what it refuses to do.
+//! The metadata state machine: the effect of each node change, and the changes that it rejects.
 
 use std::net::SocketAddr;
 
@@ -25,7 +25,7 @@ fn config() -> Config {
     Config { failure_persistence: Some(Box::new(persistence)), ..Config::default() }
 }
 
-/// A cluster of the nodes 1 to `count`; indexes leave holes.
+/// Creates a cluster of nodes 1 to `count`. Change indexes have gaps, as in a Raft log.
 fn cluster(count: u128) -> View {
     let mut view = View::default();
     apply(&mut view, Change::Found { cluster: ClusterId(7) });
@@ -85,7 +85,7 @@ fn whoever_goes_on_alone_counts_beyond_what_others_may_have() {
     apply(&mut view, Change::Succeed { lost: vec![DiskId(3)] });
     assert!(view.retired.contains_key(&DiskId(3)), "with all that it held");
     for (id, partition) in &view.partitions {
-        // The reign of who is lost ends in the new line.
+        // Partitions led by the lost node advance one epoch past the start of the new epoch range.
         let line = partition.epoch.line();
         assert!(line > before[id].epoch);
         assert_eq!(partition.epoch.0 - line.0, u64::from(before[id].leader == DiskId(3)));
@@ -229,7 +229,7 @@ fn a_level_is_raised_when_all_know_it() {
     assert_eq!(view.level, 2, "it never falls");
 }
 
-/// Changes of all kinds, many of them impossible where they come.
+/// Generates changes of all kinds. Many are invalid in the state that they are applied to.
 fn change() -> impl Strategy<Value = Change> {
     let disk = || (1_u128..6).prop_map(DiskId);
     let run = move || (disk(), (1_u64..5).prop_map(Boot));
@@ -289,7 +289,7 @@ proptest! {
         other.apply(view.version, &Change::Found { cluster: ClusterId(1) });
         for change in changes {
             let before = view.clone();
-            // Each other one means what is there; the rest come too late.
+            // About half of the deletions target the current object. The rest are stale.
             let meant = match &change {
                 Change::DeleteTopic { name, .. } => view.deletion(name, None),
                 Change::Unsubscribe { id, .. } => view.unsubscription(id, None, None),

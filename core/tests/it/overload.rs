@@ -1,4 +1,5 @@
-//! A shard that is asked for ten times what its disk takes, by clients who are not alike.
+//! Admission control under overload: clients with different rates offer ten times what the disk can
+//! write.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,15 +15,15 @@ use sprawl_core::time::Time;
 use crate::world::{Disk, Node, Unsynced, draft, topic};
 
 const PAYLOAD_BYTES: usize = 1_024;
-/// What the disk takes, in messages a second, and what a sync of it costs beside.
+/// The disk's throughput in messages per second. Each sync also takes `SYNC_LATENCY`.
 const CAPACITY: u64 = 4_000;
 const SYNC: Duration = Duration::from_millis(2);
 const WAITING_BYTES: usize = 8 << 20;
 const TICK: Duration = Duration::from_millis(1);
 
-/// A disk with a speed.
+/// A disk with limited throughput.
 struct SlowDisk {
-    /// When what it writes is durable, and how many hand-ins that is.
+    /// The completion time of the current sync, and the number of writes that it covers.
     busy: Option<(Time, usize)>,
 }
 
@@ -55,10 +56,10 @@ fn per_second(messages: u64) -> Duration {
     Duration::from_micros(messages * 1_000_000 / CAPACITY)
 }
 
-/// A client that publishes at a rate whatever becomes of it.
+/// An open-loop client: it publishes at a fixed rate regardless of the responses.
 #[derive(Default)]
 struct Client {
-    /// Messages a second.
+    /// Messages per second.
     rate: u64,
     sent: u64,
     stored: u64,
@@ -73,7 +74,7 @@ impl Client {
     }
 }
 
-/// Lets clients publish for a while; each goes on under its own source.
+/// Clients that publish to one node, each with its own `Source`.
 struct Crowd {
     node: Node,
     disk: SlowDisk,
@@ -148,7 +149,7 @@ impl Crowd {
         }
     }
 
-    /// Until everybody has an answer.
+    /// Stops publishing, and runs until every publish has a response.
     fn settle(&mut self) {
         self.clients.iter_mut().for_each(|client| client.rate = 0);
         self.run(Duration::from_secs(12));

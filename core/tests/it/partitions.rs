@@ -1,4 +1,4 @@
-//! Partitions in the metadata: who may change whose set, and how small a set becomes.
+//! Partition metadata: authorization of ISR changes, and the minimum ISR size.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
@@ -26,7 +26,7 @@ fn register(view: &mut View, disk: u128, boot: u64) {
     apply(view, Change::Register(said));
 }
 
-/// A cluster of the nodes 1 to `nodes` that replicates, with a topic of one partition.
+/// Creates a cluster of nodes 1 to `nodes` with replication enabled and a one-partition topic.
 fn cluster(nodes: u128, replication: u32) -> View {
     let mut view = View::default();
     apply(&mut view, Change::Found { cluster: ClusterId(7) });
@@ -114,7 +114,7 @@ fn what_has_moved_is_not_changed() {
     assert_eq!((before.in_sync.len(), before.version), (2, 2));
     apply(&mut view, Change::Rule { rulings: vec![late] });
     assert_eq!(one(&view), before);
-    // A leader of a former epoch, by whatever version.
+    // A change from an earlier leader epoch is ignored, even with the current version.
     let (partition, version, removed) = (ONE, before.version, vec![]);
     let added = vec![Addition { disk: second, boot: Boot(1), standing: Standing::Whole }];
     let old = Adjustment { partition, epoch: Epoch(0), version, added, removed };
@@ -158,7 +158,8 @@ fn a_failure_takes_the_dead_out_and_names_a_leader_in_one_change() {
     assert_eq!((set(&view), partition.frozen), (vec![second, third], false));
     assert!(partition.replicas.contains(&first), "its copy is there when it comes back");
 
-    // With the next one the set would be too small: it freezes, and both stay electable.
+    // A second failure would go below the minimum ISR. The partition freezes, and both members stay
+    // electable.
     let removing = Ruling { removed: vec![third], ..ruling(&view) };
     let freezing = ruling(&view);
     let mut other = view.clone();
@@ -188,13 +189,13 @@ fn a_frozen_set_exchanges_its_dead_in_one_change() {
     adjust(&mut view, &[(fourth, 1, Standing::Tail)], &[second]);
     assert_eq!(set(&view), [leader, fourth]);
     assert!(!one(&view).frozen);
-    // The leader dies: the tail member cannot lead, and does not become all that is left.
+    // The leader fails. The backfilling member can neither lead nor become the only ISR member.
     let removing = Ruling { removed: vec![leader], ..ruling(&view) };
     let electing = Ruling { leader: Some(fourth), ..ruling(&view) };
     let before = one(&view);
     fail(&mut view, &[leader], vec![removing, electing.clone()]);
     assert_eq!(one(&view), before);
-    // Nor is anybody else taken for filled; it leads when it has said that it is.
+    // It can be elected once it is marked complete. Marking another member does not help.
     let mut filled = view.clone();
     let wrong = Ruling { filled: vec![leader], ..electing.clone() };
     let right = Ruling { filled: vec![fourth], ..electing };
@@ -217,7 +218,7 @@ fn who_lost_what_it_acknowledged_stays_in_a_set_that_is_too_small() {
     let partition = one(&view);
     assert_eq!(partition.member(first).map(|member| member.is_electable()), Some(false));
     assert_eq!((partition.frozen, partition.led_by()), (true, Some(second)));
-    // With no other leader, the reign ends all the same.
+    // The leader epoch ends even if there is no successor.
     let rulings = vec![Ruling { lost: vec![second], ..ruling(&view) }];
     apply(&mut view, Change::Rule { rulings });
     assert_eq!((one(&view).led_by(), one(&view).epoch), (None, Epoch(3)));
@@ -240,7 +241,7 @@ fn the_number_that_a_set_keeps_follows_joins_and_leaves_and_never_failures() {
     assert_eq!((one(&view).min_in_sync, one(&view).frozen), (2, true));
     giving_up(&view, DiskId(3)).into_iter().for_each(|change| apply(&mut view, change));
     assert_eq!(one(&view).min_in_sync, 1);
-    // A retired leader leaves nobody who may lead while nobody else is there.
+    // The leader is retired and the other member is down, so the partition has no leader.
     giving_up(&view, first).into_iter().for_each(|change| apply(&mut view, change));
     let left = one(&view);
     assert_eq!((left.led_by(), left.in_sync.len(), left.epoch), (None, 2, Epoch(2)));
@@ -254,7 +255,7 @@ fn the_number_that_a_set_keeps_follows_joins_and_leaves_and_never_failures() {
 fn nobody_is_retired_with_the_last_copy_unless_that_is_given_up() {
     let mut view = cluster(3, 2);
     let [first, second] = set(&view)[..] else { panic!("two members") };
-    // That it leaves was decided while there were two.
+    // The retirement was proposed while the ISR had two members.
     let rulings = vec![Ruling { removed: vec![second], ..ruling(&view) }];
     apply(&mut view, Change::Rule { rulings });
     let retire = |disk| Change::Retire { disk, boot: Boot(1) };
@@ -266,7 +267,7 @@ fn nobody_is_retired_with_the_last_copy_unless_that_is_given_up() {
         assert!(view.nodes.contains_key(&first), "it alone has the partition");
     };
     refused(&mut view);
-    // Who runs is not given up, nor who has come back.
+    // Giving up does not apply to a node that is running or has come back.
     let decommission = Change::Decommission { disk: first, how: Leaving::GivenUp };
     apply(&mut view, decommission.clone());
     refused(&mut view);
@@ -306,7 +307,7 @@ fn a_disk_that_is_replaced_leaves_the_number_as_it_is() {
     apply(&mut view, replace(Boot(1)));
     assert_ne!(view.fingerprint(), before);
     assert!(view.retired.contains_key(&second) && view.nodes.contains_key(&DiskId(9)));
-    // One of two that count is gone: the other one alone is not enough, so it waits.
+    // One of two ISR members is lost. The other is below the minimum ISR, so the partition freezes.
     let left = one(&view);
     let standing = left.member(second).map(|member| member.standing);
     assert_eq!((left.min_in_sync, left.frozen, standing), (2, true, Some(Standing::Lost)));
@@ -334,7 +335,7 @@ fn less_replication_keeps_fewer() {
     assert_eq!((one(&view).min_in_sync, one(&view).version), (1, 2));
 }
 
-/// A change about the partition, whose epoch and version are filled in when it comes.
+/// Generates a change to the partition. `make_current` fills in its epoch and version.
 fn change() -> impl Strategy<Value = Change> {
     let disk = || (1_u128..6).prop_map(DiskId);
     let disks = move || prop::collection::vec(disk(), 0..3);
@@ -365,7 +366,7 @@ fn change() -> impl Strategy<Value = Change> {
         1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot }),
         1 => run().prop_map(|(disk, _)| Change::Decommission { disk, how: Leaving::GivenUp }),
         1 => (run(), run()).prop_map(|((disk, boot), (by, next))| {
-            // A node that comes back under the name of another one.
+            // A new disk registers under the name of an existing node.
             let name = registration(disk, boot).name;
             Change::Replace { disk, boot, by: Registration { name, ..registration(by, next) } }
         }),
@@ -379,7 +380,7 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// Fills in whose turn it is, so that the change is not refused for that alone.
+/// Sets the current epoch, version and leader, so that the change is not rejected as stale.
 fn aim(view: &View, change: &mut Change) {
     let Partition { epoch, version, leader, .. } = one(view);
     match change {
@@ -407,7 +408,7 @@ proptest! {
         changes in prop::collection::vec(change(), 0..40),
     ) {
         let mut view = cluster(nodes, 3);
-        // Giving a node up takes three changes, which chance would seldom put in a row.
+        // Giving up a node takes three changes, which would rarely be generated in sequence.
         let first = view.clone();
         let steps = |change| match change {
             Change::Decommission { disk, how: Leaving::GivenUp } if disk.0 <= nodes => {

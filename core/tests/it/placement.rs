@@ -1,4 +1,4 @@
-//! Placement: even, spread over zones, the same from everywhere, and with few moves.
+//! Replica placement: even load, zone spread, determinism, and few moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ fn candidate(disk: u64, zone: usize, weight: u32) -> Candidate {
     Candidate { disk, zone: format!("z{zone}"), weight, held: 0 }
 }
 
-/// Nodes in `zones` zones, in turn.
+/// Creates `count` nodes, assigned round-robin to `zones` zones.
 fn nodes(count: u64, zones: usize) -> Vec<Candidate> {
     (0..count).map(|at| candidate(at, at as usize % zones, 100)).collect()
 }
@@ -53,7 +53,7 @@ fn carry(owners: &mut Owners, moves: &[Move]) {
     }
 }
 
-/// The zones of a partition's owners.
+/// Returns the zones of a partition's replicas.
 fn zones(nodes: &[Candidate], disks: &[DiskId]) -> BTreeSet<String> {
     let of = |disk: &DiskId| nodes.iter().find(|node| node.disk == *disk).map(|n| n.zone.clone());
     disks.iter().filter_map(of).collect()
@@ -82,7 +82,8 @@ fn a_node_that_comes_gets_its_share_and_nothing_else_moves() {
     let new = after[9].disk;
     let to_new = moves.iter().filter(|step| step.to == new).count();
     assert_eq!(to_new, 90, "its share");
-    // Bounded load leaves up to 5 % to even out among the others.
+    // Bounded-load placement leaves up to 5 % imbalance among the other nodes, which is also
+    // corrected.
     assert!(moves.len() <= 90 + 45, "{} moves", moves.len());
     carry(&mut owners, &moves);
     assert!(loads(&owners).values().all(|load| *load == 90), "{:?}", loads(&owners));
@@ -103,8 +104,8 @@ fn a_node_that_goes_is_shared_among_the_others() {
 
 #[test]
 fn copies_that_share_a_zone_part_where_another_zone_has_a_node() {
-    // Two zones of three nodes each, and then a node in a third one: it gets a copy of everything,
-    // far more than its share.
+    // Start with two zones of three nodes, then add one node in a third zone. It gets a replica of
+    // every partition, far more than its share.
     let mut all = nodes(7, 3);
     let zones = ["a", "a", "a", "b", "b", "b", "c"];
     all.iter_mut().zip(zones).for_each(|(node, zone)| node.zone = zone.to_owned());
@@ -186,7 +187,7 @@ proptest! {
         let total: u64 = partitions * factor.min(nodes.len()) as u64;
         let bound = (total * 105).div_ceil(nodes.len() as u64 * 100);
         for (disk, load) in loads(&owners) {
-            // Where zones come first, each zone keeps the bound by itself.
+            // Zone spread takes precedence, so the limit holds per zone.
             prop_assert!(load <= bound + 1, "{} holds {} of {}, the bound is {}",
                 disk, load, total, bound);
         }
@@ -208,7 +209,7 @@ proptest! {
         let moves = moves_again(&after, &owners);
         let total = 120 * factor;
         let wanted = lost as usize + total * (come as usize * 3) / after.len();
-        // Five in a hundred of the load, and one copy a node, are what placement leaves uneven.
+        // Placement tolerates an imbalance of 5 % of the load plus one replica per node.
         let slack = total / 10 + 2 * after.len();
         prop_assert!(moves.len() <= wanted + slack, "{} moves, {} are needed", moves.len(), wanted);
         carry(&mut owners, &moves);

@@ -1,4 +1,5 @@
-//! Raft's rules as a model: good histories pass and are counted, and each bad one is named.
+//! Tests of the Raft safety checker: valid histories pass, and each violation is reported under the
+//! right invariant.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,7 @@ fn voted(term: u64, candidate: u64) -> RaftEvent {
     RaftEvent::VoteAnswered { term, candidate: NodeId(candidate) }
 }
 
-/// A history, and the name of the rule that its last event breaks.
+/// A sequence of Raft events that is fed to the checker.
 struct History {
     model: RaftModel,
 }
@@ -42,7 +43,8 @@ fn answered(term: u64, last: LogId) -> RaftEvent {
 }
 
 impl History {
-    /// Node 1 leads in term 1 and has committed two entries on all three.
+    /// Starts a history in which node 1 leads term 1 and has committed two entries on all three
+    /// nodes.
     fn begun() -> Self {
         let mut history = Self { model: RaftModel::default() };
         for node in THREE {
@@ -77,7 +79,7 @@ impl History {
 #[test]
 fn a_good_history_is_counted() {
     let mut history = History::begun();
-    // Node 3 dies with an entry that nobody else has; node 2 leads; node 3 comes back.
+    // Node 3 crashes with an unreplicated entry, node 2 is elected, and node 3 returns.
     history.good(3, stored(2, 3));
     history.good(3, RaftEvent::Elected { term: 2 });
     history.good(3, appended(2, 3..=4));
@@ -95,7 +97,7 @@ fn a_good_history_is_counted() {
     history.good(2, RaftEvent::Committed(id(3, 3)));
     history.good(3, RaftEvent::Truncated { from: 3 });
     history.good(3, appended(3, 3..=3));
-    // Node 1 makes a snapshot and purges; node 2 is sent it.
+    // Node 1 takes a snapshot and purges its log. Node 3 installs the snapshot.
     let snapshot = |is_installed| RaftEvent::SnapshotStored {
         last: id(3, 3),
         voters: voters(&THREE),
@@ -156,7 +158,7 @@ fn entries_that_differ_are_noticed() {
     history.bad(2, RaftEvent::Appended(vec![other]), "LogMatching");
     let mut history = History::begun();
     history.bad(2, appended(1, 4..=4), "LogMatching");
-    // The same entry after another one.
+    // The same entry follows a different predecessor.
     let mut history = History::begun();
     history.good(1, appended(2, 3..=4));
     history.good(2, appended(3, 3..=3));
@@ -228,7 +230,7 @@ fn a_commit_without_a_quorum_on_disks_is_noticed() {
     history.bad(1, RaftEvent::Committed(id(1, 3)), "CommittedOnQuorum");
     history.good(2, RaftEvent::Flushed(id(1, 3)));
     history.good(1, RaftEvent::Committed(id(1, 3)));
-    // While voters change both sets must have it.
+    // Under joint consensus, both voter sets need a quorum.
     let both = vec![voters(&THREE).remove(0), voters(&[3, 4, 5]).remove(0)];
     let change = Entry { voters: Some(both), ..entry(1, 4) };
     for node in [1, 2] {

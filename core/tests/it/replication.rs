@@ -1,5 +1,5 @@
-//! Replication as pure machines: whatever is lost, doubled, turned round or crashes, what was
-//! committed stays, and when all is well again the partition goes on.
+//! Replication under message loss, duplication, reordering and crashes: committed entries are never
+//! lost, and the partition makes progress once the faults stop.
 
 mod cluster;
 mod early;
@@ -25,10 +25,11 @@ use crate::world::giving_up;
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/replication.txt");
 
-/// How long everything works at a time.
+/// The time step of fault-free operation.
 const TICK: Duration = Duration::from_millis(50);
 
-/// One step of a schedule: what happens, and two numbers that say to whom and how.
+/// One step of a random schedule: the action, and two numbers that select its target and
+/// parameters.
 type Step = (u8, u16, u16);
 
 impl Cluster {
@@ -39,8 +40,8 @@ impl Cluster {
         Ruling { partition: id, epoch, version, leader, filled, removed, lost, placed, dropped }
     }
 
-    /// Somebody of the set who lives and may lead, chosen by `dice`; not the worst choice only, but
-    /// any that the rules allow.
+    /// Picks any live, electable ISR member that is not in `exclude`, using `choice`. This covers
+    /// every leader that the protocol allows, not only the best one.
     fn anybody(&self, dice: u16, but: &[DiskId]) -> Option<DiskId> {
         let partition = self.partition();
         let may = |one: &&Member| {
@@ -50,7 +51,7 @@ impl Cluster {
         (!may.is_empty()).then(|| may[usize::from(dice) % may.len()])
     }
 
-    /// The controller takes a node for dead, whether it is or not.
+    /// Declares a node failed, whether or not it is running.
     fn bury(&mut self, at: usize, dice: u16) {
         let (disk, boot) = (self.nodes[at].disk, self.nodes[at].boot);
         let partition = self.partition();
@@ -70,13 +71,13 @@ impl Cluster {
         self.agree(&fail);
     }
 
-    /// The controller names another leader, for no reason that the replicas know of.
+    /// Elects an arbitrary eligible leader, without any failure.
     fn elect(&mut self, dice: u16) {
         let rulings = vec![Ruling { leader: self.anybody(dice, &[]), ..self.ruling() }];
         self.agree(&Change::Rule { rulings });
     }
 
-    /// The controller removes somebody, or has a copy placed.
+    /// Assigns a replica to the node, removes the node from the ISR, or drops its replica.
     fn reshape(&mut self, at: usize, dice: u16) {
         let (disk, partition) = (self.nodes[at].disk, self.partition());
         let mut ruling = self.ruling();
@@ -136,19 +137,19 @@ impl Cluster {
             }
             _ => {}
         }
-        // More than this on their way is only more of the same.
+        // Cap the queues: longer ones add no coverage.
         self.packets.truncate(200);
         self.proposals.truncate(20);
     }
 
-    /// All that is on its way arrives, and every disk syncs.
+    /// Completes all reads, syncs every disk, and delivers all packets in flight.
     fn flow(&mut self) {
         (0..self.reads.len()).for_each(|_| self.read(0));
         (0..self.nodes.len()).for_each(|at| self.sync(at, usize::MAX));
         (0..self.packets.len()).for_each(|_| self.deliver(0, false));
     }
 
-    /// Everything that runs works for a while.
+    /// Runs without faults for `duration`, checking the invariants after every tick.
     fn work(&mut self, span: Duration) {
         for _ in 0..span.as_millis() / TICK.as_millis() {
             self.tick();
@@ -171,7 +172,7 @@ impl Cluster {
         }
     }
 
-    /// Everything works for a while.
+    /// Restarts the stopped nodes, and runs without faults for `duration`.
     fn heal(&mut self, span: Duration) {
         for at in 0..self.nodes.len() {
             if self.nodes[at].run.is_none() {
@@ -181,7 +182,7 @@ impl Cluster {
         self.work(span);
     }
 
-    /// Whoever runs and was taken for dead is heard.
+    /// Marks running nodes that were declared failed as up again.
     fn revive(&mut self) {
         let is_down = |disk| self.view.nodes.get(disk).is_some_and(|node| node.down.is_some());
         let down = self.nodes.iter().filter(|node| node.run.is_some() && is_down(&node.disk));
@@ -191,7 +192,7 @@ impl Cluster {
         }
     }
 
-    /// What is published now is committed soon.
+    /// Checks that a new message is committed within three seconds.
     fn expect_progress(&mut self) -> Result<(), TestCaseError> {
         let before = self.laws.committed();
         let leader = self.partition().led_by().expect("somebody leads");
@@ -234,7 +235,7 @@ proptest! {
         let partition = cluster.partition();
         let members = partition.in_sync.len();
         prop_assert!(members >= 2 && !partition.frozen, "{partition:?}");
-        // The leader dies for good: as long as enough are left, the others go on.
+        // The leader fails permanently. The others continue, since the minimum ISR is still met.
         if members > partition.min_in_sync as usize {
             cluster.crash(cluster.position(partition.leader), 0);
             cluster.work(Duration::from_secs(3));
@@ -278,7 +279,7 @@ fn a_leader_that_lacks_what_is_committed_is_found_out_and_made_whole() {
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
     cluster.work(Duration::from_secs(1));
     assert_eq!(cluster.laws.committed(), 6);
-    // The leader starts with nothing, under its old identity, and leads again.
+    // The leader restarts with an empty log under its old identity, and leads again.
     cluster.crash(leader, 0);
     cluster.nodes[leader].hard = Disk::default();
     cluster.restart(leader);
@@ -295,7 +296,7 @@ fn a_leader_that_lacks_what_is_committed_is_found_out_and_made_whole() {
     let lacks = cluster.nodes[leader].disk;
     assert!(!cluster.damaged.is_empty() && cluster.damaged.iter().all(|disk| *disk == lacks));
     cluster.tell_damage();
-    // Until it is out of the set, that has somebody who lacks what is committed.
+    // Skip the invariant checks while the ISR still has a member without the committed entries.
     (0..10).for_each(|_| cluster.tick());
     cluster.damaged.clear();
     cluster.work(Duration::from_secs(5));
@@ -310,7 +311,7 @@ fn what_was_not_committed_is_cut_from_who_has_it_and_no_one_else_does() {
     let mut cluster = Cluster::new(3, 3);
     cluster.work(Duration::from_secs(1));
     let old = cluster.position(cluster.partition().leader);
-    // Entries that only the leader has, on its disk or on the way there.
+    // Only the leader has these entries, partly synced.
     assert!((0..3).all(|_| cluster.publish(old).is_some()));
     cluster.packets.clear();
     cluster.sync(old, 2);
@@ -331,14 +332,15 @@ fn an_answer_of_an_earlier_epoch_says_nothing() {
     cluster.work(Duration::from_secs(1));
     let disks = cluster.partition().replicas;
     let [first, second, third] = [0, 1, 2].map(|number| cluster.position(disks[number]));
-    // The third holds what the first has published, and its answer is late.
+    // The third replica stores the first one's messages, and its response is delayed.
     assert!((0..5).all(|_| cluster.publish(first).is_some()));
     cluster.packets.retain(|packet| packet.to == disks[2]);
     (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
     cluster.sync(third, usize::MAX);
     let mut late = std::mem::take(&mut cluster.packets);
     assert!(!late.is_empty() && cluster.nodes[third].hard.log.len() == 6);
-    // Under the second it cuts that; then the first leads again, and the third is slow.
+    // The second replica leads, and the third truncates. Then the first leads again, and the third
+    // is slow.
     for leader in [second, first] {
         let leader = Some(cluster.nodes[leader].disk);
         cluster.agree(&Change::Rule { rulings: vec![Ruling { leader, ..cluster.ruling() }] });
@@ -371,7 +373,8 @@ fn a_set_that_waits_for_who_never_answers_takes_others_in() {
     assert!((0..3).all(|_| cluster.publish(leader).is_some()));
     cluster.work(Duration::from_secs(1));
     assert_eq!((before.in_sync.len(), cluster.laws.committed()), (3, 4));
-    // Two disks are gone for good, and the leader's first entry of its new run waits for one.
+    // Two disks are lost permanently, and the first entry of the leader's new boot waits for one of
+    // them.
     for disk in before.members().filter(|disk| *disk != before.leader) {
         let at = cluster.position(disk);
         cluster.crash(at, 0);
@@ -393,7 +396,7 @@ fn what_was_said_of_a_copy_that_was_dropped_says_nothing_of_the_next() {
     let (first, at) = (cluster.position(leader), cluster.position(third));
     assert!((0..3).all(|_| cluster.publish(first).is_some()));
     cluster.work(Duration::from_secs(1));
-    // Its copy is asked once more where it parts, says so, and that is late.
+    // The third replica reconciles its log again, and its response is delayed.
     cluster.restart(at);
     cluster.packets.clear();
     cluster.show(first);
@@ -508,7 +511,7 @@ fn a_disk_that_does_not_read_once_is_asked_again() {
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
     cluster.crash(away, 0);
     cluster.work(Duration::from_secs(5));
-    // Nothing is in its memory then.
+    // The restart empties the leader's cache.
     cluster.crash(leader, usize::MAX);
     [leader, away].into_iter().for_each(|at| cluster.restart(at));
     cluster.failing_reads = 3;
@@ -573,7 +576,7 @@ fn an_entry_that_is_missing_is_damage_and_not_one_that_was_removed() {
     cluster.crash(away, 0);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
     cluster.work(Duration::from_secs(5));
-    // Nothing is in anybody's memory then.
+    // The restarts empty all caches.
     (0..3).for_each(|at| cluster.restart(at));
     let leader = cluster.partition().leader;
     let at = cluster.position(leader);

@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 const MIB: usize = 1 << 20;
 
-/// A node whose topic retains 1 MiB.
+/// Starts a node whose topic retains 1 MiB.
 fn bounded(options: ShardOptions) -> Node {
     let mut node = Node::start_with(Disk::default(), options);
     for _ in 0..60 {

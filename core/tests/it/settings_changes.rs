@@ -1,4 +1,4 @@
-//! Changes to the settings of subscriptions and topics, and settings that are refused.
+//! Updates to subscription and topic settings, and rejection of invalid settings.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How subscriptions are made, made anew, and removed when nobody uses them.
+//! Subscription lifecycle: creation, re-creation, and expiry when unused.
 
 use std::time::Duration;
 

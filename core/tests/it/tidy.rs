@@ -1,11 +1,11 @@
-//! The laws of the house, read out of the tree.
+//! Checks the source tree against the project's conventions.
 //!
-//! Each room holds the checks of one kind. A check is a function from text to complaints; one
-//! test runs it over the tree, and another shows, with good and bad text, that it can fail.
-//! What a compiler lint can say (functions' length, banned types, missing docs) is said in the
-//! lint tables of Cargo.toml and in the `.clippy.toml` files instead.
+//! Each module holds one kind of check. A check is a function from text to violations. One test
+//! runs it over the tree, and another shows with good and bad samples that it can fail. Rules that
+//! a compiler lint can enforce (function length, banned types, missing docs) are in the lint tables
+//! of Cargo.toml and in the `.clippy.toml` files instead.
 
-// Reading files is what these tests are for; core itself may not.
+// These tests must read files, although core itself may not.
 #![expect(clippy::disallowed_methods, reason = "the checks read the tree")]
 
 mod arrows;
@@ -22,16 +22,16 @@ mod source;
 
 use source::Source;
 
-/// The members of the workspace, in the order in which the arrows may not point.
+/// The workspace members. Each may depend only on those before it.
 const MEMBERS: [&str; 4] = ["core", "io", "server", "sim-tests"];
 
-/// Fails with all complaints, one a line.
+/// Fails if there are violations, and prints one per line.
 #[track_caller]
 fn none(complaints: &[String]) {
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
 
-/// A check of source files, run over all of the tree.
+/// Runs a check on every source file in the tree.
 #[track_caller]
 fn holds_everywhere(check: impl Fn(&Source) -> Vec<String>) {
     let tree = source::tree();
@@ -39,7 +39,7 @@ fn holds_everywhere(check: impl Fn(&Source) -> Vec<String>) {
     none(&tree.iter().flat_map(check).collect::<Vec<_>>());
 }
 
-/// How many complaints a check has about a file of this path and text.
+/// Counts the violations that a check finds in a sample file.
 fn complaints(check: impl Fn(&Source) -> Vec<String>, path: &str, text: &str) -> usize {
     check(&Source::new(path, text)).len()
 }

@@ -1,4 +1,5 @@
-//! Old messages go to the object store and leave the disk, and nobody who reads notices.
+//! Tiered storage: old messages move from disk to the object store, transparently to readers. Also
+//! covers compaction and restoring a topic from the object store.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ fn options() -> ShardOptions {
         linger: Duration::from_secs(100),
         rate: None,
     };
-    // Entries are read from where they are.
+    // Disable the cache, so that reads go to the disk or the object store.
     ShardOptions { cache_bytes: 0, archive: Some(archive), ..ShardOptions::default() }
 }
 
@@ -46,7 +47,7 @@ fn pass(node: &mut Node, seconds: u64) {
     }
 }
 
-/// Reads everything from an offset on, however often that needs a request.
+/// Fetches from `from` to the end of the log, and returns the offsets.
 fn read_from(node: &mut Node, mut from: Offset) -> Vec<Offset> {
     let mut found = Vec::new();
     loop {
@@ -74,7 +75,7 @@ fn all(count: u64) -> Vec<Offset> {
 fn what_is_archived_leaves_the_disk_and_is_read_all_the_same() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..200);
-    // Longer than the dedup window remembers, which is read back from the log.
+    // Wait past the dedup window, whose entries must stay in the local log for recovery.
     pass(&mut node, 200);
     let PartitionStatus { partition, disk, archive, .. } = status(&node);
     assert_eq!((archive.held.messages, archive.problem), (200, None));
@@ -88,7 +89,7 @@ fn what_is_archived_leaves_the_disk_and_is_read_all_the_same() {
     assert_eq!(read_from(&mut node, Offset(77)), all(200)[77..]);
     publish(&mut node, 200..230);
     assert_eq!(read_from(&mut node, Offset(0)), all(230));
-    // By time: the first messages came 100 ms apart from about 1 000 s on.
+    // Fetch by time. The first messages were published 100 ms apart, starting at about 1,000 s.
     let (from, partition) = (FetchFrom::Time(WallTime(1_005_000)), 0);
     let (topic, count_max, wait) = (topic(), 5, Duration::ZERO);
     let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
@@ -130,7 +131,7 @@ fn a_leader_that_crashes_meanwhile_leaves_nothing_that_its_successor_relies_on()
     for crash_after in 0..12 {
         let mut node = Node::start_with(Disk::default(), options());
         publish(&mut node, 0..60);
-        // What is under way when it crashes is in the store, and no entry says so.
+        // An upload in progress at the crash is in the object store, but not recorded in the log.
         for _ in 0..crash_after {
             node.pass(Duration::from_secs(1));
             node.sync_one();
@@ -157,7 +158,7 @@ fn what_is_removed_while_it_is_archived_is_retired_at_once() {
     for below in (1..100).step_by(3) {
         let (topic, partition, below) = (topic(), 0, Offset(below));
         node.request(Request::Trim { topic, partition, below });
-        // The removal is on its way to the disk while the next segment is put into the store.
+        // The trim is not synced yet when the next segment is uploaded.
         node.pass(Duration::from_secs(1));
         node.pass(Duration::from_secs(1));
         node.sync();
@@ -174,7 +175,7 @@ fn what_is_removed_before_it_is_archived_is_no_damage() {
     publish(&mut node, 0..300);
     let (topic, partition, below) = (topic(), 0, Offset(250));
     node.request(Request::Trim { topic, partition, below });
-    // Until the window has forgotten the ids, and the disk gives the entries up.
+    // Wait until the ids leave the dedup window and the entries are deleted from disk.
     pass(&mut node, 200);
     assert!(!node.held.is_empty() && !node.disk.cuts.is_empty());
     node.perform_held();
@@ -295,7 +296,7 @@ fn many_small_segments_become_one() {
     assert_eq!(read_from(&mut node, Offset(0)), all(40));
 }
 
-/// Publishes values of keys, each time the next message; an empty one deletes.
+/// Publishes one message per key and value. An empty value is a tombstone.
 fn publish_values(node: &mut Node, values: &[(&str, &'static str)]) {
     for (key, value) in values {
         let mut draft = draft(&format!("{key}-{}", node.disk.wall));
@@ -327,7 +328,7 @@ fn of_each_key_the_newest_value_stays_and_subscribers_miss_nothing_else() {
     let PartitionStatus { archive, disk, .. } = status(&node);
     assert_eq!((status(&node).messages(), archive.held.messages, disk.messages), (4, 4, 0));
     assert!(node.disk.objects.len() <= 3, "{:?}", node.disk.objects.keys());
-    // What gave way is done with, and does not come.
+    // Superseded messages are not delivered.
     let pulled: Vec<u64> = node.pull().iter().map(|(offset, ..)| *offset).collect();
     assert_eq!(pulled, left.iter().map(|offset| offset.0).collect::<Vec<_>>());
     let mut node = node.crash_with(options());
@@ -387,13 +388,13 @@ fn what_cannot_be_compacted_is_tried_ever_more_rarely_and_not_given_up() {
     assert_eq!(read_from(&mut node, Offset(0)), [Offset(2)]);
 }
 
-/// What is left when all nodes are lost with their disks: the object store.
+/// Simulates the loss of all nodes and their disks: only the object store remains.
 fn only_objects(disk: Disk) -> Disk {
     let (cluster, wall) = (ClusterId(disk.cluster.0 + 1), disk.wall);
     Disk { objects: disk.objects, kept: disk.kept, cluster, wall, ..Disk::default() }
 }
 
-/// Has the topic restored from the newest state that a cluster has left of its only partition.
+/// Restores the topic from the latest checkpoint that `cluster` uploaded for its only partition.
 fn restore(node: &mut Node, cluster: ClusterId) -> Inheritance {
     let kept = node.disk.kept.iter().filter(|(name, _)| name.starts_with(&cluster.to_string()));
     let (name, state) = kept.last().expect("a state");
@@ -434,7 +435,7 @@ fn a_topic_goes_on_in_another_cluster_with_what_was_archived() {
     assert_eq!(published(node.answers.get(&again)), Some((100, false)));
     let mut node = node.crash_with(options());
     assert_eq!(read_from(&mut node, Offset(0)), all(101));
-    // It archives by itself, and what it began with stays where it is.
+    // The new cluster uploads its own segments, and leaves the inherited objects in place.
     publish(&mut node, 200..300);
     pass(&mut node, 200);
     let (second, objects) = (node.disk.cluster, node.disk.objects.clone());
@@ -495,7 +496,7 @@ fn what_was_never_archived_leaves_no_hole() {
     node.subscribe();
     publish(&mut node, 0..50);
     pass(&mut node, 100);
-    // All that is archived is removed, and what is not is lost.
+    // The archived messages are trimmed, and the rest are lost with the disk.
     publish(&mut node, 50..55);
     let (all, below) = (topic(), Offset(50));
     node.request(Request::Trim { topic: all, partition: 0, below });

@@ -1,5 +1,5 @@
-//! Who waits for a turn: publishes end as stored, refused or unknown, once and in order, and no
-//! subscription starves behind another one.
+//! The admission queue: each queued publish completes once and in order, as stored, rejected or
+//! unknown. Also checks that no subscription starves behind another.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use sprawl_core::state_machine::DiskSpace;
 
 use crate::world::{Disk, Node, draft, published, topic};
 
-/// How long a publish waits for its turn.
+/// The longest time that a publish waits in the admission queue.
 const LOBBY_WAIT: Duration = Duration::from_secs(5);
 
-/// A node whose disk has something before it, so that whatever comes now waits; each sync lets
-/// the next one in.
+/// Starts a node with a write in flight, so that new publishes are queued. Each sync admits the
+/// next one.
 fn busy(waiting_bytes: usize) -> (Node, RequestId) {
     let options = ShardOptions { in_flight_bytes: 1, waiting_bytes, ..ShardOptions::default() };
     let mut node = Node::start_with(Disk::default(), options);

@@ -1,4 +1,4 @@
-//! A whole node of pure machines on a disk of lists.
+//! Single-node test harness: the control and shard state machines on an in-memory disk.
 
 mod objects;
 
@@ -29,24 +29,24 @@ use sprawl_core::time::{Now, Time, WallTime};
 
 pub(crate) const SHARDS: u16 = 2;
 
-/// What survives: the logs, the states, the metadata log.
+/// The state that survives a crash: partition logs, checkpoints and the metadata log.
 pub(crate) struct Disk {
     pub(crate) boot: u64,
-    /// Cluster time, in milliseconds, when the node that runs was started or last looked at.
+    /// The wall clock in milliseconds, as of the node's start or its last `advance`.
     pub(crate) wall: u64,
     pub(crate) logs: BTreeMap<PartitionId, Vec<Bytes>>,
     pub(crate) states: BTreeMap<PartitionId, Bytes>,
     pub(crate) changes: Vec<Change>,
-    /// Entries below these are gone.
+    /// The start of each local log. Entries below it are deleted.
     pub(crate) cuts: BTreeMap<PartitionId, EntryIndex>,
-    /// The object store, which is there after every crash too, and whether it answers.
+    /// The segments in the object store, which also survives crashes.
     pub(crate) objects: BTreeMap<String, Vec<Record>>,
-    /// The states that stand there beside them.
+    /// The checkpoints in the object store.
     pub(crate) kept: BTreeMap<String, Bytes>,
     pub(crate) is_away: bool,
-    /// How often something was to be compacted that is not there.
+    /// The number of compactions that failed because a segment was missing.
     pub(crate) missed: u32,
-    /// The cluster that a node founds with it.
+    /// The id of the cluster that a node bootstraps on this disk.
     pub(crate) cluster: ClusterId,
 }
 
@@ -60,7 +60,7 @@ impl Default for Disk {
 }
 
 impl Disk {
-    /// The messages of a partition below an index.
+    /// Returns a partition's messages below an index.
     pub(crate) fn messages(
         &self,
         id: PartitionId,
@@ -69,7 +69,7 @@ impl Disk {
         self.entries(id, below).filter(|record| record.header().is_message)
     }
 
-    /// The entries of a partition below an index.
+    /// Returns a partition's entries below an index.
     fn entries(&self, id: PartitionId, below: EntryIndex) -> impl Iterator<Item = Record> {
         let log = self.logs.get(&id).map_or(&[][..], |log| log);
         let cut = self.cuts.get(&id).copied().unwrap_or_default();
@@ -79,7 +79,7 @@ impl Disk {
     }
 }
 
-/// What a node says of a run, in these tests.
+/// Returns a default registration for one boot of a node.
 pub(crate) fn registration(disk: DiskId, boot: Boot) -> Registration {
     let address = SocketAddr::from(([127, 0, 0, 1], disk.0 as u16));
     Registration {
@@ -96,7 +96,7 @@ pub(crate) fn registration(disk: DiskId, boot: Boot) -> Registration {
     }
 }
 
-/// What retires a node with all that it alone holds.
+/// Returns the changes that retire a node and give up the data that only it holds.
 pub(crate) fn giving_up(view: &View, disk: DiskId) -> [Change; 3] {
     let boot = view.nodes[&disk].boot;
     let down = Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), rulings: Vec::new() };
@@ -104,7 +104,7 @@ pub(crate) fn giving_up(view: &View, disk: DiskId) -> [Change; 3] {
     [down, leaves, Change::Retire { disk, boot }]
 }
 
-/// Something handed to the writer and not yet synced.
+/// A write that is not synced yet.
 pub(crate) enum Unsynced {
     Store(ShardId, Store),
     Change(Change),
@@ -116,13 +116,13 @@ pub(crate) struct Node {
     pub(crate) now: Now,
     pub(crate) control: Control,
     pub(crate) shards: Vec<Shard>,
-    /// The metadata as the log has led to them.
+    /// The metadata after applying the log.
     pub(crate) view: View,
     pub(crate) unsynced: VecDeque<Unsynced>,
     pub(crate) next: RequestId,
     pub(crate) answers: BTreeMap<RequestId, Response>,
     pub(crate) subscribed: BTreeMap<RequestId, ControlResponse>,
-    /// What of the shards' effects is done later.
+    /// Selects the shard effects to defer until `perform_deferred`.
     pub(crate) holds: Option<fn(&ShardEffect) -> bool>,
     pub(crate) held: Vec<(ShardId, ShardEffect)>,
 }
@@ -139,7 +139,7 @@ impl Node {
         node
     }
 
-    /// A node whose registration is not on the disk yet.
+    /// Starts a node without syncing, so that its registration is not committed yet.
     pub(crate) fn begin_with(mut disk: Disk, options: ShardOptions) -> Self {
         disk.boot += 1;
         let mut view = View::default();
@@ -245,7 +245,7 @@ impl Node {
         }
     }
 
-    /// Does what was held back so far.
+    /// Performs the deferred effects, and stops deferring.
     pub(crate) fn perform_held(&mut self) {
         self.holds = None;
         for (at, effect) in std::mem::take(&mut self.held) {
@@ -320,7 +320,7 @@ impl Node {
         }
     }
 
-    /// Syncs one thing that was handed to the writer.
+    /// Syncs the oldest unsynced write.
     pub(crate) fn sync_one(&mut self) {
         match self.unsynced.pop_front() {
             None => {}
@@ -335,7 +335,7 @@ impl Node {
                 let partition = store.partition;
                 let log = self.disk.logs.entry(partition).or_default();
                 if let (Some(EntryIndex(0)), Some(begins)) = (store.cut_after, store.cut) {
-                    // What the log begins behind.
+                    // Pad the log with placeholders up to its start.
                     log.resize(begins.0 as usize - 1, Bytes::new());
                 }
                 for record in &store.records {
@@ -393,12 +393,12 @@ impl Node {
         }))
     }
 
-    /// Takes the power away: what was not synced is gone.
+    /// Simulates a power loss and restarts the node. Unsynced writes are lost.
     pub(crate) fn crash(self) -> Node {
         Node::start(self.disk)
     }
 
-    /// The same, for a node with these options.
+    /// Like `crash`, but restarts with `options`.
     pub(crate) fn crash_with(self, options: ShardOptions) -> Node {
         Node::start_with(self.disk, options)
     }
@@ -407,7 +407,7 @@ impl Node {
         self.subscribe_to(topic().into(), StartFrom::Earliest, DeliveryAsked::default())
     }
 
-    /// Subscribes with an acknowledgement deadline of 5 s, where `delivery` says none.
+    /// Subscribes to `topics`. The ack deadline defaults to 5 s.
     pub(crate) fn subscribe_to(
         &mut self,
         topics: TopicPattern,
@@ -440,7 +440,7 @@ impl Node {
         }
     }
 
-    /// Reads what is there, without waiting.
+    /// Fetches from an offset without waiting.
     pub(crate) fn fetch(&mut self, from: Offset) -> Option<Response> {
         let (topic, partition, count_max, wait) = (topic(), 0, 10_000, Duration::ZERO);
         let from = FetchFrom::Offset(from);
@@ -463,7 +463,7 @@ impl Node {
     }
 }
 
-/// A message of this id, with it as its payload.
+/// Returns a message whose payload is its id.
 pub(crate) fn draft(id: &str) -> Draft {
     let (key, content_type, headers) = (None, None, Vec::new());
     let envelope =

@@ -1,4 +1,4 @@
-//! A partition that was written while the clock was a day ahead.
+//! Delayed delivery on a partition that was written while the clock was a day ahead.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What was read of objects lately: for readers who go on where they were, and for the next one.
+//! LRU cache of segment indexes and blocks, for sequential and concurrent readers of the archive.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -7,13 +7,13 @@ use sprawl_core::broker::log::Record;
 
 use super::segment::Index;
 
-/// How many indexes are kept.
+/// Maximum number of cached indexes.
 const INDEXES_MAX: usize = 1_024;
 
-/// A block, by the name of its object and its number in it.
+/// Object name and block number.
 type Place = (Arc<str>, usize);
 
-/// Indexes and blocks of objects. A clone is the same one.
+/// Cached indexes and blocks. Clones share the same cache.
 #[derive(Clone, Debug)]
 pub(super) struct Cache {
     inner: Arc<Mutex<Inner>>,
@@ -28,13 +28,14 @@ struct Inner {
 }
 
 impl Cache {
-    /// Keeps blocks of so many bytes, and the newest one however large it is.
+    /// Creates a cache for `bytes_max` bytes of blocks. The newest block is kept even if it is
+    /// larger.
     pub(super) fn new(bytes_max: usize) -> Self {
         let (indexes, blocks) = (LruCache::unbounded(), LruCache::unbounded());
         Self { inner: Arc::new(Mutex::new(Inner { indexes, blocks, bytes: 0 })), bytes_max }
     }
 
-    /// Like [`Cache::new`], scaled down to the memory limit of the control group.
+    /// Like `new`, but scaled down to the cgroup memory limit.
     pub(super) fn scaled(bytes_max: usize) -> Self {
         #[cfg(not(madsim))]
         let bytes_max = crate::cgroup::scaled(bytes_max);

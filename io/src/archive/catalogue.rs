@@ -1,5 +1,7 @@
-//! The metadata in the object store: which topics there are, how they are kept, and who subscribes.
-//! With them and the partitions' states a bucket says all that another cluster needs.
+//! Backs up the cluster metadata (topics, their configuration, subscriptions) to the object store.
+//!
+//! With the backup and the partition states, a bucket holds all that another cluster needs to
+//! restore topics.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -15,26 +17,27 @@ use super::{Archivist, Older};
 use crate::call::{Asked, Ended};
 use crate::sync::watch::Follower;
 
-/// How often it is looked whether the object store has them as they are, and how often until the
-/// nodes have agreed that it is theirs.
+/// Interval between checks that the backup is current. The shorter interval applies until the
+/// cluster has committed to an object store.
 const LOOK: Duration = Duration::from_secs(5);
 const FIRST_LOOK: Duration = Duration::from_millis(250);
-/// After how many looks a node that does not lead has the nodes agree: whoever leads may have no
-/// object store.
+/// Number of checks after which a Raft follower proposes its object store, since the leader may
+/// have none.
 const LOOKS_MAX: u32 = 40;
 
-/// What the names of a cluster's metadata begin with.
+/// The name prefix of a cluster's metadata backups.
 pub(super) fn prefix(cluster: ClusterId) -> String {
     format!("{cluster}/metadata/")
 }
 
-/// Leaves the node's sign there. While this node leads the group that agrees on the metadata it has
-/// the nodes agree on the object store, and puts the metadata there whenever topics,
-/// subscriptions or settings have changed. A version is the same on every node, and the highest
-/// counts.
+/// Background task that maintains this node's marker in the object store.
+///
+/// On the leader of the metadata Raft group, it also proposes the cluster's object store, and
+/// uploads the metadata whenever topics, subscriptions or settings change. A version has the same
+/// content on every node, and the highest version wins.
 pub(crate) struct Copier {
     pub(crate) archivist: Archivist,
-    /// This run of the node.
+    /// This node's disk and current boot.
     pub(crate) run: (DiskId, Boot),
     pub(crate) view: Arc<RwLock<Arc<View>>>,
     pub(crate) group: Follower<RaftStatus>,
@@ -43,7 +46,7 @@ pub(crate) struct Copier {
 }
 
 impl Copier {
-    /// Runs until the node ends.
+    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         let mut kept: Option<Arc<View>> = None;
         let mut cleaner = Cleaner::default();
@@ -74,7 +77,7 @@ impl Copier {
                 continue;
             }
             pause = LOOK;
-            // Nothing that is left in another one is of use.
+            // Write nothing to a store that is not the cluster's.
             if self.archivist.belongs(cluster).await.is_err() {
                 continue;
             }
@@ -90,12 +93,12 @@ impl Copier {
                     Err(error) => tracing::warn!(%error, "the metadata are not archived yet"),
                 }
             }
-            // One partition at a time: the metadata come first.
+            // Collect one partition per pass, so that metadata uploads are not delayed.
             cleaner.clear_up(&self.archivist, cluster, &view).await;
         }
     }
 
-    /// Leaves the sign of this run where somebody has removed it, or nobody has left it yet.
+    /// Writes the node marker for this boot if it is missing.
     async fn sign(&self, cluster: ClusterId) -> Result<(), String> {
         match self.archivist.unseen(cluster, &[self.run]).await? {
             Some(_) => self.archivist.sign(cluster, self.run).await,
@@ -103,11 +106,11 @@ impl Copier {
         }
     }
 
-    /// Has the nodes agree that this is their object store.
+    /// Proposes this node's object store as the cluster's.
     async fn agree(&self) -> Result<(), String> {
         let Some(request) = self.archivist.adopt(self.run).await? else { return Ok(()) };
         let (answer, answered) = oneshot::channel();
-        // Whatever else has come of it is seen in the metadata.
+        // Any outcome other than a rejection shows up in the metadata.
         if self.control.send(Asked { request, answer }).await.is_ok()
             && let Ok(ControlResponse::Refused(why)) = answered.await
         {
@@ -118,13 +121,14 @@ impl Copier {
 }
 
 impl Archivist {
-    /// Puts the metadata there, in the place of older ones.
+    /// Uploads the metadata and deletes older backups.
     pub(super) async fn keep_metadata(
         &self,
         cluster: ClusterId,
         view: &View,
     ) -> Result<(), String> {
-        // What a cluster says that went on without others counts before what these said last.
+        // Backups made after an unsafe recovery must outrank those of the nodes that were left
+        // behind.
         let version = (view.successions() << 48) + view.version.0;
         let (prefix, snapshot) = (prefix(cluster), view.snapshot());
         let name = format!("{prefix}{version:016x}");

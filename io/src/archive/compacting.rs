@@ -1,5 +1,5 @@
-//! Writing segments anew without what gave way to newer messages. What that is, is core's to say
-//! (`broker/replica/compaction.rs`).
+//! Rewrites archived segments without the messages that newer ones have superseded. The core's
+//! `Compaction` decides which messages stay.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use sprawl_core::ids::Epoch;
 use super::segment::{Index, Packer, Point};
 use super::{AHEAD_BYTES, Archivist, NOTHING, Place, Unread};
 
-/// Reads segments from their first entry to the last.
+/// Reads segments sequentially, from the first entry to the last.
 pub(super) struct Reader<'a> {
     archivist: &'a Archivist,
     home: Home,
     left: VecDeque<Segment>,
-    /// The segment that is being read, and its next block.
+    /// The current segment and the number of its next block.
     open: Option<(Arc<str>, Place, Index, usize)>,
 }
 
 impl Reader<'_> {
-    /// The next entries, as many as are read at once; `None` when these were all.
+    /// Returns the next batch of entries, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Record>>, Unread> {
         loop {
             if let Some((name, place, index, number)) = &mut self.open
@@ -46,7 +46,7 @@ impl Archivist {
         Reader { archivist: self, home, left: segments.iter().copied().collect(), open: None }
     }
 
-    /// Puts segments there that are to take the place of these.
+    /// Uploads compacted segments that are to replace `segments`.
     pub(super) async fn compact(
         &self,
         home: Home,
@@ -60,7 +60,7 @@ impl Archivist {
         self.or_none(home, done, put).await
     }
 
-    /// What was put there, all of it or, where that failed, nothing.
+    /// Returns the uploaded segments on success. On failure, deletes them and returns the error.
     pub(super) async fn or_none(
         &self,
         home: Home,
@@ -68,7 +68,7 @@ impl Archivist {
         put: Vec<Segment>,
     ) -> Result<Vec<Segment>, String> {
         if let Err(why) = done {
-            // No entry ever names them, and the next try makes others.
+            // No entry will reference these segments, and the next attempt uses new names.
             let names = put.iter().map(|one| one.name(home.cluster, home.partition));
             if let Err(error) = self.remove(names.collect()).await {
                 tracing::warn!(%error, "what was made in vain is left there");
@@ -86,17 +86,18 @@ impl Archivist {
         compacted: &mut Vec<Segment>,
     ) -> Result<(), String> {
         let mut compaction = Compaction::new(terms);
-        // Where all stay there is nothing to find out before.
+        // The first pass is needed only when compacting by key.
         let seen = if terms.by_key { segments } else { &[] };
         let mut reader = self.reader(home, seen);
         while let Some(records) = reader.next().await? {
             for record in &records {
                 compaction.see(record).map_err(|error| error.to_string())?;
             }
-            // Others have their turn on the thread.
+            // Let other tasks run.
             tokio::task::yield_now().await;
         }
-        // What was compacted before may lack its first entries and its last: they cover the same.
+        // A segment that was compacted before may lack its first and last entries. The output must
+        // still cover the same range.
         let mut packer = Packer::new(home.partition);
         packer.begins = segments.first().map(Point::first);
         let mut reader = self.reader(home, segments);
@@ -106,7 +107,7 @@ impl Archivist {
                     continue;
                 }
                 packer.add(record);
-                // What follows the last message belongs to its segment.
+                // Entries after the last message stay in that message's segment.
                 if packer.log_bytes() >= bytes_max && record.header().offset.next() < terms.end {
                     let full = std::mem::replace(&mut packer, Packer::new(home.partition));
                     let next = |ends: Point| Point { entry: ends.entry.next(), ..ends };
@@ -120,7 +121,8 @@ impl Archivist {
         self.put_anew((home, made), packer, compacted).await
     }
 
-    /// Puts a segment there that is remembered before: whatever is said of it, it may be there.
+    /// Uploads a rewritten segment. It is added to `compacted` first, because an upload that
+    /// reports failure may still have succeeded.
     pub(super) async fn put_anew(
         &self,
         (home, made): (Home, (Epoch, u64)),

@@ -1,8 +1,8 @@
-//! What the disks are about to give up is looked at once more: whether it is in the object store,
-//! and whether that is the one in which every replica would look for it.
+//! Verifies segments before they are evicted from local disks: they must be intact, and in the
+//! object store that every replica reads from.
 //!
-//! Each run of a node leaves a sign of itself where it archives. One that was given another bucket,
-//! or whose folder was not mounted when it started, leaves none.
+//! Each boot of a node writes a node marker to its object store. A node that was given another
+//! bucket, or whose folder was not mounted at startup, has no marker in the cluster's store.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -19,15 +19,15 @@ use super::segment::Point;
 use super::{Archivist, NOTHING, Older, Unread, packed};
 use crate::storage::Storage;
 
-/// How many segments are read at a time, each by pieces of some megabytes.
+/// Number of segments verified concurrently. Each is read in chunks of a few megabytes.
 const READ_AT_ONCE: usize = 2;
 
-/// Whether the signs of nodes were there.
+/// Cached results of node marker lookups.
 #[derive(Debug, Default)]
 pub(super) struct Signs(Mutex<BTreeMap<DiskId, Look<Boot>>>);
 
 impl Signs {
-    /// Whether a run's sign is there; `None` where that is to be looked up.
+    /// Returns whether the marker of a boot exists, or `None` if no fresh result is cached.
     fn know(&self, (disk, boot): (DiskId, Boot)) -> Option<bool> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.get(&disk)?.says(&boot)
@@ -39,7 +39,7 @@ impl Signs {
     }
 }
 
-/// What the names of a node's signs begin with.
+/// The name prefix of a node's markers.
 fn prefix(cluster: ClusterId, disk: DiskId) -> String {
     format!("{cluster}/nodes/{disk}/")
 }
@@ -49,7 +49,7 @@ fn name(cluster: ClusterId, (disk, boot): (DiskId, Boot)) -> String {
 }
 
 impl Archivist {
-    /// Leaves the sign of a run, in the place of those before.
+    /// Writes the node marker for a boot, and deletes those of earlier boots.
     pub(super) async fn sign(
         &self,
         cluster: ClusterId,
@@ -62,7 +62,7 @@ impl Archivist {
         Ok(())
     }
 
-    /// Whoever of these has left no sign here.
+    /// Returns the first of the given nodes that has no marker in this store.
     pub(super) async fn unseen(
         &self,
         cluster: ClusterId,
@@ -84,9 +84,10 @@ impl Archivist {
         Ok(None)
     }
 
-    /// Reads segments that the disks still have, from the entry `begins` on, and looks for the
-    /// signs of those who have them. What is seen counts; if the first one is gone or damaged, it
-    /// is made anew.
+    /// Verifies segments whose entries are still on disk from index `begins` on, and checks the
+    /// node markers of their replicas.
+    ///
+    /// Reports the verified prefix. If the first segment is missing or corrupt, uploads it again.
     pub(super) async fn confirm<S: Storage>(
         &self,
         (storage, begins): (&S, EntryIndex),
@@ -108,9 +109,9 @@ impl Archivist {
         while let Some((segment, found)) = looks.next().await {
             match found {
                 Ok(_) => {}
-                // All of it was removed meanwhile, here and there.
+                // Retention has meanwhile deleted the whole segment, locally and remotely.
                 Err(Unread::Damaged(_)) if segment.last < begins => {}
-                // Next time it is the first one.
+                // The next call starts with this segment and handles the error.
                 Err(_) if seen.is_some() => break,
                 Err(Unread::Away(why)) => return Err(why),
                 Err(Unread::Damaged(why)) => {
@@ -124,7 +125,7 @@ impl Archivist {
         seen.as_ref().map(below).ok_or_else(|| NOTHING.to_owned())
     }
 
-    /// Makes what takes the place of a segment of what the disk has of it: all that is retained.
+    /// Uploads a replacement for `segment`, built from its entries that are still retained on disk.
     async fn renew<S: Storage>(
         &self,
         (storage, begins): (&S, EntryIndex),

@@ -1,5 +1,5 @@
-//! An object store that is a folder: on a disk that all nodes of a cluster share, or of a lone
-//! node. An object is a file, and a slash in its name a folder.
+//! An object store backed by a directory, either shared by all nodes of a cluster or local to a
+//! single node. Each object is a file, and slashes in its name become subdirectories.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -14,33 +14,34 @@ use bytes::Bytes;
 
 use super::objects::{Awaited, LISTED_MAX, ObjectError, Objects};
 
-/// What the names of files begin with that are being written: no object's does.
+/// Name prefix of files that are being written. No object name starts with it.
 const UNFINISHED: &str = ".part-";
-/// After how long such a file has nobody who writes it.
+/// Age at which a temporary file is considered abandoned, and deleted.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A folder with objects.
+/// An object store in a directory.
 #[derive(Clone, Debug)]
 pub struct Folder {
     path: Arc<Path>,
-    /// Names this process among all that write there.
+    /// Random ID that keeps this process's temporary files apart from those of other writers.
     writer: u64,
-    /// The number of the next file that is written.
+    /// Sequence number of the next temporary file.
     next: Arc<AtomicU64>,
 }
 
 impl Folder {
-    /// The folder must exist: one that is made where a disk is not mounted would be another one.
+    /// Opens an existing directory. It is never created, because under an unmounted disk that would
+    /// start a second, empty store.
     ///
     /// # Errors
     ///
-    /// It does not exist, or is no folder.
+    /// Fails if `path` does not exist or is not a directory.
     pub fn open(path: &Path) -> io::Result<Self> {
         is_there(path)?;
         Ok(Self { path: path.into(), writer: rand::random(), next: Arc::default() })
     }
 
-    /// Does something with files beside the runtime's threads.
+    /// Runs a file operation on the blocking thread pool.
     fn apart<T: Send + 'static>(
         &self,
         name: &str,
@@ -59,7 +60,7 @@ impl Folder {
     }
 }
 
-/// Whether the folder itself exists, which may be on a disk that is not mounted.
+/// Fails if the root directory is missing, as when its disk is not mounted.
 fn is_there(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
@@ -75,7 +76,7 @@ impl Objects for Folder {
 
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Awaited<'a, ()> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        // Processes of other machines, or of other containers, write there too.
+        // Processes on other machines or in other containers write to the same directory.
         let unfinished = format!("{UNFINISHED}{:016x}-{number}", self.writer);
         self.apart(name, move |path| {
             let folder = path.parent().ok_or(ErrorKind::InvalidFilename)?;
@@ -84,7 +85,7 @@ impl Objects for Folder {
             let mut file = File::create(&unfinished)?;
             let written = file.write_all(&content).and_then(|()| file.sync_all());
             if let Err(error) = written.and_then(|()| fs::rename(&unfinished, &path)) {
-                // What is left takes room, if that: it is no object.
+                // Best effort: a leftover temporary file is never listed as an object.
                 let _ = fs::remove_file(&unfinished);
                 return Err(error);
             }
@@ -121,7 +122,7 @@ impl Objects for Folder {
     }
 }
 
-/// Finds the objects in a folder and below; in one that is not there, none.
+/// Collects object names recursively. A missing directory counts as empty.
 fn gather(folder: &Path, prefix: &str, found: &mut BTreeSet<String>) -> io::Result<()> {
     let files = match fs::read_dir(folder) {
         Ok(files) => files,
@@ -135,7 +136,7 @@ fn gather(folder: &Path, prefix: &str, found: &mut BTreeSet<String>) -> io::Resu
         if name.starts_with(UNFINISHED) {
             let age = file.metadata().and_then(|file| file.modified()).map(|at| at.elapsed());
             if age.is_ok_and(|age| age.is_ok_and(|age| age > ABANDONED_AFTER)) {
-                // Another node may have removed it just now.
+                // Another node may have just removed it.
                 let _ = fs::remove_file(file.path());
             }
             continue;

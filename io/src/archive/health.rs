@@ -60,7 +60,7 @@ impl Archivist {
             (is_due, results.probe_failure.is_some())
         };
         if is_due && health.is_probing.set(true) {
-            // A task of its own, so that the probe ends even if the caller goes away.
+            // Spawned so that the probe completes even if the caller is cancelled.
             tokio::spawn(self.clone().probe());
         }
         let mut is_probing = health.is_probing.follow();
@@ -82,7 +82,8 @@ impl Archivist {
         let read = async {
             match view.cluster.filter(|_| view.store.is_some()) {
                 Some(cluster) => self.still_belongs(cluster).await,
-                // No marker exists yet. A missing object still shows that the store answers.
+                // No marker exists yet. A not-found response still shows that the store is
+                // reachable.
                 None => self.has("health-probe").await.map(drop),
             }
         };

@@ -1,5 +1,7 @@
-//! What partitions have in the object store whose topics were deleted: it goes with them, or later,
-//! where the store was away, or did then what it had been asked for before.
+//! Garbage collection of the objects of deleted topics.
+//!
+//! Objects are normally deleted with their topic. Some remain if the store was unavailable then, or
+//! completed an earlier upload late.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +15,10 @@ use tokio::time::Instant;
 
 use super::Archivist;
 
-/// Who clears up behind deleted topics, one partition after the other.
+/// Deletes the objects of deleted topics, one partition at a time.
 pub(super) struct Cleaner {
     found: BTreeSet<PartitionId>,
-    /// When it was last looked what there is, or the node began to run.
+    /// Time of the last scan, or of the node's start.
     listed: Instant,
 }
 
@@ -27,7 +29,8 @@ impl Default for Cleaner {
 }
 
 impl Cleaner {
-    /// Removes what one partition has left; looks for more now and then. What fails is found again.
+    /// Deletes the objects of one partition, and periodically scans for more. The next scan finds
+    /// any that failed.
     pub(super) async fn clear_up(&mut self, at: &Archivist, cluster: ClusterId, view: &View) {
         if planted(Bug::LeftoversStay) {
             return;
@@ -49,9 +52,9 @@ impl Cleaner {
 }
 
 impl Archivist {
-    /// Removes all that a partition has there.
+    /// Deletes all objects of a partition.
     pub(super) async fn abandon(&self, home: Home) -> Result<(), String> {
-        // First what would be restored by: what names objects goes before these.
+        // Delete states before the segments that they reference, so that no restore sees a gap.
         for prefix in [Origin::prefix(home), Segment::prefix(home.cluster, home.partition)] {
             let all = self.all(&prefix).await;
             self.remove(all.map_err(|error| format!("the object store: {error}"))?).await?;
@@ -59,8 +62,8 @@ impl Archivist {
         Ok(())
     }
 
-    /// The partitions of a cluster that have something there and are no more. An older view is as
-    /// good: what it does not know yet is none of them, and none comes back.
+    /// Lists deleted partitions that still have objects. A stale view is safe: partitions that it
+    /// does not know yet are not reported, and a deleted partition never comes back.
     async fn leftovers(
         &self,
         cluster: ClusterId,

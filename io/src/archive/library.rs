@@ -1,4 +1,4 @@
-//! What the object store has of clusters, this one and others: for whoever restores or checks.
+//! Read-only access to the archives of this and other clusters, for restore and verification.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -15,25 +15,25 @@ use sprawl_core::zoo::{Bug, planted};
 
 use super::{AT_ONCE, Archivist, Place, STATE_BYTES_MAX, Unread, catalogue};
 
-/// How many bytes the metadata have at most that are read back.
+/// Maximum size of a metadata backup that is downloaded.
 const METADATA_BYTES_MAX: u64 = 1 << 30;
 
-/// What a cluster has left of a topic.
+/// A topic as found in a cluster's archive.
 #[derive(Clone, Debug)]
 pub struct Legacy {
     name: TopicName,
-    /// How it was kept.
+    /// The topic's configuration.
     pub config: TopicConfig,
-    /// The newest partition of that cluster.
+    /// The highest partition ID of the source cluster.
     beyond: PartitionId,
-    /// Who subscribed to it.
+    /// The topic's subscriptions.
     pub subscribers: Vec<Subscriber>,
-    /// What each partition begins with, by their numbers; `None` where nothing was archived.
+    /// The restore point of each partition, by partition number. `None` if it archived nothing.
     pub left: Vec<Option<Inheritance>>,
 }
 
 impl Legacy {
-    /// What makes a topic of it.
+    /// Builds the request that restores this topic.
     #[must_use]
     pub fn request(&self) -> ControlRequest {
         ControlRequest::RestoreTopic(RestoredTopic {
@@ -46,32 +46,32 @@ impl Legacy {
     }
 }
 
-/// What was read of a segment.
+/// Statistics of a verified segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// How many messages it has.
+    /// Number of messages in the segment.
     pub messages: u64,
-    /// How many bytes the object has.
+    /// Size of the object in bytes.
     pub bytes: u64,
 }
 
 impl Archivist {
-    /// The clusters that have archived anything.
+    /// Lists the clusters that have objects in the store.
     ///
     /// # Errors
     ///
-    /// Why the object store does not say.
+    /// Fails if the object store is unavailable.
     pub async fn clusters(&self) -> Result<BTreeSet<ClusterId>, String> {
         let found = self.folders("").await;
         let found = found.map_err(|error| format!("the object store: {error}"))?;
         Ok(found.iter().filter_map(|owner| owner.parse().ok()).collect())
     }
 
-    /// The newest metadata of a cluster that verify; none where there are none.
+    /// Returns a cluster's newest valid metadata backup, or `None` if it has no backup.
     ///
     /// # Errors
     ///
-    /// Why the object store does not say, or that none verify, though there are some.
+    /// Fails if the object store is unavailable, or if all backups are corrupt.
     pub async fn metadata(&self, cluster: ClusterId) -> Result<Option<View>, Unread> {
         let names = self.listed(&catalogue::prefix(cluster)).await?;
         let names = names.into_iter().rev().map(|name| (name, ()));
@@ -79,11 +79,11 @@ impl Archivist {
         self.newest(names, METADATA_BYTES_MAX, &what, |(), bytes| View::restore(bytes)).await
     }
 
-    /// What a cluster with these metadata has left of a topic.
+    /// Finds the archive of `topic` in the cluster whose metadata is `view`.
     ///
     /// # Errors
     ///
-    /// Why the object store does not say, or what is damaged.
+    /// Fails if the object store is unavailable or an object is corrupt.
     pub async fn legacy(&self, view: &View, topic: &Topic) -> Result<Legacy, Unread> {
         let all = topic.partitions.iter().map(|range| range.partition);
         let found = stream::iter(all.collect::<Vec<_>>());
@@ -100,12 +100,12 @@ impl Archivist {
         Ok(Legacy { name, config, beyond, subscribers: subscribers.collect(), left })
     }
 
-    /// What a cluster with these metadata has left of a partition; none where that had archived
-    /// nothing.
+    /// Returns the restore point of a partition of the cluster whose metadata is `view`, or `None`
+    /// if it archived nothing.
     ///
     /// # Errors
     ///
-    /// Why the object store does not say, or what is damaged.
+    /// Fails if the object store is unavailable or an object is corrupt.
     pub async fn left(
         &self,
         view: &View,
@@ -117,12 +117,12 @@ impl Archivist {
         self.inheritance(Home { cluster, partition }, origin).await
     }
 
-    /// What a partition leaves: the newest state of it that verifies, or, where it had archived
-    /// nothing itself, that of the one that it began with; none where there is neither.
+    /// Returns a partition's newest valid archived state. If it archived nothing, falls back to the
+    /// partition that it was restored from. Returns `None` if neither has a state.
     ///
     /// # Errors
     ///
-    /// Why the object store does not say, or that no state verifies, though there are some.
+    /// Fails if the object store is unavailable, or if all states are corrupt.
     pub async fn inheritance(
         &self,
         home: Home,
@@ -149,8 +149,8 @@ impl Archivist {
         names.map_err(|error| Unread::Away(format!("the object store: {error}")))
     }
 
-    /// The first of these objects that verifies; none where there are none. If none does, the first
-    /// one is named, and `what` it is.
+    /// Returns the first of `objects` that decodes, or `None` if there are none. If all are
+    /// corrupt, the error names and describes the first.
     async fn newest<K, T, E: Display>(
         &self,
         objects: impl Iterator<Item = (String, K)>,
@@ -174,21 +174,21 @@ impl Archivist {
         damage.map_or(Ok(None), |damage| Err(Unread::Damaged(damage)))
     }
 
-    /// Whether a segment is there, and its index whole.
+    /// Checks that a segment exists and that its index is intact.
     ///
     /// # Errors
     ///
-    /// What is wrong with it.
+    /// Fails if the object store is unavailable, or the segment is missing or corrupt.
     pub async fn find(&self, home: Home, segment: Segment) -> Result<(), Unread> {
         let place = Place { home, segment };
         self.read_index(&place.name(), &place).await.map(drop)
     }
 
-    /// Reads all of a segment and checks it.
+    /// Reads and verifies a whole segment.
     ///
     /// # Errors
     ///
-    /// What is wrong with it.
+    /// Fails if the object store is unavailable, or the segment is missing or corrupt.
     pub async fn check(&self, home: Home, segment: Segment) -> Result<Checked, Unread> {
         let (mut reader, mut messages) = (self.reader(home, &[segment]), 0);
         while let Some(records) = reader.next().await? {

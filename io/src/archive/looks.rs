@@ -1,4 +1,4 @@
-//! Whether something is in the object store, and for how long that counts.
+//! Existence checks for objects, and the caching of their results.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use tokio::time::Instant;
 use super::Archivist;
 use super::objects::{ObjectError, Objects as _};
 
-/// For how long it counts that something was there, and that it was not: partitions by the
-/// thousand ask.
+/// Cache lifetimes of a positive and a negative result. Thousands of partitions repeat the same
+/// check.
 const SEEN: Duration = Duration::from_secs(60);
 const UNSEEN: Duration = Duration::from_secs(5);
 
-/// Whether something was there when it was looked for last.
+/// The cached result of an existence check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Look<T> {
     of: T,
@@ -26,14 +26,14 @@ impl<T: PartialEq> Look<T> {
         Self { of, is_there, until }
     }
 
-    /// What it says of this; `None` where that is to be looked for.
+    /// Returns the result, or `None` if it has expired or is for another key.
     pub(super) fn says(&self, of: &T) -> Option<bool> {
         (self.of == *of && Instant::now() < self.until).then_some(self.is_there)
     }
 }
 
 impl Archivist {
-    /// Whether an object is there; an error says why nobody knows.
+    /// Returns whether an object exists. Fails if the object store is unavailable.
     pub(super) async fn has(&self, name: &str) -> Result<bool, String> {
         match self.within(self.objects.get(name, 0..1)).await {
             Ok(_) => Ok(true),

@@ -1,6 +1,8 @@
-//! Which object store is the cluster's. Its nodes agree on the first one, which the node that found
-//! it without one has marked; from then on nothing is archived where that mark is missing: neither
-//! in another bucket, nor in the folder below a disk that is not mounted.
+//! The store marker, which identifies the cluster's object store.
+//!
+//! A node that finds the cluster without a store writes a marker to its own and proposes it; the
+//! first proposal is committed. From then on nothing is archived to a store that lacks the marker,
+//! such as another bucket or the mount point of an unmounted disk.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -13,7 +15,7 @@ use sprawl_core::zoo::{Bug, planted};
 use super::Archivist;
 use super::looks::Look;
 
-/// What a mark holds: its name says all.
+/// The content of a marker object. Only its name matters.
 const CONTENT: Bytes = Bytes::from_static(b"a cluster archives here\n");
 
 const NOT_AGREED: &str = "the nodes have not agreed yet on where they archive";
@@ -21,7 +23,7 @@ const ANOTHER: &str = "this node has another object store than its cluster, or t
                        give it the one of the others, or copy all objects there; if they are lost \
                        for good, `sprawlctl archive adopt`";
 
-/// Whether the mark was there that was looked for last.
+/// Cached result of the latest store marker lookup.
 #[derive(Debug, Default)]
 pub(super) struct Marked(Mutex<Option<Look<StoreMark>>>);
 
@@ -38,8 +40,7 @@ impl Marked {
 }
 
 impl Archivist {
-    /// Whether the cluster archives here, as it was a moment ago; an error says why nothing is put
-    /// here.
+    /// Checks that this is the cluster's object store, using a cached result if there is one.
     pub(super) async fn belongs(&self, cluster: ClusterId) -> Result<(), String> {
         match self.view().store.and_then(|mark| self.marked.know(mark)) {
             Some(true) => Ok(()),
@@ -48,23 +49,25 @@ impl Archivist {
         }
     }
 
-    /// Whether it does now.
+    /// Checks that this is the cluster's object store, bypassing the cache.
     pub(super) async fn still_belongs(&self, cluster: ClusterId) -> Result<(), String> {
         let agreed = self.view().store;
-        // Where there is none to be found it is asked for one all the same.
+        // Send a request even if no marker is committed yet.
         let name =
             agreed.map_or_else(|| format!("{cluster}/store/none"), |mark| mark.name(cluster));
-        // Where the object store does not answer, that is what is wrong.
+        // An unreachable store is the more useful error, so it is reported first.
         let is_there = self.has(&name).await?;
         self.marked.learn(agreed.ok_or(NOT_AGREED)?, is_there);
         if is_there || planted(Bug::AnyStoreTaken) { Ok(()) } else { Err(ANOTHER.to_owned()) }
     }
 
-    /// Marks this object store, and says what makes it the cluster's; nothing where it is that.
+    /// Writes a store marker and returns the request that makes this the cluster's object store.
+    /// Returns `None` if it already is.
     ///
     /// # Errors
     ///
-    /// Why it is not marked; to be tried again.
+    /// Fails if the marker cannot be written or the node has no cluster yet. The call can be
+    /// retried.
     pub async fn adopt(
         &self,
         (disk, boot): (DiskId, Boot),

@@ -1,4 +1,4 @@
-//! What is asked of an object store is counted: that is what it costs.
+//! Counts object store requests and bytes, which determine the cost of archiving.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,25 +8,24 @@ use bytes::Bytes;
 
 use super::objects::{Awaited, Objects};
 
-/// What was asked of an object store since the node started. A request that a client of S3 sends
-/// again by itself is counted once.
+/// Object store usage since the node started. Retries within the S3 client are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Requests {
-    /// Objects that were sent.
+    /// Number of uploads.
     pub put: u64,
-    /// Reads of a part of one.
+    /// Number of ranged reads.
     pub get: u64,
-    /// Lists of names.
+    /// Number of list requests.
     pub list: u64,
-    /// Removals.
+    /// Number of deletions.
     pub remove: u64,
-    /// Bytes of what was sent.
+    /// Bytes uploaded.
     pub bytes_sent: u64,
-    /// Bytes of what was read.
+    /// Bytes downloaded.
     pub bytes_read: u64,
 }
 
-/// An object store, and what is asked of it.
+/// Wraps an object store and counts its requests.
 #[derive(Debug)]
 pub(super) struct Metered {
     objects: Arc<dyn Objects>,

@@ -1,4 +1,4 @@
-//! What readers wanted of objects that are gone or damaged: for whoever looks after the cluster.
+//! Tracks objects that reads found missing or corrupt, for the health report.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,17 +8,18 @@ use tokio::time::Instant;
 
 use super::Unread;
 
-/// How many objects are remembered; `sprawlctl archive verify` finds them all.
+/// Maximum number of tracked objects. `sprawlctl archive verify` finds all of them.
 const OBJECTS_MAX: usize = 64;
-/// For how long one is, when nobody has wanted it again.
+/// Time for which an object is reported after its last failed read.
 const REMEMBERED: Duration = Duration::from_secs(3_600);
 
-/// Objects that did not verify when they were read last: why, and until when that counts.
+/// The error and its expiry time for each object whose last read failed.
 #[derive(Debug, Default)]
 pub(super) struct Misses(Mutex<BTreeMap<Arc<str>, (String, Instant)>>);
 
 impl Misses {
-    /// An object was read, or not. One that could not be asked for may be as it was.
+    /// Records the result of a read. An unavailable store says nothing about the object, and is
+    /// ignored.
     pub(super) fn note<T>(&self, name: &Arc<str>, read: &Result<T, Unread>, now: Instant) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match read {
@@ -33,7 +34,7 @@ impl Misses {
         }
     }
 
-    /// Why, of each object.
+    /// Returns the error messages that have not expired.
     pub(super) fn all(&self, now: Instant) -> Vec<String> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.values().filter(|(_, until)| *until > now).map(|(why, _)| why.clone()).collect()

@@ -1,4 +1,7 @@
-//! The hands of the archive: entries go from the disk into objects and come back from there.
+//! Object store I/O for tiered storage: uploads log entries as segments, and reads them back.
+//!
+//! The core decides what to archive and when. `ArchiveClient` does the work against an
+//! `ObjectStore`.
 
 mod cache;
 mod catalogue;
@@ -54,41 +57,41 @@ use self::segment::{FOOTER_BYTES, Index, Packed, Packer, unpack};
 pub use crate::compat::archive::*;
 use crate::storage::{ReadError, Storage};
 
-/// How many partitions work in the object store at a time.
+/// Maximum number of partitions with object store work in progress.
 const WORKERS_MAX: usize = 4;
-/// How many objects are looked for at a time, where there are many.
+/// Concurrency of bulk object lookups.
 const AT_ONCE: usize = 8;
-/// How long one thing may take there.
+/// Timeout of one object store request.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How many bytes a partition's state has at most that is read back.
+/// Maximum size of a partition state that is downloaded.
 const STATE_BYTES_MAX: u64 = wire::STATE_BYTES_MAX as u64;
-/// About how many bytes of a log are read at once.
+/// Approximate size of one read from the local log.
 const SCAN_BYTES: usize = 1 << 20;
-/// How many bytes of an object are read at first to find its index, which most have room in.
+/// Size of the first read from the end of an object. Most indexes fit in it.
 const TAIL_BYTES: u64 = 16 << 10;
-/// How many bytes of blocks are read at once, where a reader wants so many.
+/// Limit on block read-ahead.
 const AHEAD_BYTES: u64 = 4 << 20;
-/// Why no object is made of nothing.
+/// Error for a request to archive no entries.
 const NOTHING: &str = "there is nothing to archive";
-/// How many bytes of what was read are kept.
+/// Capacity of the block cache.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// Where a node archives, and when.
+/// A node's archive configuration.
 #[derive(Clone, Debug)]
 pub struct Archive {
-    /// The store: all nodes of a cluster have the same one.
+    /// The object store. All nodes of a cluster must use the same one.
     pub objects: Arc<dyn Objects>,
-    /// What goes there, and when.
+    /// The policy for uploads and eviction.
     pub options: ArchiveOptions,
 }
 
-/// Why something of an object was not read.
+/// An error from reading an archived object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unread {
-    /// The object store did not give it; it may have it.
+    /// The object store is unavailable. The object may be intact.
     #[error("{0}")]
     Away(String),
-    /// It is missing, or not what was put there.
+    /// The object is missing or corrupt.
     #[error("{0}")]
     Damaged(String),
 }
@@ -99,37 +102,37 @@ impl From<Unread> for String {
     }
 }
 
-/// Whose place an object takes.
+/// The objects that a new object replaces.
 enum Older {
-    /// That of this one.
+    /// The object with this name.
     This(String),
-    /// That of all with lower names, from this one on.
+    /// All objects from this name up to, but excluding, the new object's name.
     From(String),
 }
 
-/// Works in the object store for a node. A clone is the same one.
+/// A node's client for the archive in the object store. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Archivist {
     objects: Arc<Metered>,
     options: ArchiveOptions,
     workers: Arc<Semaphore>,
-    /// Whoever is without a partition until it has its state waits for no upload.
+    /// Separate permits for restores, so that an unavailable partition never waits behind uploads.
     restorers: Arc<Semaphore>,
-    /// When the next object may be sent, where a rate is to be kept.
+    /// Earliest start of the next upload under the rate limit.
     free: Arc<Mutex<Instant>>,
     cache: Cache,
-    /// The metadata as this node has them.
+    /// This node's current metadata.
     view: Arc<RwLock<Arc<View>>>,
-    /// Whether it is the cluster's.
+    /// Cached result of the store marker check.
     marked: Arc<Marked>,
-    /// Which nodes archive there too.
+    /// Cached results of node marker checks.
     signs: Arc<Signs>,
-    /// What readers did not get.
+    /// Objects that recent reads found missing or corrupt.
     misses: Arc<Misses>,
     health: Arc<StoreHealth>,
 }
 
-/// A segment, and whose it is.
+/// A segment, with the cluster and partition that own it.
 #[derive(Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) home: Home,
@@ -143,26 +146,25 @@ impl Place {
 }
 
 impl Archivist {
-    /// What the object store is, in a word.
+    /// The type of object store, such as `s3` or `folder`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         self.objects.kind()
     }
 
-    /// What goes there, and when.
+    /// The policy for uploads and eviction.
     #[must_use]
     pub fn options(&self) -> ArchiveOptions {
         self.options
     }
 
-    /// What was asked of the object store since the node started.
+    /// Counts of object store requests since the node started.
     #[must_use]
     pub fn requests(&self) -> Requests {
         self.objects.requests()
     }
 
-    /// What readers wanted lately of objects that are gone or damaged: of each, why they did not
-    /// get it.
+    /// Returns an error message for each object that a recent read found missing or corrupt.
     #[must_use]
     pub fn misses(&self) -> Vec<String> {
         self.misses.all(Instant::now())
@@ -194,15 +196,15 @@ impl Archivist {
         }
     }
 
-    /// Waits for an answer, not for ever.
+    /// Awaits a request for at most `REQUEST_TIMEOUT`.
     async fn within<T>(&self, awaited: Awaited<'_, T>) -> Result<T, ObjectError> {
         answered(PATIENCE, awaited).await
     }
 
-    /// Puts an object there, for as long as that may take over a slow link.
+    /// Uploads an object under the rate limit, with a timeout that grows with its size.
     async fn send(&self, name: &str, content: Bytes) -> Result<(), ObjectError> {
         if let Some(rate) = self.options.rate {
-            // Whoever comes next waits for as long as this one takes at the rate.
+            // Delay the next upload by the time that this one takes at the configured rate.
             let mut free = self.free.lock().await;
             tokio::time::sleep_until(*free).await;
             let takes = Duration::from_secs_f64(content.len() as f64 / rate.get() as f64);
@@ -214,7 +216,7 @@ impl Archivist {
         result
     }
 
-    /// Does what a partition's leader wants done, or says in one line why it is not done.
+    /// Executes archive work for a partition leader. An error is a one-line message.
     pub(crate) async fn work<S: Storage>(
         &self,
         storage: &S,
@@ -224,7 +226,7 @@ impl Archivist {
         let is_awaited = matches!(work, ArchiveWork::Restore { .. });
         let turn = if is_awaited { &self.restorers } else { &self.workers }.acquire();
         let _turn = turn.await.expect("it is never closed");
-        // What a partition begins with was put there by others.
+        // A restore reads objects that another cluster may have written: skip the marker check.
         if !is_awaited {
             self.belongs(cluster).await?;
         }
@@ -258,7 +260,7 @@ impl Archivist {
                 self.remove(names.collect()).await.map(|()| ArchiveDone::Done)
             }
             ArchiveWork::Keep { origin, state, before } => {
-                // What earlier lines have left may be newer than all that this one knows of them.
+                // Keep the states of earlier lineages: they may be newer than this lineage knows.
                 let first = Origin { epoch: origin.epoch.line(), index: EntryIndex(0), ..origin };
                 let older = before.map_or(Older::From(first.name()), |one| Older::This(one.name()));
                 let (prefix, name) = (Origin::prefix(origin.home), origin.name());
@@ -268,7 +270,8 @@ impl Archivist {
                 let mut name = origin.name();
                 let mut state = self.whole(&name, STATE_BYTES_MAX).await;
                 if state == Err(ObjectError::Absent) {
-                    // Whoever led there had not heard yet that the partition begins anew here.
+                    // The source's leader may have replaced that state before it learned of the
+                    // restore.
                     let newer = self.all(&Origin::prefix(origin.home)).await;
                     let newer = newer.map_err(|error| format!("the object store: {error}"))?.pop();
                     name = newer.unwrap_or(name);
@@ -276,7 +279,7 @@ impl Archivist {
                 }
                 state.map(ArchiveDone::State).map_err(|error| format!("the object {name}: {error}"))
             }
-            // What is under way for it is found later, with what others left.
+            // Uploads that are still in flight are left to garbage collection.
             ArchiveWork::Abandon => {
                 let left = self.abandon(Home { cluster, partition }).await;
                 left.map(|()| ArchiveDone::Done)
@@ -292,7 +295,7 @@ impl Archivist {
         Ok(())
     }
 
-    /// Puts an object there that takes the place of others below its prefix.
+    /// Uploads an object, then deletes the objects under `prefix` that it supersedes.
     async fn keep(
         &self,
         cluster: ClusterId,
@@ -302,7 +305,7 @@ impl Archivist {
     ) -> Result<(), String> {
         let tail = content.len().saturating_sub(TAIL_BYTES as usize);
         self.put_whole(cluster, name, content, tail).await?;
-        // It counts from now on, whatever becomes of the older ones: who leads next removes them.
+        // The new object is now current even if deletion fails. The next leader cleans up.
         let older = match older {
             Older::This(older) => Ok(vec![older]),
             Older::From(first) => self.all(prefix).await.map(|all| {
@@ -321,7 +324,7 @@ impl Archivist {
         Ok(())
     }
 
-    /// What stands between a prefix and the next slash, of all names below it.
+    /// Lists the distinct path components that directly follow `prefix`.
     async fn folders(&self, prefix: &str) -> Result<BTreeSet<String>, ObjectError> {
         let folder = |name: &String| {
             let (folder, _) = name.strip_prefix(prefix)?.split_once('/')?;
@@ -334,13 +337,13 @@ impl Archivist {
             let Some(last) = found.last().filter(|_| found.len() >= LISTED_MAX) else {
                 return Ok(folders);
             };
-            // What comes after all that begins so: the digit 0 follows the slash.
+            // Skip the rest of the last folder: `0` is the character after `/`.
             let behind = folder(last).map(|folder| format!("{prefix}{folder}0"));
             after = behind.unwrap_or_else(|| last.clone());
         }
     }
 
-    /// The names below a prefix, ascending.
+    /// Lists all names under `prefix` in ascending order.
     async fn all(&self, prefix: &str) -> Result<Vec<String>, ObjectError> {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
@@ -354,7 +357,7 @@ impl Archivist {
         }
     }
 
-    /// All of an object that has no more bytes than that.
+    /// Downloads a whole object. Fails if it is larger than `bytes_max`.
     async fn whole(&self, name: &str, bytes_max: u64) -> Result<Bytes, ObjectError> {
         let (content, end) = self.within(self.objects.get(name, 0..bytes_max)).await?;
         if content.len() as u64 == end {
@@ -364,9 +367,10 @@ impl Archivist {
         }
     }
 
-    /// Puts an object there, and reads back that all of it is, by its end from `tail` on. Between
-    /// the two it looks for the mark of the cluster's store: should another one take its place just
-    /// now, one of them is missing.
+    /// Uploads an object and verifies it by reading back the bytes from `tail` on.
+    ///
+    /// The store marker is checked between the two steps. If the store is swapped meanwhile, either
+    /// the marker or the object is missing.
     async fn put_whole(
         &self,
         cluster: ClusterId,
@@ -386,14 +390,13 @@ impl Archivist {
         }
     }
 
-    /// Puts a segment there.
     async fn put(&self, home: Home, packed: Packed) -> Result<(), String> {
         let Packed { object, segment, tail } = packed;
         let name = segment.name(home.cluster, home.partition);
         self.put_whole(home.cluster, &name, object, tail as usize).await
     }
 
-    /// Removes what earlier reigns of its line have left and no entry names.
+    /// Deletes segments from earlier leader epochs of the same lineage that no entry references.
     async fn sweep(
         &self,
         (cluster, partition): (ClusterId, PartitionId),
@@ -414,7 +417,7 @@ impl Archivist {
         Ok(())
     }
 
-    /// Reads messages from `from` on; at least one if there is one.
+    /// Reads messages from offset `from` on. Returns at least one if there is one.
     pub(crate) async fn recall(
         &self,
         place: &Place,
@@ -440,7 +443,7 @@ impl Archivist {
         Ok(found)
     }
 
-    /// The offset of the first message that is not older, or that follows an entry which is not.
+    /// Returns the offset at the first entry with a timestamp at or after `at`.
     pub(crate) async fn recall_since(
         &self,
         place: &Place,
@@ -450,7 +453,7 @@ impl Archivist {
         let index = self.index(&name, place).await?;
         let number = index.rows.partition_point(|row| row.to < at);
         if number == index.rows.len() {
-            // What came then is left out, and what follows the segment came later.
+            // Compaction removed the entries from that time; the next message follows the segment.
             return Ok(Some(place.segment.end).filter(|_| place.segment.to >= at));
         }
         let block = self.block(&name, place, (&index, number), 0).await?;
@@ -484,7 +487,7 @@ impl Archivist {
         Index::open(partition, tail).map_err(bad)
     }
 
-    /// All of a part of an object.
+    /// Reads a byte range of an object. A short read is an error.
     async fn part(&self, name: &str, part: std::ops::Range<u64>) -> Result<Bytes, Unread> {
         let (wanted, until) = (part.end - part.start, part.end);
         let why = |error| format!("the object {name}: {error}");
@@ -500,7 +503,7 @@ impl Archivist {
         }
     }
 
-    /// Reads a block, and with it those that follow as far as the reader will want them.
+    /// Returns a block from the cache, or reads and caches it with read-ahead.
     async fn block(
         &self,
         name: &Arc<str>,
@@ -519,7 +522,7 @@ impl Archivist {
         Ok(blocks[0].clone())
     }
 
-    /// Reads a block, and with it those that follow, until there are so many bytes of entries.
+    /// Reads a block and the blocks after it, until they hold `bytes_max` bytes of entries.
     async fn blocks(
         &self,
         name: &Arc<str>,
@@ -552,8 +555,8 @@ async fn answered<T>(span: Duration, awaited: Awaited<'_, T>) -> Result<T, Objec
     tokio::time::timeout(span, awaited).await.map_err(late)?
 }
 
-/// Entries of the disk, or which of them is unreadable there; an error is one of the disk's that
-/// may pass.
+/// Packs entries from the disk. The inner error names a corrupt entry; the outer one is a disk
+/// error that may be transient.
 async fn packed<S: Storage>(
     storage: &S,
     partition: PartitionId,
@@ -567,7 +570,7 @@ async fn packed<S: Storage>(
     }
 }
 
-/// Gathers entries from the disk, each checked: what is damaged is archived by nobody.
+/// Packs entries from the disk. Each is verified, so that corrupt data is never archived.
 async fn pack<S: Storage>(
     storage: &S,
     partition: PartitionId,
@@ -593,7 +596,7 @@ async fn pack<S: Storage>(
             let record = record.map_err(|reason| unreadable(next, reason))?;
             next = next.next();
             if packer.add(&record) {
-                // Others have their turn on the thread.
+                // Compressing a block is slow: let other tasks run.
                 tokio::task::yield_now().await;
             }
         }

@@ -1,4 +1,4 @@
-//! What an object store does for a node, whatever it is made of.
+//! The object store interface, and the options for S3.
 
 use std::fmt::{self, Debug};
 use std::ops::Range;
@@ -7,72 +7,75 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// How many names [`Objects::list`] gives at most.
+/// Maximum number of names that `ObjectStore::list` returns per call.
 pub const LISTED_MAX: usize = 1_000;
-/// How many bytes a second go there at least.
+/// Lowest expected upload rate, in bytes per second.
 const BYTES_PER_S_MIN: u64 = 256 << 10;
 
-/// How long so many bytes may take on their way there.
+/// Time allowed for uploading `bytes` at the lowest expected rate.
 pub(super) fn time_for(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 / BYTES_PER_S_MIN)
 }
 
-/// Why an object store did not do something.
+/// An error from an object store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
-    /// There is no such object.
+    /// The object does not exist.
     #[error("there is no such object")]
     Absent,
-    /// It did not answer, or refused. What was to be done may be done, or be done later.
+    /// The store did not respond, or rejected the request. The operation may have taken effect, or
+    /// may still do so.
     #[error("{0}")]
     Failed(String),
 }
 
-/// What is to come from an object store.
+/// The future of an object store request.
 pub type Awaited<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send + 'a>>;
 
-/// A store of named objects, each written as a whole.
+/// A store of named objects, each written atomically.
 ///
-/// Whatever failed may have been done or may yet be: nothing that relies on it does more than
-/// [`Objects::get`] can confirm. Names are made of lower-case letters, digits, dashes, and slashes
-/// that divide them like folders.
+/// A failed operation may have taken effect, or may still do so: callers rely only on what `get`
+/// confirms. Names consist of lower-case letters, digits, dashes, and slashes as path separators.
 pub trait Objects: Debug + Send + Sync + 'static {
-    /// What it is, in a word.
+    /// The type of store, such as `s3` or `folder`.
     fn kind(&self) -> &'static str;
 
-    /// Puts an object there, in the place of any of that name.
+    /// Writes an object, replacing any with the same name.
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Awaited<'a, ()>;
 
-    /// Reads a part of an object, less where it ends before; gives with it how long all of it is.
+    /// Reads a byte range of an object, or less if the object ends first. Also returns the object's
+    /// total size.
     fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> Awaited<'a, (Bytes, u64)>;
 
-    /// The names behind `after` that begin with `prefix`, which ends with a slash or is empty:
-    /// ascending, at most [`LISTED_MAX`] of them; fewer only where there are no more.
+    /// Lists the names after `after` that start with `prefix`, in ascending order. `prefix` is
+    /// empty or ends with a slash.
+    ///
+    /// Returns at most [`LISTED_MAX`] names, and fewer only if there are no more.
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> Awaited<'a, Vec<String>>;
 
-    /// Removes an object; one that is not there is removed.
+    /// Deletes an object. Succeeds if it does not exist.
     fn remove<'a>(&'a self, name: &'a str) -> Awaited<'a, ()>;
 }
 
-/// Where a bucket is, and who may use it.
+/// The location and credentials of an S3 bucket.
 #[derive(Clone, PartialEq, Eq)]
 pub struct S3Options {
-    /// The bucket; it must exist.
+    /// The name of the bucket, which must exist.
     pub bucket: String,
-    /// Where the service is reached; none for Amazon's.
+    /// The endpoint URL, or `None` for Amazon S3.
     pub endpoint: Option<String>,
-    /// The region; services other than Amazon's take any.
+    /// The region. Services other than Amazon S3 accept any value.
     pub region: String,
-    /// Who this is there; none for whom the machine is taken for.
+    /// Static credentials, or `None` to use the default AWS credential chain.
     pub keys: Option<S3Keys>,
 }
 
-/// Who somebody is to a service, and what proves it.
+/// Static S3 credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct S3Keys {
-    /// Who it is.
+    /// The access key ID.
     pub access_key: String,
-    /// What proves it.
+    /// The secret access key.
     pub secret_key: String,
 }
 

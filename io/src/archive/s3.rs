@@ -1,4 +1,4 @@
-//! An object store that speaks S3: Amazon's own, MinIO, Garage and others.
+//! An object store backed by the S3 API: Amazon S3, MinIO, Garage and others.
 
 use std::error::Error;
 use std::ops::Range;
@@ -22,14 +22,13 @@ use super::objects::{Awaited, LISTED_MAX, ObjectError, Objects, S3Keys, S3Option
 pub use super::s3_http::{CaBundle, CaBundleError};
 use super::s3_http::{bucket_client, credentials_client};
 
-/// How long it may take to connect.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// How long the first byte of an answer may take.
+/// Timeout for the first byte of a response.
 const READ_MAX: Duration = Duration::from_secs(20);
-/// How often something is tried at once; whoever asked tries again later.
+/// Attempts per request within the SDK. Callers retry again later.
 const TRIES: u32 = 2;
 
-/// A bucket.
+/// A client for one S3 bucket.
 #[derive(Clone, Debug)]
 pub struct S3 {
     client: Client,
@@ -37,9 +36,10 @@ pub struct S3 {
 }
 
 impl S3 {
-    /// A bucket that is first asked when something is to be done there. Where no keys are given
-    /// they are looked for as Amazon's tools do: in variables and files, and with the platform,
-    /// which gives new ones in time.
+    /// Creates a client without contacting the bucket.
+    ///
+    /// Without static keys, uses the default AWS credential chain: environment variables, profile
+    /// files, then the platform's role credentials, which are refreshed automatically.
     pub async fn open(options: S3Options) -> Self {
         Self::open_with(options, &CaBundle::default()).await
     }
@@ -61,7 +61,7 @@ impl S3 {
             .http_client(bucket_client(bundle))
             .region(region)
             .credentials_provider(credentials)
-            // Not every service has what newer clients ask for unasked.
+            // Not every S3 service supports the checksums that newer SDKs send by default.
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired)
             .timeout_config(timeouts.build())
@@ -73,8 +73,9 @@ impl S3 {
     }
 }
 
-/// Whoever knows the keys of this machine. Who has none now is asked again when something is to be
-/// archived: a platform may be slower to start than a node, and nobody waits for the bucket.
+/// Loads the default AWS credential chain. Missing credentials only log a warning and are looked up
+/// again on use: the platform may start later than the node, and startup must not wait for the
+/// bucket.
 async fn found(region: Region, http: SharedHttpClient) -> SharedCredentialsProvider {
     let config = aws_config::defaults(BehaviorVersion::latest()).region(region).http_client(http);
     let provider = config.load().await.credentials_provider().expect("there is one by default");
@@ -88,7 +89,8 @@ async fn found(region: Region, http: SharedHttpClient) -> SharedCredentialsProvi
     provider
 }
 
-/// What went wrong, in one line: what the service says, or why it said nothing.
+/// Converts an SDK error to one line: the service's error, or the cause chain if it did not
+/// respond.
 fn failed<E>(error: SdkError<E>) -> ObjectError
 where
     E: ProvideErrorMetadata + Error + 'static,
@@ -140,7 +142,7 @@ impl Objects for S3 {
     }
 
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Awaited<'a, ()> {
-        // The answer comes when all is sent.
+        // The response arrives only after the whole body is sent.
         let read_max = READ_MAX + time_for(content.len());
         let timeouts = TimeoutConfig::builder().connect_timeout(CONNECT_MAX).read_timeout(read_max);
         let patient = aws_sdk_s3::Config::builder().timeout_config(timeouts.build());
@@ -158,7 +160,7 @@ impl Objects for S3 {
         let head = self.client.head_object().bucket(&self.bucket).key(name).send();
         Box::pin(async move {
             let found = match get.await {
-                // There is less than that.
+                // The range starts past the end of the object.
                 Err(error) if error.code() == Some("InvalidRange") => {
                     let end = head.await.map_err(failed)?.content_length().unwrap_or_default();
                     return Ok((Bytes::new(), end.try_into().unwrap_or_default()));
@@ -167,7 +169,7 @@ impl Objects for S3 {
             };
             let end = found.content_range().and_then(|range| range.rsplit_once('/'));
             let end = end.and_then(|(_, end)| end.parse().ok());
-            // Without a range in the answer it is all that there is.
+            // Without `Content-Range`, the response holds the whole object.
             let end = end.or_else(|| found.content_length().and_then(|all| all.try_into().ok()));
             let content = found.body.collect().await;
             let content = content.map_err(|error| ObjectError::Failed(error.to_string()))?;
@@ -182,7 +184,7 @@ impl Objects for S3 {
         Box::pin(async move {
             let (mut names, mut token) = (Vec::new(), None);
             loop {
-                // A service may give fewer names at a time than there are.
+                // A service may return a short page even if more names follow.
                 let part = list.clone().set_continuation_token(token).send();
                 let found = part.await.map_err(failed)?;
                 names

@@ -1,25 +1,25 @@
-//! The form of an archived segment: blocks of entries, each compressed, and an index behind them
-//! that says what is in which; so a reader fetches the index and then the blocks that it wants.
+//! The format of an archived segment: compressed blocks of entries, followed by an index. A reader
+//! fetches the index, then only the blocks that it needs.
 //!
-//! docs/protocol.md, "Segments", has the layout.
+//! `docs/design/` describes the layout.
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Segment};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 
-/// How a segment begins and ends; its last letter is the version of the form.
+/// Marks the start and the end of a segment. The last byte is the format version.
 const MAGIC: [u8; 8] = *b"sprawls1";
-/// A block ends when its entries have so many bytes.
+/// Uncompressed size at which a block is closed.
 const BLOCK_BYTES: usize = 256 << 10;
-/// How many bytes of an index tell of one block.
+/// Size of one index row, which describes one block.
 const ROW_BYTES: usize = 44;
-/// How many bytes stand behind the index.
+/// Size of the footer that follows the index.
 pub(super) const FOOTER_BYTES: usize = 32;
-/// The compression level: Zstandard's own default (docs/adr/0011).
+/// The compression level: Zstandard's default (ADR 0011).
 const LEVEL: i32 = 3;
 
-/// Why an object is not the segment that it should be.
+/// An error from decoding a segment.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadSegment {
     #[error("it is no segment of partition {0}, or of a newer version")]
@@ -32,7 +32,7 @@ fn damaged(what: impl Into<String>) -> BadSegment {
     BadSegment::Damaged(what.into())
 }
 
-/// Where something begins or ends: an entry, an offset, the time of an entry.
+/// The start or end of a segment: entry index, offset and timestamp.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Point {
     pub(super) entry: EntryIndex,
@@ -41,47 +41,47 @@ pub(super) struct Point {
 }
 
 impl Point {
-    /// Where a segment begins.
+    /// The start of `segment`.
     pub(super) fn first(segment: &Segment) -> Self {
         Self { entry: segment.first, offset: segment.start, time: segment.from }
     }
 
-    /// Its last entry, and the offset behind it.
+    /// The last entry of `segment`, and the offset after it.
     pub(super) fn last(segment: &Segment) -> Self {
         Self { entry: segment.last, offset: segment.end, time: segment.to }
     }
 }
 
-/// Gathers entries into a segment.
+/// Builds a segment from entries.
 pub(super) struct Packer {
     partition: PartitionId,
     object: Vec<u8>,
-    /// The entries of the block that is not full yet, and what is known of it.
+    /// The entries of the open block, and its index row.
     block: Vec<u8>,
     row: Option<Row>,
     rows: Vec<Row>,
     log_bytes: u64,
     messages: u64,
-    /// The first entry, and the last one with the offset behind it: of those that were added, where
-    /// nothing else is said.
+    /// The first entry, and the last entry with the offset after it. They follow the added entries
+    /// unless the caller sets them.
     pub(super) begins: Option<Point>,
     pub(super) ends: Option<Point>,
 }
 
-/// What an index says of a block.
+/// The index row of one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row {
-    /// Where the block begins in the object, and how many bytes it has there.
+    /// The block's position in the object, and its compressed size.
     pub(super) at: u64,
     pub(super) bytes: u32,
-    /// How many bytes its entries have.
+    /// The uncompressed size.
     pub(super) raw: u32,
-    /// The checksum of its compressed bytes.
+    /// The checksum of the compressed bytes.
     checksum: u32,
     pub(super) first: EntryIndex,
-    /// The offset of its first message, or of the next one.
+    /// The offset of the block's first message, or of the next message if it has none.
     pub(super) offset: Offset,
-    /// The time of its last entry.
+    /// The timestamp of the block's last entry.
     pub(super) to: WallTime,
 }
 
@@ -93,12 +93,12 @@ impl Packer {
         Self { partition, object, block, row, rows, log_bytes: 0, messages: 0, begins, ends }
     }
 
-    /// How many bytes the entries have.
+    /// Total size of the added entries.
     pub(super) fn log_bytes(&self) -> u64 {
         self.log_bytes
     }
 
-    /// Takes the next entry; says whether it ended a block, which took a while.
+    /// Appends an entry. Returns whether that closed and compressed a block, which is slow.
     pub(super) fn add(&mut self, record: &Record) -> bool {
         let header = record.header();
         let (first, offset, to) = (header.index, header.offset, header.time);
@@ -133,7 +133,8 @@ impl Packer {
         self.block.clear();
     }
 
-    /// The object; `None` where nothing was added. `compaction` is 0 for what comes from the log.
+    /// Finishes the segment, or returns `None` if it is empty. `compaction` is 0 for a segment
+    /// built directly from the log.
     pub(super) fn finish(mut self, (epoch, compaction): (Epoch, u64)) -> Option<Packed> {
         self.seal();
         let (begins, ends) = self.begins.zip(self.ends).filter(|_| !self.rows.is_empty())?;
@@ -171,30 +172,30 @@ impl Packer {
     }
 }
 
-/// A segment that is to be put there.
+/// A finished segment, ready for upload.
 pub(super) struct Packed {
     pub(super) object: Bytes,
-    /// What is to be said of it.
+    /// The descriptor that is recorded in the log.
     pub(super) segment: Segment,
-    /// Where its index begins.
+    /// The position of the index in the object.
     pub(super) tail: u64,
 }
 
-/// What stands where in a segment.
+/// The block index of a segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Index {
     pub(super) rows: Vec<Row>,
 }
 
 impl Index {
-    /// Where the index begins, as the footer says, which is the end of `tail`.
+    /// Reads the position of the index from the footer at the end of `tail`.
     pub(super) fn begins(partition: PartitionId, tail: &[u8]) -> Result<u64, BadSegment> {
         let footer = tail.last_chunk::<FOOTER_BYTES>().ok_or(BadSegment::Other(partition))?;
         let is_its = number(footer, 16) == partition.0 && footer[24..] == MAGIC;
         if is_its { Ok(number(footer, 0)) } else { Err(BadSegment::Other(partition)) }
     }
 
-    /// Reads an index and the footer behind it.
+    /// Decodes an index, followed by the footer.
     pub(super) fn open(partition: PartitionId, tail: &[u8]) -> Result<Self, BadSegment> {
         let at = Self::begins(partition, tail)?;
         let (index, footer) = tail.split_at(tail.len() - FOOTER_BYTES);
@@ -224,15 +225,15 @@ impl Index {
         if next == at { Ok(Self { rows }) } else { Err(damaged("its blocks end elsewhere")) }
     }
 
-    /// The block with the message at this offset, if the segment has it.
+    /// The number of the block that holds `offset`, if the segment has that message.
     pub(super) fn holder(&self, offset: Offset) -> usize {
-        // Where a block ends with notes the next one begins at the same offset.
+        // After a block of only control records, the next block starts at the same offset.
         let behind = self.rows.partition_point(|row| row.offset <= offset);
         behind.saturating_sub(1)
     }
 }
 
-/// Reads the entries of a block; whether some between them were left out is known of its segment.
+/// Decodes the entries of a block. Gaps between indexes are allowed only in a compacted segment.
 pub(super) fn unpack(
     partition: PartitionId,
     (row, is_compacted): (&Row, bool),

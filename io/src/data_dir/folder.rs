@@ -1,4 +1,5 @@
-//! A data directory on a real file system: the lock, the small files, the database's folder.
+//! A data directory on a real file system: the lock file, the small files and the database
+//! directory.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -7,20 +8,20 @@ use std::path::{Path, PathBuf};
 use crate::storage::rocks::{RocksOptions, RocksStorage};
 use crate::storage::{Disk, Files, OpenError};
 
-/// The file that one process at a time holds locked.
+/// The lock file, which one process holds at a time.
 const LOCK_FILE: &str = "lock";
-/// The folder of the database.
+/// The database directory.
 const DATABASE: &str = "db";
-/// The note that the database keeps beside its folder.
+/// The sync marker that the database keeps next to its directory.
 const NOTE: &str = "db.synced";
 
-/// Why a directory cannot be used. It is as it was.
+/// An error opening a data directory. The directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
-    /// Another process runs a node from it.
+    /// Another process holds the directory's lock.
     #[error("the data directory {0} is in use by another process")]
     InUse(PathBuf),
-    /// It cannot be made or locked.
+    /// The directory could not be created or locked.
     #[error("the data directory {0}: {1}")]
     Io(PathBuf, io::Error),
 }
@@ -40,11 +41,11 @@ pub struct Folder {
 }
 
 impl DataDir {
-    /// Makes the directory where it does not exist, and locks it.
+    /// Creates the directory if necessary, and locks it.
     ///
     /// # Errors
     ///
-    /// [`DirError`] in one line.
+    /// Returns a [`DirError`] if the directory is in use or cannot be accessed.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, DirError> {
         let failed = |error| DirError::Io(path.to_owned(), error);
         fs::create_dir_all(path).map_err(failed)?;

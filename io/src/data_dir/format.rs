@@ -1,8 +1,8 @@
 //! The format number of a data directory, which keeps an older version from opening it.
 //!
-//! An older version would take a newer form for corruption. So the number is raised durably just
-//! before the first such form is stored. It is not raised at the first start of a new version,
-//! because a node may be downgraded until the cluster raises its feature level.
+//! An older version would mistake a newer encoding for corruption, so the number is raised durably
+//! just before the first such value is stored. It is not raised at the first start of a new
+//! version, because a node may be downgraded until the cluster raises its feature level.
 
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,7 +16,7 @@ use crate::storage::{Disk, Files as _};
 /// The highest feature level that each format may hold, starting with format 1.
 const FORMAT_LEVELS: [u32; FORMAT as usize] = [BASE_LEVEL, SETTINGS_LEVEL];
 
-/// The lowest directory format that may hold forms of this feature level.
+/// The lowest directory format that may hold data of this feature level.
 ///
 /// # Panics
 ///
@@ -41,14 +41,14 @@ pub(crate) struct Directory<D> {
 }
 
 impl<D: Disk> Directory<D> {
-    /// Takes over a directory; see [`enter`](super::enter).
+    /// Loads the directory's identity and increments its boot number; see [`enter`](super::enter).
     pub(crate) async fn enter(disk: D, name: &Name, fresh: u128) -> Result<Self, IdentityError> {
         let (identity, format) = next_boot(disk.files(), name, fresh).await?;
         Ok(Self { disk, identity, format: format.into() })
     }
 
-    /// Raises the format, if necessary, before forms of `level` are stored. Only the writer calls
-    /// this. The level is computed only while the format can still rise.
+    /// Raises the format, if necessary, before data of feature level `level` is stored. Only the
+    /// writer calls this. The level is computed only while the format can still rise.
     pub(crate) async fn allow(&self, level: impl FnOnce() -> u32) -> io::Result<()> {
         let current = self.format.load(Ordering::Relaxed);
         if current == FORMAT || planted(Bug::DirectoryFormatNotRaised) {

@@ -1,7 +1,7 @@
-//! Who a node is: its identity file, the boot number, and the directory that holds both.
+//! The data directory and the node's identity file, which includes the boot number.
 //!
-//! The file is text that people can read, with its own checksum, and is replaced as a whole. The
-//! boot number is raised durably before anything else is done with the directory.
+//! The file is human-readable text with a checksum, and is replaced atomically. The boot number is
+//! incremented durably before the directory is used for anything else.
 
 use sprawl_core::ids::{Boot, DiskId, NUMBER_MAX};
 use sprawl_core::zoo::{Bug, planted};
@@ -19,45 +19,45 @@ pub use format::{format_of, format_of_level};
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";
-/// The name of the file that keeps a directory from being started again, once the cluster has said
-/// for good that it is not the node: with each start its boot number grows, and would one day pass
-/// the registered one, with data that are older all the same.
+/// The name of the fencing file, which prevents further starts once the cluster has permanently
+/// rejected this directory. Without it, each start would increment the boot number, which would
+/// eventually pass the registered one although the data is stale.
 pub const REFUSED_FILE: &str = "refused";
 /// The newest format of data directories. This build opens every format from 1 up to it.
 pub const FORMAT: u32 = 2;
-/// The format of a directory that holds only forms of the base level.
+/// The format of a directory that holds only data of the base feature level.
 const FIRST_FORMAT: u32 = 1;
 
-/// A node: its disk, this run of it, and its name.
+/// The identity of a node: its disk id, boot number and name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The random identity that the data directory was born with.
+    /// The random id assigned when the data directory was created.
     pub disk: DiskId,
-    /// How often it has started, this start included.
+    /// The number of starts, including this one.
     pub boot: Boot,
-    /// What people call it; kept from the first start on.
+    /// The node name, fixed at the first start.
     pub name: String,
-    /// Whether the run before ended in order, and every one since the last that was registered:
-    /// what they were given is on the disk.
+    /// Whether the previous boot, and every boot since the last registered one, shut down cleanly.
+    /// If so, everything that they received is on disk.
     pub clean: bool,
 }
 
-/// Why a data directory gives no identity. It is as it was.
+/// An error loading the identity of a data directory. The directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file could not be read or replaced.
     #[error("the identity file: {0}")]
     Io(#[from] std::io::Error),
-    /// The file is not what was written.
+    /// The file is corrupt.
     #[error(
         "the identity file is damaged ({0}): restore it from a copy, or start with an empty \
          directory, which makes a new node"
     )]
     Damaged(String),
-    /// The cluster has refused the directory for good.
+    /// The cluster has permanently rejected this directory.
     #[error("{0}")]
     Refused(String),
-    /// There is data but no identity.
+    /// The directory has a database but no identity file.
     #[error(
         "the directory holds a database but no identity file: restore it from a copy, or start \
          with an empty directory, which makes a new node"
@@ -66,32 +66,32 @@ pub enum IdentityError {
     /// A newer version of the program wrote the directory.
     #[error("the directory has format {0}; this version reads formats up to {FORMAT}: upgrade it")]
     Newer(u32),
-    /// The directory belongs to a node of another name.
+    /// The directory belongs to a node with a different name.
     #[error("the directory belongs to node '{found}', not to '{given}'")]
     OtherNode {
         /// The name in the file.
         found: String,
-        /// The name that was asked for.
+        /// The configured name.
         given: String,
     },
 }
 
-/// What a node may call itself.
+/// The name that a node starts with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Name {
-    /// Chosen: a directory of a node of another name is refused.
+    /// A configured name. A directory that has a different name is rejected.
     Given(String),
-    /// For a first start only; a directory that has a name keeps it.
+    /// A default, used only at the first start. An existing directory keeps its name.
     Default(String),
 }
 
-/// Takes up the identity of a directory, or makes one, and raises its boot number durably.
+/// Loads the directory's identity, or creates one, and durably increments its boot number.
 ///
-/// `fresh` are the random bits that a new directory is born with.
+/// `fresh` is the random disk id to use for a new directory.
 ///
 /// # Errors
 ///
-/// [`IdentityError`]; damage is never read as an empty directory.
+/// Returns an [`IdentityError`]. A corrupt directory is never treated as empty.
 pub async fn enter<F: Files>(
     files: &F,
     name: &Name,
@@ -128,8 +128,8 @@ async fn next_boot<F: Files>(
     Ok((identity, format))
 }
 
-/// The identity of a directory that has none. It is of the disk and never of the name: who comes
-/// back with an empty disk is another node.
+/// Creates the identity of a new directory. The id is random and never derived from the name: a
+/// node that returns with an empty disk is a different node.
 fn born(name: &str, fresh: u128) -> Identity {
     let name = name.to_owned();
     if planted(Bug::WipedKeepsIdentity) {
@@ -139,7 +139,7 @@ fn born(name: &str, fresh: u128) -> Identity {
     Identity { disk: DiskId(fresh), boot: Boot(0), name, clean: false }
 }
 
-/// Keeps the directory from being started again.
+/// Writes the fencing file, which prevents further starts from this directory.
 pub(crate) async fn fence<F: Files>(files: &F, why: &str) {
     if let Err(error) = files.replace(REFUSED_FILE, why.as_bytes()).await {
         tracing::warn!(%error, "the file '{REFUSED_FILE}' is not written");
@@ -186,7 +186,7 @@ fn parse(content: &[u8]) -> Result<(Identity, u32), IdentityError> {
     Ok((Identity { disk, boot: Boot(boot), name, clean }, format))
 }
 
-/// Reads back what `escape_default` wrote.
+/// Reverses `escape_default`.
 fn unescape(text: &str) -> Option<String> {
     let (mut name, mut chars) = (String::new(), text.chars());
     while let Some(c) = chars.next() {

@@ -1,4 +1,4 @@
-//! The loop of the control machine.
+//! The driver loop of the control state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,58 +24,58 @@ use crate::sync::watch::{Follower, Signal};
 use crate::trace::Trace;
 use crate::writer::WriterHandle;
 
-/// How many nodes at the door wait for their answers at most, and how many strangers get one.
+/// Maximum number of pending join requests, and of remembered unregistered peers.
 const VISITORS_MAX: usize = 64;
 
-/// Where control's inputs come from.
+/// The input channels of the control loop.
 pub(crate) struct Inbox {
     pub(crate) reports: mpsc::UnboundedReceiver<(ShardId, Report)>,
     pub(crate) requests: mpsc::Receiver<Asked<ControlRequest, ControlResponse>>,
-    /// What the control machines of other nodes send.
+    /// Messages from the control state machines of other nodes.
     pub(crate) peers: mpsc::Receiver<Incoming>,
-    /// What gossip says of nodes.
+    /// Node liveness, as reported by gossip.
     pub(crate) verdicts: Follower<Arc<Verdicts>>,
     pub(crate) stopped: Follower<Option<Ended>>,
 }
 
-/// What control tells a shard.
+/// A message from the control loop to a shard.
 #[derive(Clone, Debug)]
 pub(crate) enum Told {
     View(Arc<View>),
     Time(ClusterClock),
-    /// A controller asks what logs end with.
+    /// A controller requests the log ends of the shard's replicas.
     Asked {
         by: DiskId,
         ask: AskLogEnds,
     },
 }
 
-/// Where a new view is shown: to each shard, to gossip, and to whoever serves clients.
+/// The outputs through which the control loop updates the shards, gossip and the server.
 pub(crate) struct Shown {
     pub(crate) shards: Vec<mpsc::UnboundedSender<Told>>,
     pub(crate) face: Arc<RwLock<Arc<View>>>,
-    /// The identities that never come back.
+    /// The disk ids of decommissioned nodes.
     pub(crate) retired: Signal<Arc<BTreeSet<DiskId>>>,
-    /// Whether this node's is among them.
+    /// Whether this node has been decommissioned.
     pub(crate) leaves: Signal<bool>,
-    /// Whether this run is registered.
+    /// Whether this boot is registered.
     pub(crate) registered: Signal<bool>,
-    /// Why no later start from this directory may go on either.
+    /// Set to a reason if this directory must never be started again.
     pub(crate) fence: Signal<Option<String>>,
 }
 
-/// The control machine and its hands.
+/// Drives the control state machine.
 pub(crate) struct ControlLoop<C, T, N> {
     driven: Driven<Control, C, T>,
     inbox: Inbox,
     group: Group,
     network: N,
-    /// Nodes of no cluster that asked to be registered, each with the way back.
+    /// The responders of pending join requests from nodes that have no cluster.
     visitors: BTreeMap<DiskId, Answerer>,
-    /// Where runs listen that the metadata do not know (any more) and that said something: the
-    /// answer tells them how they stand.
+    /// The addresses of unregistered boots that sent a message, so that a reply can tell them their
+    /// status.
     strangers: BTreeMap<(DiskId, Boot), SocketAddr>,
-    /// The registered runs, as the network has them.
+    /// The registered boots, as last passed to the network.
     runs: Runs,
     stop: Signal<Option<Ended>>,
     writer: WriterHandle,
@@ -110,7 +110,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         }
     }
 
-    /// Runs until the node ends.
+    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         self.introduce();
         loop {
@@ -190,12 +190,12 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         }
     }
 
-    /// A node of no cluster asks to be registered; the answer goes back by the way it came.
+    /// Turns a join request into an input, and keeps its responder for the reply.
     fn visited(&mut self, visitor: Visitor) -> ControlInput {
         let Visitor { said, answer } = visitor;
         let from = (said.disk, said.boot);
         if self.visitors.len() >= VISITORS_MAX {
-            // Whoever has waited longest asks again.
+            // The evicted node retries.
             self.visitors.pop_first();
         }
         self.visitors.insert(said.disk, answer);
@@ -203,7 +203,8 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         ControlInput::Heard { from, message }
     }
 
-    /// Sends a message to another node's control machine, or answers who waits at the door.
+    /// Sends a message to another node's control state machine, or responds to its pending join
+    /// request.
     fn send(&mut self, (to, run): (DiskId, Option<Boot>), message: &ControlMessage) {
         if let ControlMessage::JoinAnswer { disk, answer, .. } = message
             && *disk == to
@@ -215,7 +216,8 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         let known = view.nodes.get(&to);
         let known = known.filter(|node| run.is_none_or(|run| node.boot == run));
         let known = known.map(|node| node.address);
-        // An answer goes to the run that asked: a copy's never to the node that it was copied from.
+        // A reply goes to the boot that sent the request. A reply to a copy must not reach the
+        // original.
         let stranger = run.and_then(|run| self.strangers.remove(&(to, run)));
         match known.or(stranger) {
             Some(address) => {
@@ -227,7 +229,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         }
     }
 
-    /// What another node's control machine says; nothing, when nobody understands it.
+    /// Decodes a control message from another node. Returns `None` if it is malformed.
     fn heard(&mut self, incoming: &Incoming) -> Option<ControlInput> {
         let from = (incoming.from.disk, incoming.from.boot);
         let face = &self.shown.face;
@@ -249,12 +251,12 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
 
     fn tell(&self, told: &Told) {
         for shard in &self.shown.shards {
-            // A shard is gone only when the node has ended.
+            // A shard stops only when the node does.
             let _ = shard.send(told.clone());
         }
     }
 
-    /// Tells the network which runs are registered, where that is news.
+    /// Passes the registered boots to the network if they have changed.
     fn introduce(&mut self) {
         let view = self.shown.face.read().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(runs) = self.runs.other(&view) {
@@ -264,7 +266,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
     }
 
     fn meet(&mut self, view: Arc<View>) {
-        // Identities are only ever added to the retired ones.
+        // The set only grows, so comparing lengths is enough.
         if view.retired.len() != self.shown.retired.follow().get().len() {
             self.shown.retired.set(Arc::new(view.retired.keys().copied().collect()));
         }

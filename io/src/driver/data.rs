@@ -1,5 +1,5 @@
-//! The loop that takes what the shards of other nodes send, requests of their clients and words of
-//! their replicas, and hands it to the shards.
+//! The loop that decodes forwarded requests and replication messages from other nodes, and
+//! dispatches them to the shards.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -18,36 +18,36 @@ use crate::call::Ended;
 use crate::peer::{Answerer, Counters, Incoming};
 use crate::sync::watch::Follower;
 
-/// How many requests of other nodes wait in front of one shard at most; the next one is refused.
+/// Maximum number of peer requests queued for one shard. Further requests are rejected.
 pub(crate) const PEER_REQUESTS_MAX: usize = 4_096;
 
-/// What the replicas of another node say to those of one shard. It waits in the room of its lane's
-/// inbox until the shard has handled it: as much as that takes, and no more is received meanwhile.
+/// Replication messages from another node to one shard. They hold their space in the lane's inbox
+/// until the shard has handled them, which applies backpressure to the connection.
 pub(crate) struct FromReplicas {
     pub(crate) from: (DiskId, Boot),
     pub(crate) messages: Vec<(PartitionId, ReplicaMessage)>,
     _room: Arc<OwnedSemaphorePermit>,
 }
 
-/// Where a shard takes what other nodes send.
+/// A shard's channels for traffic from other nodes.
 pub(crate) struct Ears {
     pub(crate) asks: mpsc::Sender<FromPeer>,
     pub(crate) replicas: mpsc::UnboundedSender<FromReplicas>,
 }
 
-/// What arrives from other nodes' shards.
+/// The lanes that carry traffic from the shards of other nodes.
 pub(crate) struct Arriving {
-    /// What their clients ask.
+    /// Forwarded client requests.
     pub(crate) asks: mpsc::Receiver<Incoming>,
-    /// What their replicas say.
+    /// Replication messages.
     pub(crate) replicas: mpsc::Receiver<Incoming>,
 }
 
-/// Decodes and hands over; it decides nothing.
+/// Decodes peer traffic and dispatches it to the shards.
 pub(crate) struct DataLoop {
     arriving: Arriving,
     shards: Vec<Ears>,
-    /// The newest view: which shard a request is handed to.
+    /// The latest view, used to choose a request's entry shard.
     face: Arc<RwLock<Arc<View>>>,
     traffic: Arc<Counters>,
     stopped: Follower<Option<Ended>>,
@@ -64,7 +64,7 @@ impl DataLoop {
         Self { arriving, shards, face, traffic, stopped }
     }
 
-    /// Runs until the node ends.
+    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         loop {
             tokio::select! {
@@ -122,13 +122,13 @@ impl DataLoop {
         let (from, room) = ((from.disk, from.boot), Arc::new(room));
         for (shard, messages) in parts {
             let part = FromReplicas { from, messages, _room: room.clone() };
-            // The shard is gone only when the node has ended.
+            // A shard stops only when the node does.
             let _ = self.shards[usize::from(shard.0)].replicas.send(part);
         }
     }
 }
 
-/// What another node asks, with the way back.
+/// A request from another node, with its responder.
 pub(crate) struct FromPeer {
     pub(crate) from: DiskId,
     pub(crate) ask: Ask,

@@ -1,4 +1,4 @@
-//! The loop of the gossip machine.
+//! The driver loop of the gossip state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,36 +24,36 @@ use crate::peer::{Answerer, Datagram, Incoming, Lane, Network, PeerIdentity};
 use crate::sync::watch::{Follower, Signal};
 use crate::trace::Trace;
 
-/// How long a node that leaves for good tells the others so, at most.
+/// Maximum time that a decommissioned node spends announcing its departure.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
-/// Where gossip's inputs come from.
+/// The input channels of the gossip loop.
 pub(crate) struct Inbox {
     pub(crate) datagrams: mpsc::Receiver<Datagram>,
-    /// What peers ask over streams.
+    /// Exchange requests that peers send over streams.
     pub(crate) asked: mpsc::Receiver<Incoming>,
-    /// Who this node is to others: its cluster, once it has one.
+    /// This node's peer identity, including its cluster once it has one.
     pub(crate) me: Follower<PeerIdentity>,
     /// The addresses of members that discovery has found.
     pub(crate) contacts: Follower<Vec<SocketAddr>>,
-    /// The identities that the metadata have retired.
+    /// The disk ids of decommissioned nodes.
     pub(crate) retired: Follower<Arc<BTreeSet<DiskId>>>,
-    /// Whether this node leaves its cluster for good.
+    /// Whether this node is leaving the cluster permanently.
     pub(crate) leaves: Follower<bool>,
-    /// How much the shards have to do.
+    /// The load of the shards.
     pub(crate) load: Gauges,
     pub(crate) stopped: Follower<Option<Ended>>,
 }
 
 impl Inbox {
-    /// Takes what comes and says nothing, until it may speak or the node ends.
+    /// Discards all gossip traffic until `may_gossip` is set or the node stops.
     pub(crate) async fn keep_silent(&mut self, may_speak: &mut Follower<bool>) {
         loop {
             tokio::select! {
                 biased;
                 _ = self.stopped.until(Option::is_some) => return,
                 _ = may_speak.until(|may| *may) => return,
-                // Dropped, it tells the asker that there is no answer.
+                // Dropping the request tells the peer that there is no response.
                 Some(_) = self.asked.recv() => {}
                 Some(_) = self.datagrams.recv() => {}
             }
@@ -61,28 +61,29 @@ impl Inbox {
     }
 }
 
-/// Where gossip shows what it knows.
+/// The outputs through which the gossip loop publishes its state.
 pub(crate) struct Shown {
     pub(crate) membership: Signal<Arc<Membership>>,
-    /// For control; set when a verdict differs.
+    /// Node liveness, for the control loop. Notifies only when a node's liveness changes.
     pub(crate) verdicts: Signal<Arc<Verdicts>>,
 }
 
-/// The gossip machine and its hands.
+/// Drives the gossip state machine.
 pub(crate) struct GossipLoop<C, T, N> {
     driven: Driven<Gossip, C, T>,
     inbox: Inbox,
     network: N,
     shown: Shown,
-    /// Where to look for others once there is a cluster to look for.
+    /// The addresses to contact once this node belongs to a cluster.
     seeds: Vec<SocketAddr>,
-    /// The ways back of exchanges that are being handled; the machine answers at once or never.
+    /// The responders of the exchanges being handled. The state machine responds immediately or
+    /// never.
     ways: BTreeMap<RequestId, Answerer>,
     next: RequestId,
-    /// How exchanges ended: one each, and the machine bounds how many there are.
+    /// One result per exchange. The state machine limits the number of exchanges.
     answers: mpsc::UnboundedReceiver<(ExchangeId, Option<Bytes>)>,
     answered: mpsc::UnboundedSender<(ExchangeId, Option<Bytes>)>,
-    /// Of which retired identities the machine has heard.
+    /// The decommissioned nodes already reported to the state machine.
     retired: Arc<BTreeSet<DiskId>>,
     departed: bool,
 }
@@ -95,7 +96,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         seeds: Vec<SocketAddr>,
         shown: Shown,
     ) -> Self {
-        // Answers are bounded by the exchanges that the machine has under way.
+        // Bounded by the exchanges that the state machine has in flight.
         let (answered, answers) = mpsc::unbounded_channel();
         Self {
             driven: Driven::new(gossip, clock, trace),
@@ -112,7 +113,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         }
     }
 
-    /// Runs until the node ends; one that leaves for good says so before.
+    /// Runs until the node stops. A decommissioned node announces its departure first.
     pub(crate) async fn run(mut self) {
         let retired = self.inbox.retired.get();
         let first = retire(&mut self.retired, retired);
@@ -140,7 +141,8 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
             if let Some(input) = input {
                 self.handle(input);
             }
-            // Whatever has come is heard before silence is judged.
+            // Handle queued inputs before the timers, so that a member is not suspected over an
+            // unread message.
             for _ in 0..INPUTS_MAX {
                 let Some(input) = self.arrived() else { break };
                 self.handle(input);
@@ -159,8 +161,8 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         self.driven.handle(now, input);
     }
 
-    /// Has the others told how much this node has to do. What wakes this loop, probes among it, is
-    /// often enough.
+    /// Passes the node's load to the state machine. Probes wake this loop often enough, so it needs
+    /// no timer.
     fn tell_load(&mut self) {
         let now = self.driven.clock.now().since_start;
         if let Some(load) = self.inbox.load.read(now) {
@@ -168,7 +170,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         }
     }
 
-    /// The next input that is there already.
+    /// Returns the next queued input, without waiting.
     fn arrived(&mut self) -> Option<GossipInput> {
         if let Ok((exchange, answer)) = self.answers.try_recv() {
             return Some(GossipInput::Answered { exchange, answer });
@@ -182,7 +184,8 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         Some(GossipInput::Received { from, datagram: body })
     }
 
-    /// The node belongs to a cluster: only now do others exchange views with it.
+    /// Joins gossip once the node belongs to a cluster. Peers exchange views with it only from then
+    /// on.
     fn join(&mut self, me: &PeerIdentity) {
         if let Some(cluster) = me.cluster {
             self.handle(GossipInput::Cluster(cluster));
@@ -191,7 +194,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
     }
 
     fn asked(&mut self, incoming: Incoming) -> Option<GossipInput> {
-        // A message without a way back is nothing that a gossip machine sends.
+        // Gossip never sends one-way messages on this lane.
         let way = incoming.answer?;
         self.next = self.next.next();
         self.ways.insert(self.next, way);
@@ -216,22 +219,22 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
                 GossipEffect::Departed => self.departed = true,
             }
         }
-        // Dropped, they tell the askers that there is no answer.
+        // Dropping a responder tells the peer that there is no response.
         self.ways.clear();
     }
 
-    /// Asks a peer over a stream. Streams are for members of one cluster.
+    /// Sends an exchange request over a stream. Only members of the same cluster may use streams.
     fn exchange(&self, exchange: ExchangeId, to: SocketAddr, request: Bytes) {
         let answered = self.answered.clone();
         if self.inbox.me.get().cluster.is_none() {
-            // This loop holds the other end.
+            // This loop holds the receiver.
             let _ = answered.send((exchange, None));
             return;
         }
         let network = self.network.clone();
         tokio::spawn(async move {
             let answer = network.call(to, Lane::Gossip, request, EXCHANGE_WAIT).await;
-            // The loop has ended, or it hears it.
+            // The loop may have stopped.
             let _ = answered.send((exchange, answer.ok()));
         });
     }
@@ -266,7 +269,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         self.shown.membership.set(Arc::new(next));
     }
 
-    /// Tells the others that this node leaves for good.
+    /// Announces that this node is leaving permanently.
     async fn depart(mut self) {
         let until = self.driven.clock.now().since_start + FAREWELL_MAX;
         self.handle(GossipInput::Leave);
@@ -283,14 +286,14 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
     }
 }
 
-/// What the machine has not heard yet of the identities that are retired.
+/// Builds the input for newly decommissioned nodes, and updates `known`.
 fn retire(known: &mut Arc<BTreeSet<DiskId>>, all: Arc<BTreeSet<DiskId>>) -> GossipInput {
     let new = all.difference(known).copied().collect();
     *known = all;
     GossipInput::Retired(new)
 }
 
-/// What control is told of the members.
+/// Maps member states to the liveness that the control state machine uses.
 fn verdicts(members: &Members) -> Verdicts {
     let judged = members.all.iter().map(|member| {
         let verdict = match member.state() {

@@ -1,4 +1,5 @@
-//! The loops: take an input, let the machine handle it, do what it wants. Nothing is decided here.
+//! Driver loops. Each receives inputs, passes them to a core state machine and performs its
+//! effects. Drivers make no decisions.
 
 pub(crate) mod control;
 pub(crate) mod data;
@@ -21,15 +22,15 @@ use crate::clock::Clock;
 use crate::sync::deadline::Alarm;
 use crate::trace::Trace;
 
-/// How many inputs are taken before their effects are performed together, at most.
+/// Maximum number of inputs handled before their effects are performed as one batch.
 const INPUTS_MAX: usize = 1_024;
 
-/// A machine with its clock and whoever watches it.
+/// A state machine with its clock, tracer and pending effects.
 struct Driven<M: Machine, C, T> {
     machine: M,
     clock: C,
     trace: T,
-    /// When the machine wants to be woken.
+    /// The state machine's next wakeup.
     alarm: Alarm,
     effects: Vec<M::Effect>,
 }
@@ -46,7 +47,7 @@ impl<M: Machine, C: Clock, T: Trace<M>> Driven<M, C, T> {
         self.trace.handled(&self.machine, &self.effects[before..]);
     }
 
-    /// Handles `Woke` when its time has come.
+    /// Handles the `Woke` input if the wakeup time has passed.
     fn wake_if_due(&mut self, woke: M::Input) {
         let now = self.clock.now();
         if self.machine.wakeup().is_some_and(|at| at <= now.since_start) {
@@ -54,14 +55,14 @@ impl<M: Machine, C: Clock, T: Trace<M>> Driven<M, C, T> {
         }
     }
 
-    /// Sets the alarm for when the machine wants to be woken.
+    /// Sets the deadline to the state machine's next wakeup.
     fn set_alarm(&mut self) {
         self.alarm.set(self.machine.wakeup().map(|at| self.clock.moment(at)));
     }
 }
 
-/// The ways back of answers that are awaited, by request. In order: when the loop ends, those who
-/// wait are woken as they stand here, in the simulation the same each time.
+/// The responders of pending requests, by request id. The map is ordered, so that callers are woken
+/// in a deterministic order when the loop stops.
 struct Awaited<W> {
     ways: BTreeMap<RequestId, W>,
     next: RequestId,
@@ -78,7 +79,7 @@ impl<W> Awaited<W> {
         self.next
     }
 
-    /// The way back of a request that has its answer.
+    /// Removes and returns the responder of a request.
     fn take(&mut self, id: RequestId) -> W {
         self.ways.remove(&id).expect("a request is answered once")
     }
@@ -86,7 +87,7 @@ impl<W> Awaited<W> {
 
 impl<A> Awaited<oneshot::Sender<A>> {
     fn answer(&mut self, id: RequestId, response: A) {
-        // A client that has gone away does not want its answer.
+        // The client may have disconnected.
         let _ = self.take(id).send(response);
     }
 }

@@ -1,4 +1,4 @@
-//! The loop of one shard.
+//! The driver loop of one shard.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -38,63 +38,63 @@ use crate::trace::Trace;
 use crate::transport::Transport;
 use crate::writer::{Job, WriterHandle};
 
-/// What is said where something is to be read that is in the object store alone.
+/// The error for work that needs the object store on a node that has none.
 const NO_OBJECTS: &str = "it is in the object store, and this node has none configured";
 
-/// What the world answers to a shard's own effects. As many as the shard has under way.
+/// The result of an asynchronous effect. There is at most one per effect in flight.
 pub(crate) enum Completion {
-    /// What was to be stored is durable, per partition up to the number named.
+    /// Each partition's writes are durable up to the given write number.
     Stored(Vec<(PartitionId, u64)>),
-    /// A read ended.
+    /// A read finished.
     Read(ReadId, Result<Vec<Record>, Unreadable>),
-    /// A search ended.
+    /// A seek by time finished.
     Sought(ReadId, Result<Option<Offset>, Unreadable>),
-    /// Another node answered, or did not.
+    /// A request to another node finished or failed.
     Called(RequestId, Result<Answer, CallFailed>),
-    /// What a partition wanted of the object store, by its number, has its outcome.
+    /// A partition's object store operation, identified by its number, finished.
     Archived(PartitionId, u64, Result<ArchiveDone, String>),
-    /// A subscription's messages were handed out, and whoever had asked for them was gone.
+    /// Messages were leased for a pull whose client had stopped waiting.
     Unheard(SubscriptionId, Vec<AckToken>),
 }
 
-/// A client that waits for its answer.
+/// A client that is waiting for a response.
 struct Asker {
     answer: oneshot::Sender<Response>,
-    /// The subscription whose messages it asked for.
+    /// The subscription, if the request is a pull.
     pulls: Option<SubscriptionId>,
 }
 
-/// Where a shard's inputs come from.
+/// The input channels of a shard loop.
 pub(crate) struct Inbox {
     pub(crate) told: mpsc::UnboundedReceiver<Told>,
     pub(crate) completions: mpsc::UnboundedReceiver<Completion>,
     pub(crate) neighbours: mpsc::UnboundedReceiver<(ShardId, Message)>,
     pub(crate) requests: mpsc::Receiver<Asked<Request, Response>>,
-    /// What other nodes ask.
+    /// Requests from other nodes.
     pub(crate) peers: mpsc::Receiver<FromPeer>,
-    /// What the replicas of other nodes say.
+    /// Replication messages from other nodes.
     pub(crate) replicas: mpsc::UnboundedReceiver<FromReplicas>,
     pub(crate) stopped: Follower<Option<Ended>>,
 }
 
-/// Where a shard says what it has done.
+/// The output channels of a shard loop.
 pub(crate) struct Outbox {
     pub(crate) reports: mpsc::UnboundedSender<(ShardId, Report)>,
-    /// The other end of its own inbox's, for whoever works for it.
+    /// The sender for the shard's own `completions` channel, cloned into its I/O tasks.
     pub(crate) completions: mpsc::UnboundedSender<Completion>,
     pub(crate) gauge: Arc<Gauge>,
 }
 
-/// How a shard reaches other shards, of this node and of others.
+/// A shard's links to other shards, on this node and on others.
 #[derive(Clone)]
 pub(crate) struct Reach<N, P> {
     pub(crate) transport: N,
     pub(crate) network: P,
-    /// Where it is counted what nobody understands.
+    /// Counters, used here for responses that fail to decode.
     pub(crate) traffic: Arc<Counters>,
 }
 
-/// One shard and its hands.
+/// Drives one shard's state machine.
 pub(crate) struct ShardLoop<S, C, T, N, P> {
     driven: Driven<Shard, C, T>,
     me: ShardId,
@@ -108,11 +108,11 @@ pub(crate) struct ShardLoop<S, C, T, N, P> {
     awaited_by_peers: Awaited<Answerer>,
     stores: Vec<Store>,
     erased: Vec<PartitionId>,
-    /// What this shard's replicas say to those of each other node.
+    /// Buffered replication messages, by destination node.
     told: BTreeMap<(SocketAddr, DiskId), Words>,
 }
 
-/// Messages to the replicas of one node, and how many bytes they take.
+/// Buffered replication messages for one node, with their approximate size.
 #[derive(Default)]
 struct Words {
     messages: Vec<(PartitionId, ReplicaMessage)>,
@@ -155,7 +155,7 @@ where
         }
     }
 
-    /// Runs until the node ends.
+    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         loop {
             self.driven.set_alarm();
@@ -184,7 +184,7 @@ where
                 () = &mut self.driven.alarm => {}
             }
             let began = self.driven.clock.now().since_start;
-            // What is there already is taken too, so that its effects share a batch.
+            // Also drain queued inputs, so that their effects share a batch.
             while requests.len() < INPUTS_MAX
                 && let Ok(asked) = self.inbox.requests.try_recv()
             {
@@ -226,14 +226,14 @@ where
         self.handle(ShardInput::Requested { id, request });
     }
 
-    /// Gives a client its answer. Messages that it does not wait for any more are given back.
+    /// Sends a response to a client. If the client has gone, its pulled messages are released.
     fn reply(&mut self, id: RequestId, response: Response) {
         let Asker { answer, pulls } = self.awaited.take(id);
         if let Err(Response::Pulled(unheard)) = answer.send(response)
             && let Some(subscription) = pulls.filter(|_| !unheard.is_empty())
         {
             let tokens = unheard.into_iter().map(|message| message.token).collect();
-            // This shard itself has the other end.
+            // This loop holds the receiver.
             let _ = self.outbox.completions.send(Completion::Unheard(subscription, tokens));
         }
     }
@@ -263,7 +263,8 @@ where
         }
     }
 
-    /// The node ends: when the disk has failed, the machine is told; it answers nothing more.
+    /// Reports a disk failure to the state machine when the node stops. No further effects are
+    /// performed.
     fn end(mut self, reason: Option<Ended>) {
         if let Some(Ended::DiskFailed(_)) = reason {
             self.handle(ShardInput::DiskFailed);
@@ -276,7 +277,8 @@ where
             match effect {
                 ShardEffect::Store(store) => {
                     if self.erased.contains(&store.partition) {
-                        // What is erased and begins anew: in this order.
+                        // The partition was erased and then recreated. The erase must be written
+                        // first.
                         self.flush().await;
                     }
                     self.stores.push(store);
@@ -312,7 +314,7 @@ where
                     self.call(call, (address, to), &ask, wait);
                 }
                 ShardEffect::Report(report) => {
-                    // Control is gone only when the node has ended.
+                    // The control loop stops only when the node does.
                     let _ = self.outbox.reports.send((self.me, report));
                 }
             }
@@ -323,7 +325,7 @@ where
         self.flush().await;
     }
 
-    /// Hands the writer what gathered: what is erased after what is stored.
+    /// Submits the buffered writes to the writer, followed by the buffered erases.
     async fn flush(&mut self) {
         if !self.stores.is_empty() {
             self.store().await;
@@ -338,7 +340,7 @@ where
         self.handle(ShardInput::Replicated { from, messages });
     }
 
-    /// Gathers what goes to one node; sends it when that is enough.
+    /// Buffers a replication message, and sends the node's buffer once it fills a frame.
     fn tell(&mut self, to: (SocketAddr, DiskId), partition: PartitionId, message: ReplicaMessage) {
         let words = self.told.entry(to).or_default();
         words.bytes += frame::bytes_about(&message);
@@ -355,10 +357,10 @@ where
             stores.iter().map(|store| (store.partition, store.number)).collect();
         let completions = self.outbox.completions.clone();
         let done = Box::new(move || {
-            // The shard is gone only when the node has ended.
+            // The shard stops only when the node does.
             let _ = completions.send(Completion::Stored(numbers.into_iter().collect()));
         });
-        // The writer is gone only when the disk has failed; then nothing is answered.
+        // The writer stops only after a disk failure. Nothing is acknowledged then.
         self.writer.take(Job::stores(stores, done)).await;
     }
 
@@ -366,10 +368,10 @@ where
         self.writer.take(Job::erases(std::mem::take(&mut self.erased))).await;
     }
 
-    /// Asks another node.
+    /// Sends a request to another node.
     fn call(&self, call: RequestId, to: (SocketAddr, DiskId), ask: &Ask, wait: Duration) {
         let (traffic, completions) = (self.reach.traffic.clone(), self.outbox.completions.clone());
-        // It leaves in its turn; tasks run in any order.
+        // Enqueue the request here to preserve order: spawned tasks run in any order.
         let asked = self.reach.network.call(to, Lane::Data, wire::encode_ask(ask), wait);
         tokio::spawn(async move {
             let result = match asked.await {
@@ -387,7 +389,7 @@ where
                     Err(CallFailed::Unknown)
                 }
             };
-            // The shard is gone only when the node has ended.
+            // The shard stops only when the node does.
             let _ = completions.send(Completion::Called(call, result));
         });
     }
@@ -397,12 +399,12 @@ where
         tokio::spawn(async move {
             let result = storage.read(range).await;
             let result = result.map_err(|error| unreadable(range.partition, error));
-            // The shard is gone only when the node has ended.
+            // The shard stops only when the node does.
             let _ = completions.send(Completion::Read(read, result));
         });
     }
 
-    /// Has something done in the object store, which may take long.
+    /// Runs an object store operation in the background.
     fn archive(&self, place: (ClusterId, PartitionId), number: u64, work: ArchiveWork) {
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
         let archivist = self.archivist.clone();
@@ -414,12 +416,12 @@ where
             if let Err(error) = &result {
                 tracing::warn!(%error, partition = %place.1, "not archived; it is tried again");
             }
-            // The shard is gone only when the node has ended.
+            // The shard stops only when the node does.
             let _ = completions.send(Completion::Archived(place.1, number, result));
         });
     }
 
-    /// Reads what is in the object store alone.
+    /// Reads evicted messages from the object store.
     fn recall(&self, (read, partition): (ReadId, PartitionId), place: Place, wanted: Recalled) {
         let (archivist, completions) = (self.archivist.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
@@ -444,7 +446,7 @@ where
                     Completion::Sought(read, Err(unread(NO_OBJECTS.to_owned())))
                 }
             };
-            // The shard is gone only when the node has ended.
+            // The shard stops only when the node does.
             let _ = completions.send(done);
         });
     }
@@ -456,7 +458,7 @@ where
             let result = storage.scan(partition, from, bytes_max).await;
             let result = result.map_err(|error| unreadable(partition, error));
             let result = result.and_then(|entries| whole(partition, entries));
-            // The shard is gone only when the node has ended.
+            // The shard stops only when the node does.
             let _ = completions.send(Completion::Read(read, result));
         });
     }
@@ -472,13 +474,13 @@ where
         tokio::spawn(async move {
             let result = storage.seek(partition, at, first, below).await;
             let result = result.map_err(|error| unreadable(partition, error));
-            // The shard is gone only when the node has ended.
+            // The shard stops only when the node does.
             let _ = completions.send(Completion::Sought(read, result));
         });
     }
 }
 
-/// The entries before the first one that is damaged; an error where there is none.
+/// Decodes entries up to the first corrupt one. Fails only if the very first entry is corrupt.
 fn whole(
     partition: PartitionId,
     entries: Vec<(EntryIndex, Bytes)>,
@@ -501,7 +503,7 @@ fn whole(
     Ok(records)
 }
 
-/// A read that failed, as the core is told: a disk that does not read is damage too.
+/// Converts a read error for the core, which treats an I/O failure like corruption.
 fn unreadable(partition: PartitionId, error: ReadError) -> Unreadable {
     match error {
         ReadError::Unreadable(unreadable) => unreadable,

@@ -1,4 +1,4 @@
-//! What arrives: messages, requests with the way back for their answers, datagrams.
+//! Inbound messages, requests with their responders, and datagrams.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,20 +14,21 @@ use super::{Lane, PeerIdentity};
 /// A message or a request from another node.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Who sent it, as it proved when it connected.
+    /// The sender, as established by the handshake.
     pub from: Arc<PeerIdentity>,
-    /// On which lane.
+    /// The lane that it arrived on.
     pub lane: Lane,
-    /// What it says.
+    /// The payload.
     pub body: Bytes,
-    /// The way back for the answer; none for a message without one.
+    /// The responder, or `None` for a one-way message.
     pub answer: Option<Answerer>,
-    /// Room in the lane's inbox, given back when this is dropped.
+    /// Space in the lane's inbox, released on drop.
     pub(super) _room: OwnedSemaphorePermit,
 }
 
 impl Incoming {
-    /// A message without an answer, and the room that it takes until whoever handles it is done.
+    /// Splits a one-way message into its sender, body and inbox permit. Hold the permit until the
+    /// message is handled.
     pub(crate) fn into_message(self) -> (Arc<PeerIdentity>, Bytes, OwnedSemaphorePermit) {
         (self.from, self.body, self._room)
     }
@@ -36,13 +37,13 @@ impl Incoming {
 /// A datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    /// Who claims to have sent it. Anybody can claim anything.
+    /// The claimed source address. It is not authenticated.
     pub from: SocketAddr,
-    /// What it says.
+    /// The payload.
     pub body: Bytes,
 }
 
-/// Answers one request. Dropped without an answer it tells the asker that there will be none.
+/// Responds to one request. Dropping it tells the requester that there will be no response.
 pub struct Answerer {
     outbox: Arc<Outbox>,
     counters: Arc<Counters>,
@@ -66,9 +67,11 @@ impl Answerer {
         Self { outbox, counters, lane, id, answered: false }
     }
 
-    /// Sends the answer on its way. It is lost when the connection has broken, or when too much
-    /// waits for it; the asker's call then ends as unknown. An answer that is longer than the
-    /// lane's frames may be is not sent, and the asker is told that there is none.
+    /// Sends the response.
+    ///
+    /// The response is lost if the connection has broken or its queue is full, and the call then
+    /// ends with an unknown outcome. A response that exceeds the lane's frame size limit is not
+    /// sent, and the requester is told that there is none.
     pub fn answer(mut self, body: Bytes) {
         let fits = body.len() <= self.lane.body_bytes_max();
         if fits {
@@ -76,7 +79,7 @@ impl Answerer {
         }
     }
 
-    /// Says that the request was not taken.
+    /// Tells the requester that the request was not accepted.
     pub(super) fn decline(mut self, kind: Kind) {
         self.send(kind, Bytes::new());
     }

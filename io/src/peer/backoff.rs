@@ -1,10 +1,10 @@
-//! How long to wait before the next attempt to connect: longer each time, and never in step.
+//! Exponential backoff with jitter for connection attempts.
 
 use std::time::Duration;
 
 use super::dice::Dice;
 
-/// Waits that double up to a bound.
+/// A delay that doubles up to a maximum.
 pub(super) struct Backoff {
     min: Duration,
     max: Duration,
@@ -17,14 +17,15 @@ impl Backoff {
         Self { min, max, next: min }
     }
 
-    /// How long to wait now. Jitter keeps those who lost the same peer from coming back at once.
+    /// Returns the next delay. Jitter keeps nodes that lost the same peer from reconnecting
+    /// simultaneously.
     pub(super) fn wait(&mut self, dice: &Dice) -> Duration {
         let span = self.next;
         self.next = (span * 2).min(self.max);
         dice.about(span).min(self.max)
     }
 
-    /// A connection came about and lasted.
+    /// Resets the delay to the minimum. Call it after a connection that stayed up.
     pub(super) fn reset(&mut self) {
         self.next = self.min;
     }

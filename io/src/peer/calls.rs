@@ -1,4 +1,4 @@
-//! Requests that wait for their answer, and what is known about each: was it sent?
+//! Tracks the requests that await a response, and whether each has been sent.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 
 use super::{CallError, NotDelivered, Unknown, lock};
 
-/// How many requests to one connection may be without answer.
+/// Maximum number of outstanding requests per connection.
 pub(super) const CALLS_MAX: usize = 16_384;
 
-/// What a call came to.
+/// The result of a call.
 pub(super) type Outcome = Result<Bytes, CallError>;
 
 struct Call {
@@ -25,12 +25,13 @@ struct Table {
     last: u64,
 }
 
-/// The requests of one connection.
+/// The outstanding requests of one connection.
 #[derive(Default)]
 pub(super) struct Calls(Mutex<Table>);
 
 impl Calls {
-    /// Enters a request; `None` when too many wait.
+    /// Registers a request, and returns its id and the receiver of its outcome. Returns `None` at
+    /// `CALLS_MAX`.
     pub(super) fn enter(&self) -> Option<(u64, oneshot::Receiver<Outcome>)> {
         let mut table = lock(&self.0);
         if table.calls.len() >= CALLS_MAX {
@@ -43,20 +44,22 @@ impl Calls {
         Some((id, told))
     }
 
-    /// A request is about to be written; says whether somebody still waits for it.
+    /// Marks a request as sent, just before it is written. Returns whether its caller is still
+    /// waiting.
     pub(super) fn sending(&self, id: u64) -> bool {
         let mut table = lock(&self.0);
         table.calls.get_mut(&id).map(|call| call.sent = true).is_some()
     }
 
-    /// A request has its outcome; says whether somebody waited for it.
+    /// Completes a request. Returns whether its caller was still waiting.
     pub(super) fn resolve(&self, id: u64, outcome: Outcome) -> bool {
         let call = lock(&self.0).calls.remove(&id);
-        // Whoever asked may have given up just now.
+        // The caller may have just given up.
         call.is_some_and(|call| call.tell.send(outcome).is_ok())
     }
 
-    /// Nobody waits for a request any more; what is then known about it.
+    /// Removes a request whose caller stopped waiting. The error says whether it may have been
+    /// sent.
     pub(super) fn give_up(&self, id: u64) -> CallError {
         match lock(&self.0).calls.remove(&id) {
             Some(Call { sent: false, .. }) => NotDelivered::Expired.into(),
@@ -64,12 +67,12 @@ impl Calls {
         }
     }
 
-    /// The connection broke: what was sent over it ends as unknown.
+    /// Fails all sent requests with an unknown outcome, after the connection broke.
     pub(super) fn broken(&self) {
         let mut table = lock(&self.0);
         let unsent = table.calls.split_off(&0).into_iter().filter_map(|(id, call)| {
             if call.sent {
-                // Whoever asked may have given up just now.
+                // The caller may have just given up.
                 let _ = call.tell.send(Err(Unknown::Broken.into()));
                 return None;
             }

@@ -1,17 +1,17 @@
-//! What the network counts about itself.
+//! Traffic and error counters of the peer network.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])* $field:ident),* $(,)?) => {
-        /// Counters of one network, from its start; those of connections rise and fall.
+        /// The counters of one network since its start. `outbound` and `inbound` are gauges.
         #[derive(Debug, Default)]
         pub struct Counters {
             $($(#[doc = $doc])* pub $field: Counter,)*
         }
 
         impl Counters {
-            /// Each counter: its name, what it counts, and how far it is.
+            /// Returns the name, description and value of each counter.
             pub fn each(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
                 [$((stringify!($field), concat!($($doc),*), self.$field.get())),*].into_iter()
             }
@@ -20,23 +20,23 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Connections that this node has made and holds.
+    /// Open outbound connections.
     outbound,
-    /// Connections that others have made and this node holds.
+    /// Open inbound connections.
     inbound,
-    /// Attempts to connect that failed.
+    /// Failed connection attempts.
     connect_failures,
-    /// Connections that broke after they had come about.
+    /// Established connections that broke.
     broken,
-    /// Connections that were cut because nothing came over them.
+    /// Connections closed by the read timeout.
     silent,
-    /// Handshakes in which one side refused the other.
+    /// Handshakes that either side rejected.
     refused,
-    /// Connections closed for what came over them: no handshake, no frame, a wrong checksum.
+    /// Connections closed for a protocol error: a bad handshake, frame or checksum.
     nonsense,
-    /// Connections turned away because there were too many.
+    /// Connections rejected because of the connection limit.
     turned_away,
-    /// Connections whose place a newer one of the same node took.
+    /// Connections replaced by a newer one from the same node.
     replaced,
     /// Bytes of frames written.
     bytes_sent,
@@ -46,32 +46,32 @@ counters! {
     frames_sent,
     /// Frames read.
     frames_received,
-    /// Writes that these frames took.
+    /// Socket writes used to send frames.
     writes,
     /// Messages dropped because the peer's queue was full.
     dropped_full,
-    /// Messages dropped because the peer was not reached, or another node was found there.
+    /// Messages dropped because the peer was unreachable, or a different node had its address.
     dropped_unreachable,
-    /// Messages and requests not taken: their lane is for members, or nobody listens on it.
+    /// Messages and requests declined because their lane is for members only or has no receiver.
     declined,
-    /// Answers dropped: the connection had gone, or its queue was full.
+    /// Responses dropped because the connection was closed or its queue was full.
     answers_dropped,
-    /// Clients' requests from other nodes, and answers to them, that nobody understood.
+    /// Forwarded client requests, their responses, and replication frames that failed to decode.
     not_understood,
     /// Datagrams sent.
     datagrams_sent,
     /// Datagrams received.
     datagrams_received,
-    /// Datagrams that were too long, or that the system or the receiver did not take.
+    /// Datagrams dropped because they were too long, or the system or receiver did not accept them.
     datagrams_dropped,
 }
 
-/// A number that several tasks change.
+/// An atomic counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// How far it is.
+    /// Returns the current value.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -85,14 +85,14 @@ impl Counter {
         self.add(1);
     }
 
-    /// Counts one until what it gives is dropped.
+    /// Increments the counter until the returned guard is dropped.
     pub(super) fn held(&self) -> Held<'_> {
         self.more();
         Held(self)
     }
 }
 
-/// One of what a counter counts, for as long as this lives.
+/// Decrements its counter on drop.
 pub(super) struct Held<'a>(&'a Counter);
 
 impl Drop for Held<'_> {

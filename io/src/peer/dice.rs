@@ -1,4 +1,4 @@
-//! Random numbers of the network: nonces that nobody guesses, and jitter.
+//! The peer network's random number generator, for unpredictable nonces and for jitter.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::lock;
 
-/// How long a nonce is, in bytes.
+/// Nonce length in bytes.
 pub(super) const NONCE_BYTES: usize = 32;
 
-/// One stream, from the entropy that the start was given.
+/// A thread-safe RNG, seeded from the node's start-up entropy.
 pub(super) struct Dice(Mutex<ChaCha20Rng>);
 
 impl Dice {
@@ -29,7 +29,7 @@ impl Dice {
         lock(&self.0).next_u64()
     }
 
-    /// Evenly from half of `span` to one and a half of it.
+    /// Returns a duration uniformly distributed between 0.5 and 1.5 times `base`.
     pub(super) fn about(&self, span: Duration) -> Duration {
         let part = (self.number() >> 32) as u32;
         span / 2 + span.mul_f64(f64::from(part) / f64::from(u32::MAX))

@@ -1,49 +1,49 @@
-//! What goes over a connection once both sides have met: frames, each checked as a whole.
+//! The frame format used on a peer connection after the handshake.
 //!
-//! | bytes | what (numbers little-endian) |
+//! | Bytes | Field (little-endian) |
 //! |---|---|
-//! | 0–3 | length of the body |
+//! | 0–3 | body length |
 //! | 4 | kind |
 //! | 5 | lane |
-//! | 6 | 1 where the body is packed: its length before that (4 bytes), and a zstd frame |
+//! | 6 | 1 if the body is compressed: its original length (4 bytes), then a zstd frame |
 //! | 7 | 0 |
-//! | 8–15 | id of the request |
+//! | 8–15 | request id |
 //! | 16–19 | CRC32C of the body |
-//! | 20–23 | CRC32C of the 20 bytes before |
+//! | 20–23 | CRC32C of the preceding 20 bytes |
 //!
-//! The header's own checksum covers the body's, and so all. It is looked at before the length is
-//! believed: a flipped bit there does not make the reader wait for bytes that never come.
+//! The header checksum covers the body checksum, and so the whole frame. It is verified before the
+//! length is used, so a corrupt length cannot make the reader wait for bytes that never arrive.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Lane;
 
-/// How long a frame's header is, in bytes.
+/// Size of a frame header in bytes.
 pub const HEADER_BYTES: usize = 24;
-/// Up to which length a body is copied out of the block that it was read into.
+/// Bodies up to this size are copied out of the read buffer.
 const SMALL_BYTES_MAX: usize = 4 << 10;
 const CHECKED_BYTES: usize = HEADER_BYTES - 4;
-/// From which length on a body is packed, where that is wanted.
+/// Minimum body size for compression.
 const PACKED_BYTES_MIN: usize = 1 << 10;
-/// How hard it is tried to make it small: as fast as zstd is.
+/// The zstd compression level, chosen for speed.
 const PACKED_LEVEL: i32 = 1;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A message without answer.
+    /// A one-way message.
     Tell,
     /// A request.
     Ask,
-    /// The answer to the request of this id.
+    /// The response to the request with this id.
     Answer,
-    /// There will be no answer to the request of this id, which may have had its effect.
+    /// The request with this id will get no response. It may have taken effect.
     Unanswered,
-    /// The request of this id was not taken: nobody listens on its lane.
+    /// The request with this id was declined because its lane has no receiver.
     Unheard,
-    /// The request of this id was not taken: the lane is for members of one cluster.
+    /// The request with this id was declined because its lane is for cluster members only.
     Outsider,
-    /// Nothing to say; the sender lives.
+    /// A keepalive.
     Alive,
 }
 
@@ -60,62 +60,62 @@ const KINDS: [Kind; 7] = [
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// What it is.
+    /// The frame type.
     pub kind: Kind,
-    /// On which lane.
+    /// The lane.
     pub lane: Lane,
-    /// Which request it belongs to; 0 where there is none.
+    /// The request id, or 0 if there is none.
     pub id: u64,
-    /// What it carries.
+    /// The payload.
     pub body: Bytes,
 }
 
-/// Why bytes are not a frame. The connection that brought them is of no use any more.
+/// A frame decoding error. The connection is unusable afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrame {
-    /// The header is not what was sent.
+    /// The header is corrupt.
     #[error("a frame's header does not match its checksum")]
     Header,
     /// A kind or lane that this build does not know.
     #[error("a frame of kind {kind} on lane {lane}")]
     Unheard {
-        /// The number of the kind.
+        /// The kind number.
         kind: u8,
-        /// The number of the lane.
+        /// The lane number.
         lane: u8,
     },
-    /// It is longer than the lane's frames may be.
+    /// The body exceeds the lane's frame size limit.
     #[error("a frame of {bytes} bytes")]
     TooLong {
-        /// How long its body is.
+        /// The size of the body.
         bytes: usize,
     },
-    /// The body is not what was sent.
+    /// The body is corrupt.
     #[error("a frame's body does not match its checksum")]
     Body,
-    /// The body does not unpack.
+    /// The body could not be decompressed.
     #[error("a frame's body does not unpack")]
     Packed,
 }
 
 impl Frame {
-    /// A frame that says that the sender lives.
+    /// Creates a keepalive frame.
     #[must_use]
     pub fn alive() -> Self {
         Self { kind: Kind::Alive, lane: Lane::Control, id: 0, body: Bytes::new() }
     }
 
-    /// How many bytes it takes on the wire.
+    /// The frame's uncompressed size on the wire, in bytes.
     #[must_use]
     pub fn wire_bytes(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
 
-    /// Writes its header; the body follows: packed, if it was, or as it is.
+    /// Writes the header for the body that follows: `packed` if given, otherwise the frame's own.
     ///
     /// # Panics
     ///
-    /// When the body is longer than the lane's frames may be: whoever made the frame has looked.
+    /// If the body exceeds the lane's frame size limit, which the caller must have checked.
     pub fn put_header(&self, packed: Option<&Bytes>, to: &mut BytesMut) {
         let body = packed.unwrap_or(&self.body);
         let length = body.len();
@@ -133,7 +133,7 @@ impl Frame {
     }
 }
 
-/// Packs the bodies of frames for a narrow link, one after the other.
+/// Compresses frame bodies for low-bandwidth links, reusing one zstd context.
 pub struct Packer(zstd_safe::CCtx<'static>);
 
 impl Default for Packer {
@@ -143,7 +143,7 @@ impl Default for Packer {
 }
 
 impl Packer {
-    /// A frame's body, packed; nothing where it is short, or hardly gets shorter.
+    /// Compresses a frame's body. Returns `None` if it is short, or shrinks by an eighth or less.
     pub fn pack(&mut self, frame: &Frame) -> Option<Bytes> {
         let length = frame.body.len();
         if length < PACKED_BYTES_MIN {
@@ -157,7 +157,7 @@ impl Packer {
     }
 }
 
-/// How many bytes the first frame takes, once its header is there and right.
+/// Returns the total size of the first frame, once its header is complete and valid.
 #[must_use]
 pub fn wanted_bytes(read: &[u8]) -> Option<usize> {
     let header = read.first_chunk::<HEADER_BYTES>()?;
@@ -166,12 +166,12 @@ pub fn wanted_bytes(read: &[u8]) -> Option<usize> {
     right.then(|| HEADER_BYTES + (&checked[..]).get_u32_le() as usize)
 }
 
-/// Takes the first frame out of what was read; `None` while it is not whole.
+/// Removes the first frame from the read buffer. Returns `None` if it is incomplete.
 ///
 /// # Errors
 ///
-/// [`BadFrame`], as soon as its header is there or, for the body, when all of it is. No bytes
-/// panic.
+/// Returns [`BadFrame`] as soon as an invalid header or body is complete. Never panics on any
+/// input.
 pub fn take(read: &mut BytesMut) -> Result<Option<Frame>, BadFrame> {
     let Some(header) = read.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let (checked, mut checksum) = header.split_at(CHECKED_BYTES);
@@ -194,7 +194,7 @@ pub fn take(read: &mut BytesMut) -> Result<Option<Frame>, BadFrame> {
     }
     read.advance(HEADER_BYTES);
     let body = read.split_to(bytes);
-    // A small body is copied, so that it does not keep alive the block that it was read into.
+    // Copy a small body, so that it does not keep the whole read buffer alive.
     let small = bytes <= SMALL_BYTES_MAX;
     let body = if small { Bytes::copy_from_slice(&body) } else { body.freeze() };
     if crc32c::crc32c(&body) != body_checksum {

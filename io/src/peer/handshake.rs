@@ -1,10 +1,10 @@
-//! How two nodes meet: each learns who the other is, that it may talk to it, and, where there is a
-//! cluster key, that it has it.
+//! The peer handshake. Each side learns the other's identity, checks that it is acceptable and, if
+//! a cluster key is set, verifies that the other side has it.
 //!
-//! The dialer says hello; the acceptor welcomes; the dialer proves; the acceptor accepts. From the
-//! welcome on each parcel bears a seal over all parcels before it, both nonces among them, so that
-//! none can be replayed or sent back. Without a key the seals are zeros; with one, a refusal for
-//! another cluster or an old boot counts only when it is sealed.
+//! The messages are `Hello` (dialer), `Welcome` (acceptor), `Proof` (dialer) and `Accepted`
+//! (acceptor). From `Welcome` on, each carries a MAC over the whole transcript, including both
+//! nonces, so it cannot be replayed or reflected. Without a key the MACs are zeros. With a key, a
+//! refusal for another cluster or a stale boot counts only if its MAC is valid.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::hello::{
 use super::key::{ClusterKey, SEAL_BYTES, Speaker};
 use super::{Class, PeerIdentity, Refusal, Runs};
 
-/// One side of a handshake.
+/// This node's parameters for a handshake.
 pub(super) struct Side<'a> {
     pub(super) me: PeerIdentity,
     pub(super) key: Option<&'a ClusterKey>,
@@ -28,7 +28,7 @@ pub(super) struct Side<'a> {
     pub(super) dice: &'a Dice,
 }
 
-/// Who has called, and for what.
+/// The identity and connection class of an accepted dialer.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     pub(super) peer: PeerIdentity,
@@ -36,13 +36,13 @@ pub(super) struct Caller {
     pub(super) dialed: SocketAddr,
 }
 
-/// The parcels of one handshake, as one side has them.
+/// One side's state during a handshake.
 struct Talk<'a, R, W> {
     reader: &'a mut R,
     writer: &'a mut W,
     key: Option<&'a ClusterKey>,
     speaker: Speaker,
-    /// All parcels so far, in order.
+    /// All messages so far, in order.
     said: Vec<u8>,
 }
 
@@ -60,7 +60,7 @@ where
         Ok(())
     }
 
-    /// Sends the other side away. That it hears of it is not certain.
+    /// Sends a refusal, on a best-effort basis.
     async fn refuse(&mut self, refusal: Refusal) -> Failed {
         match self.say(&Reply::Refused(refusal)).await {
             Ok(()) | Err(_) => Failed::SentAway(refusal),
@@ -87,7 +87,7 @@ where
     }
 }
 
-/// Whether a refusal may come from one who has not proved anything: nobody stops for it.
+/// Whether a refusal is accepted without authentication. Such refusals never stop a node.
 fn harmless(refusal: Refusal) -> bool {
     match refusal {
         Refusal::NoCommonVersion { .. } | Refusal::WrongKey | Refusal::Full => true,
@@ -96,7 +96,7 @@ fn harmless(refusal: Refusal) -> bool {
 }
 
 impl Side<'_> {
-    /// Whether this node talks to the other.
+    /// Rejects a peer from another cluster, a stale boot or a copy.
     fn judge(&self, peer: &PeerIdentity) -> Result<(), Refusal> {
         if let (Some(mine), Some(theirs)) = (self.me.cluster, peer.cluster)
             && mine != theirs
@@ -106,7 +106,7 @@ impl Side<'_> {
         self.runs.judge(peer)
     }
 
-    /// Dials: the other side has accepted when this returns who it is.
+    /// Runs the dialer's side. Returns the peer's identity once the peer has accepted.
     pub(super) async fn dial<R, W>(
         &self,
         (reader, writer): (&mut R, &mut W),
@@ -140,8 +140,8 @@ impl Side<'_> {
         }
     }
 
-    /// Takes a call; when this returns, the dialer has proved itself and was told that it is
-    /// accepted.
+    /// Runs the acceptor's side. Returns once the dialer is authenticated and `Accepted` has been
+    /// sent.
     pub(super) async fn greet<R, W>(
         &self,
         (reader, writer): (&mut R, &mut W),
@@ -175,10 +175,10 @@ impl Side<'_> {
     }
 }
 
-/// Sends a caller away before it has said anything.
+/// Rejects a connection with `Refusal::Full`, without reading its `Hello`.
 pub(super) async fn turn_away<W: AsyncWrite + Unpin>(writer: &mut W) {
     let mut parcel = wire::encode(&Reply::Refused(Refusal::Full));
     parcel.extend([0; SEAL_BYTES]);
-    // Who hangs up before it hears of it knows as much.
+    // Best effort: the dialer may have disconnected already.
     let _ = send(writer, &parcel).await;
 }

@@ -1,4 +1,4 @@
-//! What two nodes say to one another before anything else, and why one may send the other away.
+//! The handshake messages, their encoding, and the reasons for refusing a peer.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,60 +13,60 @@ use super::Class;
 use super::dice::NONCE_BYTES;
 use super::key::SEAL_BYTES;
 
-/// What the first parcel of a connection begins with.
+/// The prefix of the first message on a connection.
 const MAGIC: [u8; 8] = *b"sprawl\0p";
-/// The longest parcel, in bytes.
+/// Maximum size of a handshake message in bytes.
 pub(super) const PARCEL_BYTES_MAX: usize = 4 << 10;
-/// How long a parcel's head is: the length of what follows, and its CRC32C.
+/// Size of a message header: the length of the body and its CRC32C.
 const HEAD_BYTES: usize = 8;
-/// The longest name of a node that is sent, in bytes.
+/// Maximum size of a node name in a handshake, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 1 << 10;
 
-/// Who a node is, as it says itself.
+/// The identity that a node announces in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerIdentity {
-    /// Its data directory.
+    /// The id of its data directory.
     pub disk: DiskId,
-    /// How often it has started from that.
+    /// The number of starts from that directory.
     pub boot: Boot,
-    /// A random number of this run: two runs with the same boot number are copies.
+    /// A random id of this boot. Equal boot numbers with different ids reveal a copied directory.
     pub run: u64,
-    /// Where it wants to be reached.
+    /// Its advertised address.
     pub address: SocketAddr,
-    /// What people call it.
+    /// Its name.
     pub name: String,
-    /// The cluster that it belongs to; none before it has founded or joined one.
+    /// Its cluster, or `None` before it has bootstrapped or joined one.
     pub cluster: Option<ClusterId>,
 }
 
-/// Why one node does not talk to another. Nothing was exchanged but who they are.
+/// The reason why a node refused a handshake. Only identities were exchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The two have no version of the protocol in common.
+    /// The nodes have no protocol version in common.
     NoCommonVersion {
-        /// The oldest that the refusing node speaks.
+        /// The oldest version that the refusing node supports.
         min: u16,
-        /// The newest.
+        /// The newest version that it supports.
         max: u16,
     },
-    /// The cluster keys differ, or one of the two has none.
+    /// The cluster keys differ, or only one node has a key.
     WrongKey,
     /// The refusing node belongs to another cluster.
     OtherCluster(ClusterId),
-    /// A newer run of the same data directory has registered with the cluster.
+    /// A newer boot of the same data directory has registered with the cluster.
     StaleBoot {
-        /// Its boot number.
+        /// The registered boot number.
         known: Boot,
     },
-    /// Another run with the same boot number has registered.
+    /// A copy with the same boot number has registered.
     Twin,
-    /// The refusing node holds as many connections as it takes.
+    /// The refusing node has reached its connection limit.
     Full,
 }
 
 impl Refusal {
-    /// Whether it says that this data directory is not the node, or not any more: the metadata name
-    /// another run of it.
+    /// Whether the refusal is permanent: the metadata has registered another boot of this data
+    /// directory.
     pub(super) fn is_final(self) -> bool {
         match self {
             Self::StaleBoot { .. } | Self::Twin => true,
@@ -104,19 +104,20 @@ impl std::fmt::Display for Refusal {
     }
 }
 
-/// What the dialer begins with.
+/// The dialer's first message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) me: PeerIdentity,
-    /// What the connection is for.
+    /// The class of lanes that the connection will carry.
     pub(super) class: Class,
-    /// The address that was dialed: a later connection to it takes this one's place.
+    /// The dialed address. A later connection to the same address replaces this one.
     pub(super) dialed: SocketAddr,
     pub(super) keyed: bool,
     pub(super) nonce: [u8; NONCE_BYTES],
 }
 
-/// What follows. The order of the variants never changes: an older node reads a refusal too.
+/// The messages after `Hello`. Never reorder the variants: older nodes must be able to read a
+/// refusal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Reply {
     Refused(Refusal),
@@ -125,16 +126,16 @@ pub(super) enum Reply {
     Accepted,
 }
 
-/// Why a handshake led to nothing.
+/// The reason why a handshake failed.
 #[derive(Debug)]
 pub(super) enum Failed {
-    /// The connection broke, or was not made.
+    /// The connection broke, or could not be established.
     Io(io::Error),
-    /// What came is not a handshake.
+    /// The peer violated the handshake protocol.
     Nonsense(&'static str),
-    /// The other side does not talk to this one.
+    /// The peer refused this node.
     Refused(Refusal),
-    /// This side does not talk to the other one.
+    /// This node refused the peer.
     SentAway(Refusal),
 }
 
@@ -144,7 +145,8 @@ impl From<io::Error> for Failed {
     }
 }
 
-/// The first parcel: magic and versions stand where every version of the protocol looks for them.
+/// Encodes the first message. The magic and version range have the same position in every protocol
+/// version.
 pub(super) fn write_hello(hello: &Hello, versions: (u16, u16)) -> Vec<u8> {
     let mut parcel = MAGIC.to_vec();
     parcel.put_u16_le(versions.0);
@@ -153,7 +155,7 @@ pub(super) fn write_hello(hello: &Hello, versions: (u16, u16)) -> Vec<u8> {
     parcel
 }
 
-/// The versions that a first parcel offers, and the rest of it.
+/// Splits the first message into the offered version range and the remaining bytes.
 pub(super) fn read_versions(parcel: &[u8]) -> Result<((u16, u16), &[u8]), Failed> {
     let rest = parcel.strip_prefix(&MAGIC).ok_or(Failed::Nonsense("no node dialed"))?;
     let Some((mut versions, rest)) = rest.split_at_checked(4) else {
@@ -162,14 +164,14 @@ pub(super) fn read_versions(parcel: &[u8]) -> Result<((u16, u16), &[u8]), Failed
     Ok(((versions.get_u16_le(), versions.get_u16_le()), rest))
 }
 
-/// What a first parcel says behind its versions.
+/// Decodes the part of the first message after the version range.
 pub(super) fn read_hello(rest: &[u8]) -> Result<Hello, Failed> {
     let hello: Hello = wire::decode(rest).map_err(|_| Failed::Nonsense("a hello is malformed"))?;
     plausible(&hello.me)?;
     Ok(hello)
 }
 
-/// Takes a later parcel apart: what it says, the bytes that are sealed, and the seal.
+/// Splits a later message into the decoded reply, the authenticated bytes and the MAC.
 pub(super) fn read_reply(parcel: &[u8]) -> Result<(Reply, &[u8], &[u8]), Failed> {
     let split = parcel.len().checked_sub(SEAL_BYTES).map(|at| parcel.split_at(at));
     let (said, seal) = split.ok_or(Failed::Nonsense("a reply without seal"))?;
@@ -185,7 +187,7 @@ fn plausible(peer: &PeerIdentity) -> Result<(), Failed> {
     if fits { Ok(()) } else { Err(Failed::Nonsense("a node's name is too long")) }
 }
 
-/// Sends a parcel in one piece.
+/// Sends a handshake message in one write.
 pub(super) async fn send<W>(to: &mut W, parcel: &[u8]) -> io::Result<()>
 where
     W: AsyncWrite + Unpin,
@@ -199,7 +201,7 @@ where
     to.flush().await
 }
 
-/// Receives a parcel, and not a byte of what follows it.
+/// Receives one handshake message, without reading past its end.
 pub(super) async fn receive<R>(from: &mut R) -> Result<Vec<u8>, Failed>
 where
     R: AsyncRead + Unpin,
@@ -292,7 +294,7 @@ mod tests {
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
         ) {
-            // Any bytes, and parcels of which one byte is another.
+            // Arbitrary bytes, or a valid message with one byte changed.
             let welcome = Reply::Welcome { me: identity(), version: 1, nonce: [1; NONCE_BYTES] };
             let mut parcel =
                 vec![bytes, write_hello(&hello(), (1, 1)), reply(&welcome)].swap_remove(which);

@@ -1,4 +1,4 @@
-//! What all connections of a node's network have in common.
+//! The state shared by all connections of a node's peer network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -23,45 +23,45 @@ use super::{
 };
 use crate::sync::watch::Signal;
 
-/// How many connections a node makes at most.
+/// Maximum number of outbound connections.
 const LINKS_MAX: usize = 4_096;
-/// How many connections it takes from others at most.
+/// Maximum number of inbound connections.
 const INBOUND_MAX: usize = 4_096;
-/// How many of them may not have proved themselves yet.
+/// Maximum number of inbound connections that are still in the handshake.
 const GREETINGS_MAX: usize = 256;
-/// How many complaints about callers are remembered, so that each is logged once.
+/// Maximum number of remembered warnings about inbound connections. Each is logged once.
 const COMPLAINTS_MAX: usize = 256;
 
-/// Links that are to be served: bounded by [`LINKS_MAX`].
+/// New links that need a task. Bounded by [`LINKS_MAX`].
 pub(super) type Openings = mpsc::UnboundedReceiver<Arc<Link>>;
 
-/// The network of one node.
+/// The shared state of one node's peer network.
 pub(super) struct Hub<S> {
     pub(super) sockets: S,
     pub(super) pace: Pace,
-    /// Whether long frames are packed.
+    /// Whether large frames are compressed.
     pub(super) packs: bool,
     pub(super) counters: Arc<Counters>,
     pub(super) dice: Dice,
     pub(super) inboxes: Inboxes,
     pub(super) visitors: Visitors,
-    /// Set when the network ends.
+    /// Set when the network closes.
     pub(super) stop: Signal<bool>,
-    /// Who this node is; connections that it has made are made anew when that changes.
+    /// This node's identity. Outbound connections are re-established when it changes.
     pub(super) me: Signal<PeerIdentity>,
-    /// How many more connections are taken.
+    /// Permits for inbound connections.
     pub(super) room: Arc<Semaphore>,
-    /// How many more callers are listened to who have not proved themselves.
+    /// Permits for inbound handshakes in progress.
     pub(super) greetings: Arc<Semaphore>,
-    /// As in `me`; looked at for each message that arrives.
+    /// A copy of `me.cluster`, which is read for every inbound message.
     cluster: Mutex<Option<ClusterId>>,
     key: Option<ClusterKey>,
     versions: (u16, u16),
-    /// What the metadata say of runs.
+    /// The boots that are registered in the metadata.
     runs: Mutex<Arc<Runs>>,
     /// The new addresses of members that have moved and have not registered yet.
     relocated: Mutex<BTreeMap<DiskId, Location>>,
-    /// Set when another node has said that this run is not the registered one.
+    /// Set when another node reports that this boot is stale or a copy.
     pub(super) fenced: Signal<Option<Refusal>>,
     links: Mutex<BTreeMap<(SocketAddr, Class), Arc<Link>>>,
     openings: mpsc::UnboundedSender<Arc<Link>>,
@@ -104,27 +104,29 @@ impl<S: Sockets> Hub<S> {
         (hub, inbound, opened)
     }
 
-    /// This node's side of a handshake.
+    /// Returns this node's parameters for a handshake.
     pub(super) fn side(&self) -> Side<'_> {
         let (key, versions) = (self.key.as_ref(), self.versions);
         Side { me: self.me.follow().get(), key, versions, runs: self.runs(), dice: &self.dice }
     }
 
-    /// The runs that the metadata have registered.
+    /// Returns the boots that are registered in the metadata.
     pub(super) fn runs(&self) -> Arc<Runs> {
         lock(&self.runs).clone()
     }
 
-    /// Names the runs that the metadata have registered from now on.
+    /// Replaces the registered boots, and closes connections from superseded or decommissioned
+    /// ones.
     pub(super) fn know(&self, runs: Runs) {
         let runs = Arc::new(runs);
         *lock(&self.runs) = runs.clone();
-        // What a retired run may still ask, it asks over a new connection.
+        // A decommissioned node must reconnect, and is then limited to the lanes that it may still
+        // use.
         let is_out = |peer: &PeerIdentity| runs.retired.contains(&peer.disk);
         self.visitors.dismiss(|peer| runs.judge(peer).is_err() || is_out(peer));
     }
 
-    /// Where a peer is reached.
+    /// Resolves the current address of a peer.
     pub(super) fn whereabouts(&self, peer: Peer) -> Peer {
         let relocated = |disk| lock(&self.relocated).get(&disk).copied();
         let location = peer.disk.filter(|_| peer.moves).and_then(relocated);
@@ -147,7 +149,7 @@ impl<S: Sockets> Hub<S> {
         };
     }
 
-    /// Another node has refused this one.
+    /// Records a peer's refusal of this node, if the refusal is permanent.
     pub(super) fn fence(&self, refusal: Refusal) {
         if refusal.is_final() {
             self.fenced.set_where(Option::is_none, Some(refusal));
@@ -158,7 +160,7 @@ impl<S: Sockets> Hub<S> {
         *lock(&self.cluster)
     }
 
-    /// Names the cluster that this node belongs to from now on.
+    /// Sets this node's cluster id.
     pub(super) fn belong(&self, cluster: ClusterId) {
         let mut mine = lock(&self.cluster);
         *mine = Some(cluster);
@@ -166,7 +168,7 @@ impl<S: Sockets> Hub<S> {
         self.me.set(PeerIdentity { cluster: *mine, ..me });
     }
 
-    /// The link to an address, made if there is none.
+    /// Returns the link for an address and class, creating it if necessary.
     pub(super) fn link(
         &self,
         address: SocketAddr,
@@ -184,19 +186,20 @@ impl<S: Sockets> Hub<S> {
         }
         let link = Arc::new(Link::new(address, class));
         links.insert((address, class), link.clone());
-        // Nobody takes it when the network has just ended; then it refuses all.
+        // The receiver is gone if the network has just closed.
         self.openings.send(link.clone()).map_err(|_| NotDelivered::Closed)?;
         Ok(link)
     }
 
-    /// Whoever listens at this address has come.
+    /// Wakes the links to `address` from their backoff, because its node has just connected to this
+    /// one.
     pub(super) fn comes(&self, address: SocketAddr) {
         let links = lock(&self.links);
         let own = links.range((address, Class::Raft)..).take_while(|((to, _), _)| *to == address);
         own.for_each(|(_, link)| link.comes());
     }
 
-    /// Forgets a link for which nothing waits; says whether that is so.
+    /// Removes a link if its queue is empty. Returns whether it was removed.
     pub(super) fn retire(&self, link: &Link) -> bool {
         let mut links = lock(&self.links);
         let retired = link.outbox.close_if_empty();
@@ -206,13 +209,13 @@ impl<S: Sockets> Hub<S> {
         retired
     }
 
-    /// Ends all links; what waits is not delivered.
+    /// Closes all links. Queued frames are not delivered.
     pub(super) fn end_links(&self) {
         let links = std::mem::take(&mut *lock(&self.links));
         links.values().for_each(|link| link.end());
     }
 
-    /// Whether a complaint about an address is new, and so worth a line.
+    /// Records a warning about an address. Returns whether it is new and should be logged.
     pub(super) fn complain(&self, about: IpAddr, what: &str) -> bool {
         let mut complaints = lock(&self.complaints);
         if complaints.len() >= COMPLAINTS_MAX {
@@ -221,7 +224,7 @@ impl<S: Sockets> Hub<S> {
         complaints.insert((about, what.to_owned()))
     }
 
-    /// An address has behaved: the next complaint about it is new.
+    /// Forgets the warnings about an address after a successful handshake.
     pub(super) fn content(&self, with: IpAddr) {
         lock(&self.complaints).retain(|(about, _)| *about != with);
     }
@@ -235,10 +238,10 @@ impl<S: Sockets> Hub<S> {
         }
     }
 
-    /// Hands on what datagrams arrive, until the network ends.
+    /// Receives and delivers datagrams until the network closes.
     pub(super) async fn receive_datagrams(self: Arc<Self>) {
         let mut stopped = self.stop.follow();
-        // One byte more than the longest, so that one which is too long is known by it.
+        // One extra byte, to detect oversized datagrams.
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX + 1];
         loop {
             let received = tokio::select! {
@@ -246,7 +249,7 @@ impl<S: Sockets> Hub<S> {
                 _ = stopped.until(|stop| *stop) => return,
                 received = self.sockets.receive_datagram(&mut buffer) => received,
             };
-            // The system reports here what became of an earlier one that was sent.
+            // An error here concerns an earlier send, so ignore it.
             let Ok((length, from)) = received else { continue };
             self.counters.datagrams_received.more();
             let body = Bytes::copy_from_slice(&buffer[..length]);

@@ -1,4 +1,4 @@
-//! Where what arrives waits for whoever handles it, bounded by lane.
+//! Bounded per-lane queues for inbound messages.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use tokio::sync::{Semaphore, mpsc};
 use super::answer::{Answerer, Datagram, Incoming};
 use super::{Lane, PeerIdentity};
 
-/// How many messages wait on one lane at most.
+/// Maximum number of queued messages per lane.
 pub(super) const INBOX_FRAMES_MAX: usize = 4_096;
-/// How many datagrams wait at most; further ones are dropped.
+/// Maximum number of queued datagrams. Further ones are dropped.
 pub(super) const DATAGRAMS_MAX: usize = 4_096;
 
-/// The receiving ends, each of which is taken once. Requests on a lane whose end was dropped are
-/// declined.
+/// The receivers of all lanes. Each can be taken once. Requests on a lane whose receiver was
+/// dropped are declined.
 #[derive(Debug)]
 pub struct Inbound {
     lanes: [Option<mpsc::Receiver<Incoming>>; Lane::ALL.len()],
@@ -22,20 +22,20 @@ pub struct Inbound {
 }
 
 impl Inbound {
-    /// What arrives on a lane.
+    /// Takes the receiver of a lane.
     ///
     /// # Panics
     ///
-    /// When it was taken before.
+    /// If it was already taken.
     pub fn lane(&mut self, lane: Lane) -> mpsc::Receiver<Incoming> {
         self.lanes[usize::from(lane.number())].take().expect("a lane has one receiver")
     }
 
-    /// The datagrams that arrive.
+    /// Takes the datagram receiver.
     ///
     /// # Panics
     ///
-    /// When they were taken before.
+    /// If it was already taken.
     pub fn datagrams(&mut self) -> mpsc::Receiver<Datagram> {
         self.datagrams.take().expect("datagrams have one receiver")
     }
@@ -47,7 +47,7 @@ struct Inbox {
     room: Arc<Semaphore>,
 }
 
-/// The sending ends.
+/// The senders of all lanes.
 pub(super) struct Inboxes {
     lanes: [Inbox; Lane::ALL.len()],
     datagrams: mpsc::Sender<Datagram>,
@@ -69,13 +69,13 @@ impl Inboxes {
         &self.lanes[usize::from(lane.number())]
     }
 
-    /// Whether somebody takes what comes on a lane.
+    /// Whether the lane has a receiver.
     pub(super) fn is_heard(&self, lane: Lane) -> bool {
         !self.of(lane).sender.is_closed()
     }
 
-    /// Hands a message over when there is room for it. Who listened and ended meanwhile leaves
-    /// the request without answer.
+    /// Delivers a message, waiting for space in the inbox. If the receiver is dropped meanwhile, a
+    /// request gets no response.
     pub(super) async fn deliver(
         &self,
         lane: Lane,
@@ -87,11 +87,11 @@ impl Inboxes {
         let bytes = u32::try_from(body.len()).expect("a lane's frames are shorter");
         let room = inbox.room.clone().acquire_many_owned(bytes).await;
         let _room = room.expect("the semaphore is never closed");
-        // The error is the message back, whose answerer tells the asker.
+        // On error the message is dropped, and its responder notifies the requester.
         let _ = inbox.sender.send(Incoming { from, lane, body, answer, _room }).await;
     }
 
-    /// Hands a datagram over; says whether it was taken.
+    /// Delivers a datagram without waiting. Returns whether it was accepted.
     pub(super) fn deliver_datagram(&self, datagram: Datagram) -> bool {
         self.datagrams.try_send(datagram).is_ok()
     }

@@ -1,4 +1,4 @@
-//! The secret that the nodes of a cluster share, and what is proved with it.
+//! The shared cluster key, and the MACs that prove possession of it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-/// How long a seal is, in bytes.
+/// MAC length in bytes.
 pub(super) const SEAL_BYTES: usize = 32;
 
 /// The secret of a cluster. It is never printed.
@@ -15,21 +15,21 @@ pub(super) const SEAL_BYTES: usize = 32;
 pub struct ClusterKey(Arc<[u8]>);
 
 impl ClusterKey {
-    /// The key of this secret, of any length but 0.
+    /// Creates a key from a secret. Returns `None` if the secret is empty.
     #[must_use]
     pub fn new(secret: &[u8]) -> Option<Self> {
         (!secret.is_empty()).then(|| Self(secret.into()))
     }
 
-    /// The secret itself, for what seals by its own rules.
+    /// Returns the raw secret, for gossip, which computes its own MACs.
     pub(crate) fn secret(&self) -> Bytes {
         Bytes::copy_from_slice(&self.0)
     }
 
-    /// HMAC-SHA-256 over who speaks, all that was said before, and what is said now (RFC 2104).
+    /// Computes HMAC-SHA-256 (RFC 2104) over the sender's role, the transcript and the new message.
     fn mac(&self, speaker: Speaker, before: &[u8], now: &[u8]) -> Hmac<Sha256> {
         let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(&self.0).expect("of any length");
-        // Without the speaker, one who does not know the key could send a node's own words back.
+        // The role prevents an attacker without the key from reflecting a node's own messages.
         mac.update(&[speaker as u8]);
         mac.update(&(before.len() as u64).to_le_bytes());
         mac.update(before);
@@ -41,7 +41,7 @@ impl ClusterKey {
         self.mac(speaker, before, now).finalize().into_bytes().into()
     }
 
-    /// Whether the seal is right, found out in a time that does not depend on where it differs.
+    /// Verifies a MAC in constant time.
     pub(super) fn fits(&self, speaker: Speaker, before: &[u8], now: &[u8], seal: &[u8]) -> bool {
         self.mac(speaker, before, now).verify_slice(seal).is_ok()
     }
@@ -53,7 +53,7 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// Which of the two sides of a connection speaks.
+/// The side of a connection that sends a handshake message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Speaker {
     Dialer = 1,

@@ -1,30 +1,31 @@
-//! What messages between nodes are about, and which share a connection.
+//! Lanes, which separate peer traffic by purpose, and the connection classes that carry them.
 
 use sprawl_core::broker::replication::frame;
 use sprawl_core::broker::routing::wire::CALL_BYTES_MAX;
 
-/// What a message is about: each lane has receivers of its own at the other end.
+/// A category of peer traffic. Each lane has its own receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// The metadata log: entries, votes, heartbeats of its leader.
+    /// Metadata Raft traffic: entries, votes and heartbeats.
     Raft,
-    /// Pieces of snapshots.
+    /// Chunks of Raft snapshots.
     Snapshot,
-    /// Sessions and what the controller asks: small messages whose time matters.
+    /// Sessions and controller requests, which are small and latency-sensitive.
     Control,
-    /// Founding and joining, the only lane of a node that belongs to no cluster yet.
+    /// Bootstrapping and joining. The only lane open to a node that has no cluster yet.
     Join,
-    /// The exchange of whole membership tables.
+    /// Exchanges of full membership tables.
     Gossip,
-    /// What clients ask, handed on between shards of different nodes.
+    /// Client requests forwarded between shards of different nodes.
     Data,
-    /// Between the replicas of partitions.
+    /// Partition replication.
     Replica,
-    /// What partitions hold, for people.
+    /// Partition statistics for the admin API.
     Census,
 }
 
-/// Lanes that share a connection, so that what is large never stands before what is urgent.
+/// A group of lanes that share a connection. Separate connections keep large messages from delaying
+/// urgent ones.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
@@ -42,7 +43,7 @@ pub enum Class {
 }
 
 impl Lane {
-    /// All lanes, by their number.
+    /// All lanes, indexed by number.
     pub const ALL: [Self; 8] = [
         Self::Raft,
         Self::Snapshot,
@@ -54,7 +55,7 @@ impl Lane {
         Self::Census,
     ];
 
-    /// The number that a frame names it by.
+    /// The lane's number in a frame header.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
@@ -69,13 +70,13 @@ impl Lane {
         }
     }
 
-    /// The lane of a number.
+    /// Returns the lane with this number.
     #[must_use]
     pub fn of(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
     }
 
-    /// Which connection carries it.
+    /// The class of the connection that carries this lane.
     #[must_use]
     pub fn class(self) -> Class {
         match self {
@@ -87,7 +88,7 @@ impl Lane {
         }
     }
 
-    /// The longest body of a frame, in bytes.
+    /// Maximum size of a frame body in bytes.
     #[must_use]
     pub const fn body_bytes_max(self) -> usize {
         match self {
@@ -101,8 +102,8 @@ impl Lane {
         }
     }
 
-    /// How many bytes from all peers may wait for the lane's receiver. Connections that bring more
-    /// are not read from meanwhile.
+    /// Maximum bytes queued for the lane's receiver, across all peers. Beyond it, connections stop
+    /// being read.
     #[must_use]
     pub const fn inbox_bytes_max(self) -> usize {
         match self {
@@ -115,7 +116,7 @@ impl Lane {
 }
 
 impl Class {
-    /// How many bytes may wait for one connection.
+    /// Maximum bytes queued for sending on one connection.
     #[must_use]
     pub const fn queue_bytes_max(self) -> usize {
         match self {

@@ -1,5 +1,5 @@
-//! One connection that this node makes, for as long as there is something to send: dialed, served,
-//! and dialed again when it broke.
+//! Outbound connections. A link dials its peer, sends queued frames and reconnects after failures,
+//! for as long as it has traffic.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,18 +22,18 @@ use super::{CallError, Class, Lane, NotDelivered, PeerIdentity, Sockets, Unknown
 use crate::sync::deadline::Alarm;
 use crate::sync::watch::{Follower, Signal};
 
-/// A request on its way: its number, and where its outcome comes.
+/// An enqueued request: its id and the receiver of its outcome.
 pub(super) type Asked = (u64, oneshot::Receiver<Outcome>);
 
-/// The way to one address, for the lanes of one class.
+/// The outbound connection to one address, for the lanes of one class.
 pub(super) struct Link {
     pub(super) address: SocketAddr,
     pub(super) class: Class,
     pub(super) outbox: Outbox,
     pub(super) calls: Calls,
-    /// Counts frames in both directions, but for signs of life.
+    /// Counts frames in both directions, except keepalives.
     used: AtomicU64,
-    /// Counts how often whoever listens at the address has come to this node.
+    /// Counts inbound connections from the node at this address.
     came: Signal<u64>,
 }
 
@@ -69,13 +69,12 @@ impl Link {
         self.outbox.push(Item { frame, only })
     }
 
-    /// Whoever listens at the address has come to this node, and so is there: an attempt that waits
-    /// for its time is made at once.
+    /// Ends the current backoff: the peer has just connected to this node, so it is up.
     pub(super) fn comes(&self) {
         self.came.set(self.came.follow().get() + 1);
     }
 
-    /// What waits is not delivered, and what was sent is unknown; nothing more is taken.
+    /// Closes the link. Queued requests fail as not delivered, and sent ones as unknown.
     pub(super) fn end(&self) {
         for item in self.outbox.close() {
             self.calls.resolve(item.frame.id, Err(NotDelivered::Closed.into()));
@@ -83,7 +82,7 @@ impl Link {
         self.calls.broken();
     }
 
-    /// Whether a frame is to be written to this peer; a request is taken for sent from then on.
+    /// Returns whether a frame should be written to this peer. If so, a request is marked as sent.
     fn wanted(&self, item: &Item, peer: &PeerIdentity, dropped: &super::Counter) -> bool {
         self.used.fetch_add(1, Ordering::Relaxed);
         let asks = item.frame.kind == Kind::Ask;
@@ -99,7 +98,7 @@ impl Link {
         !asks || self.calls.sending(item.frame.id)
     }
 
-    /// Passes on what became of requests.
+    /// Reads responses and completes their calls, until the connection closes.
     async fn hear<R>(&self, mut frames: FrameReader<'_, R>) -> Ended
     where
         R: tokio::io::AsyncRead + Unpin,
@@ -119,12 +118,12 @@ impl Link {
                     return Ended::Nonsense("a request where answers come".to_owned());
                 }
             };
-            // Late answers find nobody.
+            // Late responses are ignored.
             self.calls.resolve(frame.id, outcome);
         }
     }
 
-    /// Returns when nothing was sent or answered for so long, and nothing waits for an answer.
+    /// Waits until there has been no traffic for `idle_max` and no request is outstanding.
     async fn idle(&self, idle_max: std::time::Duration) {
         let mut alarm = Alarm::default();
         loop {
@@ -138,7 +137,7 @@ impl Link {
     }
 }
 
-/// Serves a link until nothing is sent over it for long, or the network ends.
+/// Runs a link until it has been idle for too long or the network closes.
 pub(super) async fn serve<S: Sockets>(hub: Arc<Hub<S>>, link: Arc<Link>) {
     let mut stopped = hub.stop.follow();
     tokio::select! {
@@ -196,7 +195,7 @@ async fn connect_again<S: Sockets>(hub: &Hub<S>, link: &Link) {
     }
 }
 
-/// Connects and shakes hands, within the time for both.
+/// Connects and performs the handshake, within `connect_max` in total.
 async fn meet<S: Sockets>(
     hub: &Hub<S>,
     link: &Link,
@@ -237,7 +236,7 @@ async fn meet<S: Sockets>(
     })
 }
 
-/// What waited for an attempt that failed is not delivered.
+/// Fails all queued frames after a failed connection attempt.
 fn fail<S: Sockets>(hub: &Hub<S>, link: &Link, why: &NotDelivered) {
     for item in link.outbox.drain() {
         let outcome = Err(CallError::NotDelivered(why.clone()));
@@ -269,7 +268,7 @@ async fn carry<S: Sockets>(
     }
 }
 
-/// What was logged last about a link: a line comes only when it changes.
+/// The last failure logged for a link. A failure is logged only if it differs.
 #[derive(Default)]
 struct Said(Option<String>);
 

@@ -1,9 +1,9 @@
-//! How a node reaches other nodes: requests with an answer, messages without one, datagrams.
+//! The peer network between nodes: requests with responses, one-way messages and datagrams.
 //!
-//! [`Network`] is what the rest of a node asks for. [`Peers`] does it over [`Sockets`]: streams of
-//! bytes and datagrams, which are the operating system's in production ([`tcp`]) and a simulated
-//! wire's in simulation, so that frames, handshakes, queues and back-off are the same code in
-//! both. The rules are in docs/protocol.md, "Between nodes".
+//! [`Network`] is the interface that the rest of the node uses. [`Peers`] implements it over
+//! [`Sockets`], which come from the operating system in production ([`tcp`]) and are simulated in
+//! the simulator. Framing, handshakes, queues and backoff are thus the same code in both. The
+//! protocol rules are in `docs/design/`.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -52,21 +52,22 @@ pub use peers::Peers;
 pub use runs::Runs;
 pub use sockets::{Halves, Sockets};
 
-/// The largest datagram, in bytes: it fits into one packet on every network of today.
+/// Maximum datagram size in bytes, chosen to fit in one packet on common networks.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;
-/// The oldest and the newest version of the protocol between nodes that this build speaks.
+/// The oldest and newest peer protocol versions that this build supports.
 pub const VERSIONS: (u16, u16) = (1, 1);
 
-/// Whom a message is for.
+/// The destination of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Where it listens.
+    /// The address that the peer listens on.
     pub address: SocketAddr,
-    /// Who it must be; `None` takes whoever listens there. What concerns an identity, such as a
-    /// vote, names it: after a disk was replaced another node listens at the old address.
+    /// The required disk id, or `None` to accept any node at the address. Messages tied to an
+    /// identity, such as votes, must set it: after a disk replacement, a different node listens at
+    /// the old address.
     pub disk: Option<DiskId>,
-    /// Whether its registered run is meant, wherever that has registered: the address is what
-    /// somebody remembers. Otherwise it is whoever listens at this very address.
+    /// If set, the message goes to the node's currently registered address, and `address` is only a
+    /// fallback. Otherwise it goes to exactly `address`.
     pub moves: bool,
 }
 
@@ -82,15 +83,17 @@ impl From<(SocketAddr, DiskId)> for Peer {
     }
 }
 
-/// Reaches other nodes. A clone is the same network.
+/// The interface for sending to other nodes. Clones share the same network.
 pub trait Network: Clone + Send + Sync + 'static {
-    /// Sends a request and waits for its answer, for at most `wait`. It has its place among those
-    /// of its lane when this returns, whenever the answer is waited for. A request that finds no
-    /// connection waits for one attempt to make one. Dropping the future gives the answer up.
+    /// Sends a request, and waits up to `wait` for the response.
+    ///
+    /// The request is enqueued on its lane before this returns, regardless of when the future is
+    /// polled. Without a connection, it waits for one connection attempt. Dropping the future
+    /// abandons the response.
     ///
     /// # Errors
     ///
-    /// [`CallError`] tells what certainly did not arrive from what may have.
+    /// [`CallError`] distinguishes requests that certainly did not arrive from those that may have.
     fn call(
         &self,
         to: impl Into<Peer> + Send,
@@ -99,88 +102,89 @@ pub trait Network: Clone + Send + Sync + 'static {
         wait: Duration,
     ) -> impl Future<Output = Result<Bytes, CallError>> + Send + 'static;
 
-    /// Sends a message on its way: at most once, in order with what was sent on the same lane
-    /// before. It is dropped, and counted, when the peer's queue is full or an attempt to reach
-    /// the peer fails; while there is none it waits, so that it may arrive late.
+    /// Sends a one-way message: at most once, and in order within its lane.
+    ///
+    /// The message is dropped and counted if the peer's queue is full or a connection attempt
+    /// fails. Until an attempt is made it stays queued, so it may arrive late.
     fn tell(&self, to: impl Into<Peer> + Send, lane: Lane, message: Bytes);
 
-    /// Sends a datagram of at most [`DATAGRAM_BYTES_MAX`] bytes: at most once or more often, in any
-    /// order, or never. A longer one is dropped and counted.
+    /// Sends a datagram, which may be lost, duplicated or reordered. A datagram longer than
+    /// [`DATAGRAM_BYTES_MAX`] is dropped and counted.
     fn datagram(&self, to: SocketAddr, message: Bytes);
 
-    /// Names the cluster that this node belongs to from now on. Connections are made anew, so that
-    /// peers learn it; calls under way on them end as unknown.
+    /// Sets this node's cluster id. Connections are re-established so that peers learn it. Calls in
+    /// flight on them end with an unknown outcome.
     fn belong(&self, cluster: ClusterId);
 
-    /// Names the runs that the metadata have registered from now on. Connections of runs that were
-    /// overtaken end, and no new ones are made.
+    /// Sets the boots that are registered in the metadata. Connections from superseded boots are
+    /// closed, and new ones are rejected.
     fn know(&self, runs: Runs);
 }
 
-/// Why a call has no answer.
+/// The reason why a call returned no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The request did not arrive, and will not.
+    /// The request did not arrive, and never will.
     #[error("not delivered: {0}")]
     NotDelivered(#[from] NotDelivered),
-    /// The request may have arrived, and may have had its effect.
+    /// The request may have arrived and taken effect.
     #[error("outcome unknown: {0}")]
     Unknown(#[from] Unknown),
 }
 
-/// Why a request certainly did not arrive.
+/// The reason why a request certainly did not arrive.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotDelivered {
-    /// No connection came about.
+    /// The connection attempt failed.
     #[error("no connection: {0}")]
     Unreachable(String),
-    /// No connection came about within the call's own time.
+    /// The call timed out before the request was sent.
     #[error("no connection came about in time")]
     Expired,
-    /// One of the two nodes does not talk to the other.
+    /// One of the two nodes rejected the handshake.
     #[error("{0}")]
     Refused(Refusal),
-    /// Another node than the one that was meant listens at the address.
+    /// A different node listens at the address.
     #[error("node {0} listens there instead")]
     OtherNode(DiskId),
-    /// The peer belongs to no cluster, or this node to none, and the lane is for members; or this
-    /// run has not registered, and another one of its directory is there.
+    /// The lane is for cluster members only. Either one of the nodes has no cluster, or this boot
+    /// is unregistered and another boot of its directory is connected.
     #[error("the lane is for registered members of one cluster")]
     Outsider,
-    /// Nobody takes what comes on this lane there.
+    /// The peer has no receiver for this lane.
     #[error("nobody there takes what comes on this lane")]
     NobodyListens,
-    /// Too much waits for this peer, or there are too many peers.
+    /// The peer's send queue is full, or there are too many peers.
     #[error("too much waits for this peer")]
     Full,
-    /// The body is longer than the lane's frames may be.
+    /// The body exceeds the lane's frame size limit.
     #[error("{bytes} bytes, where the lane takes {bytes_max}")]
     TooLong {
-        /// How long it is.
+        /// The size of the body.
         bytes: usize,
-        /// How long it may be.
+        /// The lane's limit.
         bytes_max: usize,
     },
-    /// This node is ending.
+    /// This node is shutting down.
     #[error("this node is ending")]
     Closed,
 }
 
-/// Why nobody knows what became of a request.
+/// The reason why the outcome of a request is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
-    /// No answer came in time.
+    /// No response arrived in time.
     #[error("no answer came in time")]
     TimedOut,
     /// The connection broke after the request was sent.
     #[error("the connection broke")]
     Broken,
-    /// Whoever took the request let go of it without an answer, or the answer was too long.
+    /// The handler dropped the request without responding, or the response was too long.
     #[error("the peer gave no answer")]
     Unanswered,
 }
 
-/// Locks what no holder leaves half changed.
+/// Locks a mutex, ignoring poisoning. No holder leaves the data half updated.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

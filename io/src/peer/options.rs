@@ -7,20 +7,20 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId};
 
 use super::{ClusterKey, VERSIONS};
 
-/// How long the network waits for what.
+/// The timeouts and intervals of the peer network.
 #[derive(Clone, Debug)]
 pub struct Pace {
-    /// How long connecting and shaking hands may take, together.
+    /// Timeout for connecting and the handshake together.
     pub connect_max: Duration,
-    /// After how long without a frame a sign of life is sent.
+    /// A keepalive is sent after this long without an outgoing frame.
     pub alive_every: Duration,
-    /// After how long without a byte a connection is cut.
+    /// A connection is closed after this long without receiving a byte.
     pub silence_max: Duration,
-    /// After how long without a message a connection is closed: within once and twice this.
+    /// A connection without messages is closed after one to two times this duration.
     pub idle_max: Duration,
-    /// How long to wait after the first failure to connect; it doubles with each further one.
+    /// The backoff after the first failed connection attempt. It doubles with each further failure.
     pub retry_delay_min: Duration,
-    /// How long to wait at most.
+    /// The maximum backoff.
     pub retry_delay_max: Duration,
 }
 
@@ -37,30 +37,31 @@ impl Default for Pace {
     }
 }
 
-/// What a network is started with.
+/// The options of the peer network.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The node's data directory.
+    /// The id of the node's data directory.
     pub disk: DiskId,
-    /// This run of the node.
+    /// The node's boot number.
     pub boot: Boot,
-    /// A random number of the run, by which a copied directory under the same boot is told apart.
+    /// A random id of this boot, which distinguishes it from a copied directory with the same boot
+    /// number.
     pub run: u64,
-    /// What people call it.
+    /// The node name.
     pub name: String,
-    /// Where others reach it.
+    /// The node's advertised address.
     pub address: SocketAddr,
-    /// The cluster that it belongs to, as far as it knows.
+    /// The node's cluster, if known.
     pub cluster: Option<ClusterId>,
-    /// The secret of the cluster; without one anybody who reaches the port may say anything.
+    /// The cluster key. Without one, anyone who can reach the port can send any message.
     pub key: Option<ClusterKey>,
-    /// Where nonces and jitter come from.
+    /// The seed for nonces and jitter.
     pub entropy: [u8; 32],
-    /// How long it waits for what.
+    /// Timeouts and intervals.
     pub pace: Pace,
-    /// Whether it compresses what is long: for links that are narrow, or cost by the byte.
+    /// Whether to compress large frames. Useful on slow or metered links.
     pub packs: bool,
-    /// The oldest and the newest version of the protocol that it speaks.
+    /// The oldest and newest supported protocol versions.
     pub versions: (u16, u16),
 }
 

@@ -1,4 +1,4 @@
-//! What waits to be written to one connection: in order, bounded in bytes and in number.
+//! The send queue of one connection: FIFO, and bounded in bytes and in frames.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -9,18 +9,18 @@ use sprawl_core::ids::DiskId;
 use super::frame::{Frame, Kind};
 use super::lock;
 
-/// How many frames wait for one connection at most.
+/// Maximum number of queued frames per connection.
 pub(super) const FRAMES_MAX: usize = 8_192;
 
-/// A frame that waits.
+/// A queued frame.
 #[derive(Debug)]
 pub(super) struct Item {
     pub(super) frame: Frame,
-    /// The only node that it is for.
+    /// If set, the frame is sent only to the node with this disk id.
     pub(super) only: Option<DiskId>,
 }
 
-/// Why a frame was not taken.
+/// The reason why a frame was not enqueued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotTaken {
     Full,
@@ -31,11 +31,11 @@ struct Queue {
     items: VecDeque<Item>,
     bytes: usize,
     closed: bool,
-    /// Who waits for a frame.
+    /// The task that is waiting for a frame.
     writer: Option<Waker>,
 }
 
-/// Frames for one connection.
+/// The send queue of one connection.
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
     bytes_max: usize,
@@ -64,7 +64,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Moves the first frames, of about so many bytes, to `batch`.
+    /// Moves about `bytes_max` bytes of frames from the front of the queue to `batch`.
     pub(super) fn take(&self, bytes_max: usize, batch: &mut Vec<Item>) {
         let mut queue = lock(&self.queue);
         let mut bytes = 0;
@@ -78,14 +78,14 @@ impl Outbox {
         assert!(queue.bytes == 0 || !queue.items.is_empty(), "{} bytes of nothing", queue.bytes);
     }
 
-    /// Takes out everything that waits.
+    /// Removes and returns all queued frames.
     pub(super) fn drain(&self) -> Vec<Item> {
         let mut all = Vec::new();
         self.take(usize::MAX, &mut all);
         all
     }
 
-    /// Takes out a request that nobody waits for any more.
+    /// Removes a request whose caller stopped waiting.
     pub(super) fn withdraw(&self, id: u64) {
         let mut queue = lock(&self.queue);
         let asks = |item: &Item| item.frame.kind == Kind::Ask && item.frame.id == id;
@@ -96,20 +96,20 @@ impl Outbox {
         }
     }
 
-    /// Takes no more, if nothing waits; says whether it is closed.
+    /// Closes the queue if it is empty. Returns whether it is closed.
     pub(super) fn close_if_empty(&self) -> bool {
         let mut queue = lock(&self.queue);
         queue.closed |= queue.items.is_empty();
         queue.closed
     }
 
-    /// Takes no more; what waits is given back.
+    /// Closes the queue, and returns the frames still in it.
     pub(super) fn close(&self) -> Vec<Item> {
         lock(&self.queue).closed = true;
         self.drain()
     }
 
-    /// Returns when something waits. One task waits at a time.
+    /// Waits until the queue is not empty. Only one task may wait at a time.
     pub(super) async fn filled(&self) {
         let filled = std::future::poll_fn(|context| {
             let mut queue = lock(&self.queue);

@@ -1,4 +1,4 @@
-//! The network of a node: what it is started with, and the handle that others use.
+//! `Peers`, the implementation of `Network`, and its options.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use super::{
 };
 use crate::sync::watch::Follower;
 
-/// How often a message looks for its link: one may be retired just when it is found.
+/// Maximum attempts to enqueue on a link. An idle link may close just after it is looked up.
 const LOOKS_MAX: usize = 3;
 
-/// The network over some sockets. A clone is the same network.
+/// A [`Network`] over a [`Sockets`] implementation. Clones share the same network.
 pub struct Peers<S> {
     hub: Arc<Hub<S>>,
 }
@@ -35,12 +35,12 @@ impl<S> Clone for Peers<S> {
 }
 
 impl<S: Sockets> Peers<S> {
-    /// Starts the network, on the runtime that this is called from, and gives the receiving ends.
-    /// It lives until [`close`](Self::close).
+    /// Starts the network on the current runtime, and returns it with its receivers. It runs until
+    /// [`close`](Self::close) is called.
     ///
     /// # Panics
     ///
-    /// When the pace contradicts itself: signs of life must come more often than silence is borne.
+    /// If `alive_every` is more than half of `silence_max`.
     #[must_use]
     pub fn start(sockets: S, options: Options) -> (Self, Inbound) {
         let pace = &options.pace;
@@ -53,24 +53,25 @@ impl<S: Sockets> Peers<S> {
         (Self { hub }, inbound)
     }
 
-    /// Where it listens.
+    /// The local listening address.
     #[must_use]
     pub fn local(&self) -> SocketAddr {
         self.hub.sockets.local()
     }
 
-    /// What it counts.
+    /// The network's counters.
     #[must_use]
     pub fn counters(&self) -> &Arc<Counters> {
         &self.hub.counters
     }
 
-    /// Who this node is to others, and its cluster once it has one.
+    /// Watches this node's peer identity, including its cluster once it has one.
     pub(crate) fn identity(&self) -> Follower<PeerIdentity> {
         self.hub.me.follow()
     }
 
-    /// Why others say for good that this data directory is not the node, once one has said so.
+    /// Watches for a permanent refusal: a peer's report that this data directory is stale or a
+    /// copy.
     pub(crate) fn fenced(&self) -> Follower<Option<Refusal>> {
         self.hub.fenced.follow()
     }
@@ -81,13 +82,14 @@ impl<S: Sockets> Peers<S> {
         self.hub.relocate(disk, to);
     }
 
-    /// Ends it: nothing is sent or received any more; requests under way are unknown.
+    /// Closes the network. Nothing more is sent or received, and requests in flight end with an
+    /// unknown outcome.
     pub fn close(&self) {
         self.hub.stop.set(true);
         self.hub.end_links();
     }
 
-    /// Finds the link to a peer and hands it something.
+    /// Checks the message size, looks up the link to a peer and calls `push` on it.
     fn hand<T>(
         &self,
         to: SocketAddr,
@@ -111,7 +113,8 @@ impl<S: Sockets> Peers<S> {
     }
 }
 
-/// A request that somebody waits for; whoever stops waiting takes it back if it was not sent.
+/// An outstanding request. Dropping the guard removes the request from the queue if it is still
+/// unsent.
 struct Asking {
     link: Arc<Link>,
     id: u64,
@@ -154,7 +157,7 @@ impl<S: Sockets> Network for Peers<S> {
             match timeout(wait, told).await {
                 Ok(outcome) => {
                     asking.over = true;
-                    // The link holds the other end for as long as it lives.
+                    // The link holds the sender for as long as it exists.
                     outcome.unwrap_or(Err(Unknown::Broken.into()))
                 }
                 Err(_) => Err(asking.give_up()),
@@ -185,7 +188,7 @@ impl<S: Sockets> Network for Peers<S> {
     }
 }
 
-/// Sets a task going for each new link, until the network ends.
+/// Spawns a task for each new link, until the network closes.
 async fn serve_links<S: Sockets>(hub: Arc<Hub<S>>, mut openings: Openings) {
     let mut stopped = hub.stop.follow();
     loop {

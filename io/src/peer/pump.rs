@@ -1,5 +1,4 @@
-//! Reading frames from a connection and writing them to it, with a sign of life when there is
-//! nothing to say.
+//! Reads and writes frames on a connection, with keepalives and a read timeout.
 
 use std::time::Duration;
 
@@ -13,39 +12,39 @@ use super::outbox::{Item, Outbox};
 use super::{Pace, frame};
 use crate::sync::deadline::Alarm;
 
-/// About how many bytes of small frames are gathered into one write.
+/// Approximate number of bytes of small frames coalesced into one write.
 const WRITE_BYTES_MAX: usize = 128 << 10;
-/// From which length on a body is written by itself instead of being copied.
+/// Bodies of at least this size are written directly instead of being copied.
 const LARGE_BYTES: usize = 16 << 10;
-/// How much room is made for reading, and from how little on.
+/// The read buffer grows by `READ_BYTES` when less than `SPARE_BYTES_MIN` is free.
 const READ_BYTES: usize = 64 << 10;
 const ROOM_BYTES_MIN: usize = 4 << 10;
-/// How much room is made at once for a frame that is on its way.
+/// Maximum growth of the read buffer in one step, for a partly received frame.
 const GROWTH_BYTES_MAX: usize = 1 << 20;
 
-/// Why a connection ended.
+/// The reason why a connection closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// The other side closed it.
+    /// The peer closed it.
     Closed,
-    /// It broke.
+    /// An I/O error.
     Broken(String),
-    /// Nothing came over it for too long.
+    /// The read timeout expired.
     Silent,
-    /// What came over it makes no sense.
+    /// The peer violated the protocol.
     Nonsense(String),
-    /// A newer one of the same node took its place.
+    /// A newer connection from the same node replaced it.
     Replaced,
-    /// Nothing was sent over it for long.
+    /// It carried no messages for too long.
     Idle,
-    /// This node says anew who it is.
+    /// This node's identity changed, so it must reconnect.
     Renewed,
-    /// The other side belongs to another cluster.
+    /// The peer belongs to another cluster.
     OtherCluster,
 }
 
 impl Ended {
-    /// Counts the end of a connection.
+    /// Increments the counter for this reason.
     pub(super) fn count(&self, counters: &Counters) {
         match self {
             Self::Closed | Self::Idle | Self::Renewed => {}
@@ -63,7 +62,7 @@ pub(super) struct FrameReader<'a, R> {
     reader: R,
     read: BytesMut,
     silence_max: Duration,
-    /// When nothing will have come for too long.
+    /// The read timeout.
     silent: Alarm,
     counters: &'a Counters,
 }
@@ -74,7 +73,7 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
         Self { reader, read, silence_max: pace.silence_max, silent, counters }
     }
 
-    /// The next frame that says more than that the sender lives.
+    /// Returns the next frame that is not a keepalive.
     pub(super) async fn next(&mut self) -> Result<Frame, Ended> {
         loop {
             let taken = frame::take(&mut self.read);
@@ -89,8 +88,8 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
         }
     }
 
-    /// Reads what there is. Only the time that is spent waiting here counts as silence: a reader
-    /// that was held up by a full inbox has not listened.
+    /// Reads the available bytes. Only time spent waiting here counts towards the read timeout, so
+    /// backpressure from a full inbox does not close the connection.
     async fn fill(&mut self) -> Result<(), Ended> {
         let wanted = frame::wanted_bytes(&self.read).unwrap_or(HEADER_BYTES);
         let missing = wanted.saturating_sub(self.read.len()).min(GROWTH_BYTES_MAX);
@@ -115,8 +114,8 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
     }
 }
 
-/// Writes what the outbox holds, many small frames at once, those that `wanted` still wants, and
-/// packs what is long if it should; returns when the connection has broken.
+/// Writes the outbox's frames until the connection breaks. Skips frames that `should_send` rejects,
+/// coalesces small ones, and compresses large ones if enabled.
 pub(super) async fn write<W: AsyncWrite + Unpin>(
     outbox: &Outbox,
     writer: &mut W,

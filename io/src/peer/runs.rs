@@ -1,5 +1,5 @@
-//! The runs that the metadata have registered: what a caller is to this node is judged by them, and
-//! by nothing that callers say of themselves.
+//! The boots that are registered in the metadata. Peers are admitted based on these, never on their
+//! own claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,26 +9,26 @@ use sprawl_core::ids::{Boot, DiskId};
 
 use super::{Peer, PeerIdentity, Refusal};
 
-/// What this node's metadata say of runs.
+/// The registered boots and decommissioned nodes, according to this node's metadata.
 ///
-/// Bounded by the nodes of the metadata, and by the identities that these remember as retired.
+/// Its size is bounded by the nodes and the decommissioned disk ids in the metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Runs {
-    /// The registered run of each directory: its boot number, and the random number that tells it
-    /// from a copy's.
+    /// The registered boot of each data directory: its boot number, and the random id that
+    /// distinguishes it from a copy.
     pub registered: BTreeMap<DiskId, (Boot, u64)>,
-    /// Where each is reached, as it said when it registered.
+    /// The address that each node registered with.
     pub addresses: BTreeMap<DiskId, SocketAddr>,
-    /// The directories that never come back.
+    /// The disk ids of decommissioned nodes.
     pub retired: BTreeSet<DiskId>,
 }
 
 impl Runs {
-    /// What a view says, unless it is this.
+    /// Returns the boots in `view` if they differ from these.
     pub(crate) fn other(&self, view: &View) -> Option<Self> {
         let runs = || view.nodes.iter().map(|(disk, node)| (*disk, (node.boot, node.run)));
         let same = self.registered.iter().map(|(disk, run)| (*disk, *run)).eq(runs())
-            // Identities are only ever added to the retired ones.
+            // The set only grows, so comparing lengths is enough.
             && self.retired.len() == view.retired.len();
         let other = || Self {
             registered: runs().collect(),
@@ -38,24 +38,24 @@ impl Runs {
         (!same).then(other)
     }
 
-    /// Where a peer is reached: one that may have moved, where its identity has registered.
+    /// Resolves a peer's address. A peer with `moves` set is reached at its registered address.
     pub(super) fn whereabouts(&self, peer: Peer) -> Peer {
         let known = peer.disk.filter(|_| peer.moves).and_then(|disk| self.addresses.get(&disk));
         Peer { address: known.copied().unwrap_or(peer.address), ..peer }
     }
 
-    /// Whether this very run is the registered one.
+    /// Whether exactly this boot is the registered one.
     pub(super) fn is_registered(&self, peer: &PeerIdentity) -> bool {
         self.registered.get(&peer.disk) == Some(&(peer.boot, peer.run))
     }
 
-    /// Whether a run may be talked to. A newer one than the registered one may: it has to say so
-    /// to be registered.
+    /// Checks whether a boot may connect. A boot newer than the registered one may, because it must
+    /// be able to register.
     ///
     /// # Errors
     ///
-    /// A [`Refusal`] when a newer run of its directory has registered, or another one with the
-    /// same boot number, which only a copy can have.
+    /// Returns a [`Refusal`] if a newer boot of its directory has registered, or a copy with the
+    /// same boot number has.
     pub(super) fn judge(&self, peer: &PeerIdentity) -> Result<(), Refusal> {
         match self.registered.get(&peer.disk) {
             Some(&(known, _)) if peer.boot < known => Err(Refusal::StaleBoot { known }),

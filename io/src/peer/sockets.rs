@@ -1,4 +1,4 @@
-//! What the network is made of: streams of bytes, and datagrams.
+//! The socket abstraction under the peer network: byte streams and datagrams.
 
 use std::future::Future;
 use std::io;
@@ -6,46 +6,45 @@ use std::net::SocketAddr;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Two halves of a connection.
+/// The read and write halves of a connection.
 pub type Halves<S> = (<S as Sockets>::Reader, <S as Sockets>::Writer);
 
-/// The sockets of one node: one address for connections and for datagrams. A clone is the same
-/// sockets.
+/// A node's sockets, with one address for both connections and datagrams. Clones share the sockets.
 pub trait Sockets: Clone + Send + Sync + 'static {
-    /// What reads from a connection.
+    /// The read half of a connection.
     type Reader: AsyncRead + Unpin + Send + 'static;
-    /// What writes to a connection. Dropping both halves ends it.
+    /// The write half of a connection. Dropping both halves closes the connection.
     type Writer: AsyncWrite + Unpin + Send + 'static;
 
-    /// Where they listen.
+    /// The local listening address.
     fn local(&self) -> SocketAddr;
 
-    /// Connects; whoever asks bounds the time.
+    /// Connects to `to`. The caller applies the timeout.
     ///
     /// # Errors
     ///
-    /// When nobody listens there, or the network says that there is no way.
+    /// Fails if the connection is refused or the address is unreachable.
     fn connect(&self, to: SocketAddr) -> impl Future<Output = io::Result<Halves<Self>>> + Send;
 
-    /// The next connection that somebody made to here.
+    /// Accepts the next inbound connection.
     ///
     /// # Errors
     ///
-    /// When the system has no room for it; the next one may be taken.
+    /// Fails if the system is out of resources. A later call may succeed.
     fn accept(&self) -> impl Future<Output = io::Result<(SocketAddr, Halves<Self>)>> + Send;
 
-    /// Sends a datagram at once.
+    /// Sends a datagram without waiting.
     ///
     /// # Errors
     ///
-    /// When the system did not take it; it is lost.
+    /// Fails if the system does not accept the datagram, which is then lost.
     fn send_datagram(&self, to: SocketAddr, message: &[u8]) -> io::Result<()>;
 
-    /// The next datagram: its length in `buffer`, and who claims to have sent it.
+    /// Receives the next datagram into `buffer`. Returns its length and its claimed source.
     ///
     /// # Errors
     ///
-    /// When the system reports one; the next datagram may be received.
+    /// Returns any error that the system reports. A later call may succeed.
     fn receive_datagram(
         &self,
         buffer: &mut [u8],

@@ -1,4 +1,4 @@
-//! The operating system's sockets: one port for TCP and for UDP.
+//! `Sockets` over the operating system's TCP and UDP, on one port number.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -10,12 +10,12 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use super::Sockets;
 use super::sockets::Halves;
 
-/// How many free ports of TCP are tried until one is free for UDP too.
+/// Maximum number of free TCP ports tried to find one that is also free for UDP.
 const PORT_TRIES_MAX: usize = 64;
-/// How many connections the system holds until they are accepted.
+/// The listen backlog.
 const ACCEPT_QUEUE_MAX: u32 = 1_024;
 
-/// Both sockets of one port.
+/// A TCP listener and a UDP socket on the same port.
 #[derive(Clone, Debug)]
 pub struct TcpSockets {
     shared: Arc<Bound>,
@@ -29,11 +29,11 @@ struct Bound {
 }
 
 impl TcpSockets {
-    /// Takes the port for both. Port 0 takes one that is free for both.
+    /// Binds both sockets. Port 0 picks a port that is free for both.
     ///
     /// # Errors
     ///
-    /// When the port is in use by either, or the address is not this machine's.
+    /// Fails if the TCP or UDP port is in use, or the address is not local.
     pub async fn bind(at: SocketAddr) -> io::Result<Self> {
         let mut tries = 1;
         loop {
@@ -49,19 +49,19 @@ impl TcpSockets {
 
 async fn bind_once(at: SocketAddr) -> io::Result<Bound> {
     let socket = if at.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // A former run's connections may linger.
+    // Connections of the previous process may still be in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.bind(at)?;
     let listener = socket.listen(ACCEPT_QUEUE_MAX)?;
     let local = listener.local_addr()?;
     let datagrams = UdpSocket::bind(local).await?;
-    // Until the runtime has looked at it once, it takes nothing at once.
+    // `try_send_to` fails until the runtime has seen the socket become writable.
     datagrams.writable().await?;
     Ok(Bound { listener, datagrams, local })
 }
 
 fn halves(stream: TcpStream) -> io::Result<Halves<TcpSockets>> {
-    // Frames are gathered before they are written: the system need not wait for more.
+    // Frames are already coalesced, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     Ok(stream.into_split())
 }

@@ -1,4 +1,4 @@
-//! Connections that others make to this node.
+//! Inbound connections: accepts them, runs the handshake and delivers their frames to the lanes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,15 +19,15 @@ use super::sockets::Halves;
 use super::{Class, Lane, PeerIdentity, Runs, Sockets, lock, pump};
 use crate::sync::watch::{Follower, Signal};
 
-/// How long to wait when the system has no room for another connection.
+/// Delay after a failed accept, for example when the system is out of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// One connection of a caller: which of its links it is.
+/// Identifies a dialer's link: disk id, random boot id, dialed address and class.
 type Key = (DiskId, u64, SocketAddr, Class);
 
 struct Place {
     peer: PeerIdentity,
-    /// Counts the connections, in the order in which they came.
+    /// The sequence number of the connection, in order of arrival.
     serial: u64,
     leave: Signal<bool>,
 }
@@ -38,8 +38,7 @@ struct Table {
     last: u64,
 }
 
-/// Who is connected: one connection per link of a caller. Bounded by how many connections a node
-/// takes.
+/// The open inbound connections, one per link of a dialer. Bounded by the inbound connection limit.
 #[derive(Default)]
 pub(super) struct Visitors(Mutex<Table>);
 
@@ -48,7 +47,7 @@ fn key(caller: &Caller) -> Key {
 }
 
 impl Visitors {
-    /// A caller takes its place; whoever had it is told to leave.
+    /// Registers a connection, and closes the previous one of the same link.
     fn enter(&self, caller: &Caller) -> (u64, Follower<bool>) {
         let mut table = lock(&self.0);
         table.last += 1;
@@ -69,7 +68,7 @@ impl Visitors {
         }
     }
 
-    /// Tells callers to leave.
+    /// Closes the connections of all peers that match `predicate`.
     pub(super) fn dismiss(&self, whom: impl Fn(&PeerIdentity) -> bool) {
         let table = lock(&self.0);
         for place in table.places.values().filter(|place| whom(&place.peer)) {
@@ -77,8 +76,8 @@ impl Visitors {
         }
     }
 
-    /// Whether another run of the caller's directory is connected that has registered, or was here
-    /// before it.
+    /// Whether another boot of the peer's directory is connected that is registered or connected
+    /// earlier.
     fn is_second(&self, peer: &PeerIdentity, runs: &Runs) -> bool {
         let table = lock(&self.0);
         let from = (peer.disk, 0, SocketAddr::from(([0; 4], 0)), Class::Raft);
@@ -91,18 +90,20 @@ impl Visitors {
     }
 }
 
-/// What a caller may say, as far as that is settled.
+/// The cached registration status of a dialer, which decides the lanes that it may use.
 enum Standing {
-    /// Its run has registered: everything.
+    /// Its boot is registered, so it may use every lane.
     Registered,
-    /// It has not, or not that this node knew.
+    /// Its boot was not known to be registered at the last check.
     Unsettled,
 }
 
 impl Standing {
-    /// Whether a run may use a lane. Of two runs of one directory one alone has votes and entries
-    /// of the group: the registered one, or else the one that came first. The other may ask to be
-    /// registered, and hear why not; so may one whose directory was retired.
+    /// Whether a boot may use a lane.
+    ///
+    /// Of two boots of one directory, only one may take part in Raft: the registered one, or else
+    /// the one that connected first. The other may only request registration and learn why it is
+    /// refused. The same restriction applies to a decommissioned node.
     fn admits<S: Sockets>(&mut self, lane: Lane, peer: &PeerIdentity, hub: &Hub<S>) -> bool {
         match (&self, lane) {
             (Self::Registered, _) | (Self::Unsettled, Lane::Join | Lane::Control) => true,
@@ -126,7 +127,7 @@ impl Standing {
     }
 }
 
-/// Takes connections until the network ends.
+/// Accepts connections until the network closes.
 pub(super) async fn receive<S: Sockets>(hub: Arc<Hub<S>>) {
     let mut stopped = hub.stop.follow();
     loop {
@@ -154,8 +155,8 @@ async fn take_in<S: Sockets>(hub: &Arc<Hub<S>>, from: SocketAddr, halves: Halves
             tracing::warn!(%from, "too many connections: a caller is turned away");
         }
         let mut writer = halves.1;
-        // A few bytes fit into what the system buffers; whoever does not get them learns from the
-        // end of the connection.
+        // The refusal fits in the socket buffer. If it is lost, the dialer still sees the
+        // connection close.
         let _ = timeout(ACCEPT_RETRY, turn_away(&mut writer)).await;
         return;
     };
@@ -188,7 +189,8 @@ async fn attend<S: Sockets>(
     hub.content(from.ip());
     let (serial, mut told) = hub.visitors.enter(&caller);
     if hub.runs().judge(&caller.peer).is_err() {
-        // It was overtaken just now, when it had no place yet from which to be told to leave.
+        // The boot was superseded during the handshake, before `close_where` could find its
+        // connection.
         return hub.visitors.leave(&caller, serial);
     }
     hub.comes(caller.peer.address);
@@ -210,7 +212,7 @@ async fn attend<S: Sockets>(
     tracing::debug!(%from, node = %caller.peer.disk, ?class, ?ended, "a caller left");
 }
 
-/// One line for each new reason why a caller is sent away.
+/// Counts a failed handshake, and logs it once per address and reason.
 fn complain<S: Sockets>(hub: &Hub<S>, from: SocketAddr, failed: &Failed) {
     let why = match failed {
         Failed::Refused(refusal) => {
@@ -236,7 +238,7 @@ fn complain<S: Sockets>(hub: &Hub<S>, from: SocketAddr, failed: &Failed) {
     }
 }
 
-/// Hands on what a caller sends.
+/// Reads a dialer's frames and delivers them to their lanes.
 async fn listen<S, R>(
     hub: &Hub<S>,
     caller: &Caller,

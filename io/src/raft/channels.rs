@@ -1,18 +1,18 @@
-//! Openraft's channels and locks, each of them tokio's.
+//! Implements openraft's channel and mutex traits with Tokio's types.
 
 use std::future::Future;
 
 use openraft_rt::{OptionalSend, mpsc, mutex, oneshot};
 use tokio::sync::mpsc::error::TryRecvError;
 
-/// Bounded queues.
+/// Bounded MPSC channels.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Queue;
-/// Where a queue is filled.
+/// The sending half of a bounded channel.
 pub(crate) struct QueueSender<T>(tokio::sync::mpsc::Sender<T>);
-/// Where a queue is emptied.
+/// The receiving half of a bounded channel.
 pub(crate) struct QueueReceiver<T>(tokio::sync::mpsc::Receiver<T>);
-/// Where a queue may be filled while somebody else does.
+/// A sender that does not keep the channel open.
 pub(crate) struct QueueWeak<T>(tokio::sync::mpsc::WeakSender<T>);
 
 impl<T> Clone for QueueSender<T> {
@@ -32,7 +32,7 @@ impl mpsc::Mpsc for Queue {
     type Receiver<T: OptionalSend> = QueueReceiver<T>;
     type WeakSender<T: OptionalSend> = QueueWeak<T>;
 
-    /// The bound is openraft's own choice for each of its queues.
+    /// Openraft chooses the capacity of each channel.
     fn channel<T: OptionalSend>(length_max: usize) -> (QueueSender<T>, QueueReceiver<T>) {
         let (sender, receiver) = tokio::sync::mpsc::channel(length_max);
         (QueueSender(sender), QueueReceiver(receiver))
@@ -68,10 +68,10 @@ impl<T: OptionalSend> mpsc::MpscWeakSender<Queue, T> for QueueWeak<T> {
     }
 }
 
-/// Answers that are given once.
+/// Oneshot channels.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Once;
-/// Where an answer is given.
+/// The sending half of a oneshot channel.
 pub(crate) struct OnceSender<T>(tokio::sync::oneshot::Sender<T>);
 
 impl oneshot::Oneshot for Once {
@@ -91,7 +91,7 @@ impl<T: OptionalSend> oneshot::OneshotSender<T> for OnceSender<T> {
     }
 }
 
-/// A lock.
+/// An async mutex.
 pub(crate) struct Guarded<T>(tokio::sync::Mutex<T>);
 
 impl<T: OptionalSend + 'static> mutex::Mutex<T> for Guarded<T> {

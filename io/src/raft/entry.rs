@@ -1,7 +1,7 @@
-//! How a node without a cluster comes to one: it founds it, or joins one of its seeds'.
+//! Bootstraps a new cluster, or joins the cluster of a seed.
 //!
-//! The rules are core's (`cluster/founding.rs`); here the questions are asked, of all seeds side by
-//! side, until there is an answer that ends it.
+//! The rules are in core's `cluster::bootstrap`. This module queries all seeds concurrently, and
+//! repeats until the rules reach a decision.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -24,36 +24,36 @@ use crate::peer::{Incoming, Lane, Network};
 use crate::seeds::{ResolvedSeeds, Seeds};
 use crate::sync::watch::Signal;
 
-/// How often the seeds are asked.
+/// Interval between rounds of seed queries.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long one may take to answer, to a registration too: what it has handed on to a dead leader
-/// is never answered, and one that only takes longer is found done when it is asked for again.
+/// Timeout of a seed query or join request. A join that was forwarded to a dead leader never gets a
+/// response. A join that is merely slow is found complete by the retry.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// For how long a refusal that may pass is borne: whoever is in the way may have died just now.
+/// Time for which a transient refusal is retried. The conflicting node may have only just died.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
-/// The Raft id of whoever founds a cluster.
+/// The Raft id of the node that bootstraps a cluster.
 pub(super) const FOUNDER: u64 = 0;
 
-/// A node that looks for its cluster.
+/// A node that is bootstrapping or joining a cluster.
 pub(super) struct Newcomer<'a, N> {
     pub(super) network: &'a N,
     pub(super) door: &'a mut mpsc::Receiver<Incoming>,
     pub(super) said: Registration,
     pub(super) seeds: Seeds,
-    /// Whether to found though seeds stay silent.
+    /// Whether to bootstrap even if some seeds do not respond.
     pub(super) founds: bool,
-    /// The identity of the cluster, should this node found one.
+    /// The cluster id to use if this node bootstraps the cluster.
     pub(super) fresh: ClusterId,
-    /// Why it waits, for people.
+    /// A human-readable reason why the node is still waiting.
     pub(super) waits: &'a Signal<Option<String>>,
 }
 
 impl<N: Network> Newcomer<'_, N> {
-    /// Finds the cluster.
+    /// Bootstraps or joins a cluster.
     ///
     /// # Errors
     ///
-    /// When it does not take this node, in one line.
+    /// Returns a one-line reason if the cluster refuses this node.
     pub(super) async fn enter(mut self) -> Result<Membership, String> {
         let me = self.said.disk;
         let mut founding = Founding::new(me, self.seeds.addresses.clone(), self.founds);
@@ -108,8 +108,8 @@ impl<N: Network> Newcomer<'_, N> {
         }
     }
 
-    /// Asks all seeds, and answers who asks meanwhile. An address that a name no longer has remains
-    /// a seed for as long as it answers: its node may be bootstrapping a cluster.
+    /// Queries all seeds, and answers requests meanwhile. An address that a name no longer has
+    /// remains a seed for as long as it responds: its node may be bootstrapping a cluster.
     async fn ask(&mut self, founding: &mut Founding, resolved: &ResolvedSeeds) {
         let question = Bytes::from(wire::encode(&DoorAsk::Seed(founding.question())));
         let (network, answer) = (self.network, founding.answer());
@@ -166,7 +166,7 @@ impl<N: Network> Newcomer<'_, N> {
     }
 }
 
-/// Asks for a place in a seed's cluster; nothing where nobody answers.
+/// Sends a join request to a seed. Returns `None` if there is no valid response.
 async fn knock<N: Network>(
     network: &N,
     seed: SocketAddr,
@@ -177,9 +177,11 @@ async fn knock<N: Network>(
     wire::decode(&told.ok()?).ok()
 }
 
-/// Asks the seeds whether their cluster takes a run that belongs to it and knows none of its
-/// members: it has lost power just after it had joined. Returns why it does not; a run that is
-/// taken hears all else from the leader.
+/// Re-registers through the seeds, for a node that belongs to a cluster but knows no members
+/// because it lost power just after joining.
+///
+/// Returns only if the node is permanently refused, with the reason. An accepted node learns
+/// everything else from the leader.
 pub(super) async fn turned_away<N: Network>(
     network: N,
     said: Registration,
@@ -197,7 +199,8 @@ pub(super) async fn turned_away<N: Network>(
     }
 }
 
-/// Answers as a node of no cluster does: its own set, and no way in.
+/// Responds as a node without a cluster: with its seed set to a query, and with `Elsewhere` to a
+/// join.
 fn decline_or(answer: &SeedAnswer, incoming: Incoming) {
     match (wire::decode(&incoming.body), incoming.answer) {
         (Ok(DoorAsk::Seed(_)), Some(answerer)) => {

@@ -1,4 +1,4 @@
-//! What openraft's parameters are here, and its times.
+//! Openraft's type configuration, timeouts and limits.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,32 +14,34 @@ use sprawl_core::zoo::{Bug, planted};
 use super::runtime::Runtime;
 use crate::peer::Peer;
 
-/// The shortest time without a leader after which a voter stands for election, in milliseconds.
+/// Minimum election timeout in milliseconds.
 pub(super) const ELECTION_MS_MIN: u64 = 300;
-/// The longest. It is drawn anew for each election, so that two voters do not collide for ever.
+/// Maximum election timeout. A new timeout is sampled for each election, so that split votes do not
+/// repeat.
 const ELECTION_MS_MAX: u64 = 600;
-/// How often a leader says that it is there, in milliseconds.
+/// The leader's heartbeat interval in milliseconds.
 pub(super) const HEARTBEAT_MS: u64 = 100;
 /// The timeout of a Raft RPC. It covers a connection attempt and a round trip on a slow link.
 /// Failure detection does not depend on it.
 pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// For how long a leader that no majority answers is silent, and then speaks again, in
-/// milliseconds: it is in its silence that the others elect.
+/// Time in milliseconds for which a leader that has lost its quorum stays silent before it probes
+/// again. The silence lets the other voters elect a new leader.
 const PROBE_MS: u64 = 1_200;
-/// After how many entries the metadata are stored as a snapshot, unless somebody says otherwise.
+/// The default number of log entries between metadata snapshots.
 pub const SNAPSHOT_ENTRIES: u64 = 4_096;
-/// Which part of them stays in the log behind a snapshot, for followers that are a little behind.
+/// A snapshot keeps this fraction (1/n) of those entries in the log, for slightly lagging
+/// followers.
 const KEPT_PART: u64 = 4;
-/// How long a snapshot may take, in milliseconds.
+/// Timeout for installing a snapshot, in milliseconds.
 const SNAPSHOT_MS_MAX: u64 = 60_000;
-/// How many entries go in one request at most; fewer where a frame has no room for them.
+/// Maximum number of entries per append request. Fewer are sent if they do not fit in a frame.
 const REQUEST_ENTRIES_MAX: u64 = 32;
 
 const _: () = assert!(3 * HEARTBEAT_MS <= ELECTION_MS_MIN, "a lost heartbeat is no election");
 const _: () = assert!(PROBE_MS >= 2 * ELECTION_MS_MAX, "openraft asks for that much");
 const _: () = assert!(KEPT_PART > 1, "a snapshot shortens the log");
 
-/// Who a member is, and where it is reached.
+/// The identity and address of a Raft member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Place {
     pub(crate) disk: DiskId,
@@ -52,18 +54,18 @@ impl Place {
     }
 }
 
-/// Openraft wants one; no member is there.
+/// Required by openraft. The value refers to no real member.
 impl Default for Place {
     fn default() -> Self {
         Self { disk: DiskId(0), address: SocketAddr::from(([0, 0, 0, 0], 0)) }
     }
 }
 
-/// A change, as openraft carries it.
+/// A metadata change, as the payload of a Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Agreed(pub(crate) Change);
 
-/// Openraft's own log lines name what they carry; what is in it stays out of them.
+/// Openraft logs entry payloads with `Display`, so this omits the contents.
 impl fmt::Display for Agreed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a change")
@@ -71,7 +73,8 @@ impl fmt::Display for Agreed {
 }
 
 openraft::declare_raft_types!(
-    /// The metadata's group: changes are agreed on, and answered by nothing but their place.
+    /// The openraft types of the metadata group. Entries are changes, and their responses are
+    /// empty.
     pub(crate) Kinds:
         D = Agreed,
         R = (),
@@ -81,20 +84,20 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// An entry of the log.
+/// A Raft log entry.
 pub(super) type Entry = EntryOf<Kinds>;
-/// The place of an entry: whose term, which index.
+/// The term and index of an entry.
 pub(super) type LogId = LogIdOf<Kinds>;
-/// Who leads, or is voted for.
+/// A vote for a candidate, or an established leader.
 pub(super) type Vote = VoteOf<Kinds>;
-/// Who belongs to the group, and since which entry.
+/// The Raft membership, with the id of the entry that set it.
 pub(super) type Members = StoredMembershipOf<Kinds>;
-/// What a snapshot covers.
+/// The last log id and the membership that a snapshot covers.
 pub(super) type SnapshotMeta = SnapshotMetaOf<Kinds>;
-/// A snapshot with the bytes of its view.
+/// A snapshot, with the encoded view as its data.
 pub(super) type Snapshot = SnapshotOf<Kinds, bytes::Bytes>;
 
-/// The group's times and sizes, with a snapshot after so many entries.
+/// Builds the openraft configuration, with a snapshot every `snapshot_entries` entries.
 pub(super) fn config(snapshot_entries: u64) -> Config {
     let kept_entries = snapshot_entries / KEPT_PART;
     let jitterless = planted(Bug::ElectionWithoutJitter);
@@ -106,14 +109,14 @@ pub(super) fn config(snapshot_entries: u64) -> Config {
         heartbeat_interval: HEARTBEAT_MS,
         install_snapshot_timeout: SNAPSHOT_MS_MAX,
         max_payload_entries: REQUEST_ENTRIES_MAX,
-        // A peer that was away is tried again soon: its session is timed.
+        // Retry an unreachable peer quickly, because its session is about to time out.
         backoff: "50ms, 100ms, 200ms ...400ms".to_owned(),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
         replication_lag_threshold: snapshot_entries + kept_entries,
         max_in_snapshot_log_to_keep: kept_entries,
         quorum_loss_probe_interval: Some(PROBE_MS),
         enable_pre_vote: Some(true),
-        // Up to where the log is committed is stored late: a leader that returns is elected anew.
+        // The commit index is persisted lazily, so a restarted leader must win a new election.
         enable_leader_restore: Some(false),
         ..Config::default()
     }

@@ -1,7 +1,7 @@
-//! The group's log and votes on the node's disk, by the writer that all of the node share.
+//! Stores the Raft log and vote on disk, through the node's shared writer.
 //!
-//! The part of the log that is not purged is short (`kinds.rs`), so it is in memory too, where it
-//! is read. The writer takes jobs in their order, which is the one order that Raft asks for.
+//! The unpurged log is short (see `type_config`), so it is also kept in memory and read from there.
+//! The writer processes jobs in order, which gives the write ordering that Raft requires.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -23,7 +23,7 @@ use super::stored::Stored;
 use crate::storage::{Cell, MetadataWrite};
 use crate::writer::{Job, WriterHandle};
 
-/// The log. Clones are the same one.
+/// The Raft log store. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Log {
     held: Arc<Mutex<Held>>,
@@ -34,13 +34,14 @@ pub(super) struct Log {
 struct Held {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Whether the disk knows `committed`; it is written with the next job, which is early enough.
+    /// Whether `committed` has been submitted to disk. It is written with the next append, which is
+    /// early enough.
     committed_is_stored: bool,
     purged: Option<LogId>,
     log: BTreeMap<u64, Entry>,
 }
 
-/// The way to the node's disk.
+/// Submits metadata writes to the node's writer.
 #[derive(Clone)]
 pub(super) struct Disk(WriterHandle);
 
@@ -49,7 +50,7 @@ impl Disk {
         Self(writer)
     }
 
-    /// Has something written; `done` is called when it is durable, and never if the disk fails.
+    /// Submits writes. `done` is called once they are durable, and never if the disk fails.
     pub(super) async fn write(
         &self,
         metadata: Vec<MetadataWrite>,
@@ -59,11 +60,11 @@ impl Disk {
         if self.0.take(job).await { Ok(()) } else { Err(ended()) }
     }
 
-    /// Has something written, and waits until it is durable.
+    /// Submits writes, and waits until they are durable.
     pub(super) async fn sync(&self, metadata: Vec<MetadataWrite>) -> io::Result<()> {
         let (tell, told) = oneshot::channel();
         let done = move || {
-            // Whoever asked may have ended.
+            // The caller may have stopped waiting.
             let _ = tell.send(());
         };
         self.write(metadata, done).await?;
@@ -71,8 +72,7 @@ impl Disk {
     }
 }
 
-/// The writer has ended, because the disk has failed or the node stops: nothing is said to be
-/// stored any more.
+/// The error for a writer that has stopped, after a disk failure or during shutdown.
 fn ended() -> io::Error {
     io::Error::other("the node's disk takes nothing more")
 }
@@ -95,7 +95,7 @@ impl Log {
 }
 
 impl Held {
-    /// The committed place, if the disk does not know it yet.
+    /// Returns the write for the commit index, if it has not been submitted yet.
     fn take_committed(&mut self) -> Option<MetadataWrite> {
         if std::mem::replace(&mut self.committed_is_stored, true) {
             return None;

@@ -1,5 +1,5 @@
-//! What the group has agreed on, applied: the metadata, as core's state machine makes them of the
-//! changes, and their snapshots.
+//! The Raft state machine: applies committed changes to core's metadata view, and builds and
+//! installs snapshots.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,23 +20,23 @@ use super::runtime::apart;
 use super::stored;
 use super::stored::{Applied, StoredSnapshot};
 
-/// A step of what is agreed.
+/// A committed update of the metadata, passed to the control loop.
 #[derive(Debug)]
 pub(crate) enum Decision {
     /// A change, and the metadata after it.
     Change { index: ChangeIndex, change: Change, view: Arc<View> },
-    /// The metadata as another node has them, which this one was too far behind for.
+    /// A snapshot from the leader, installed because this node was too far behind.
     Installed(Arc<View>),
 }
 
-/// The state machine. Clones are the same one.
+/// The Raft state machine. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Metadata {
     applied: Arc<Mutex<Applied>>,
     snapshot: Arc<Mutex<Option<StoredSnapshot>>>,
     /// Held from the decision to store a snapshot until it is durable.
     keeping: Arc<tokio::sync::Mutex<()>>,
-    /// Bounded by the changes that the disk takes while control is busy.
+    /// Bounded by the changes that the disk can commit while the control loop is busy.
     decisions: mpsc::UnboundedSender<Decision>,
     disk: Disk,
     observed: Observed,
@@ -62,13 +62,14 @@ impl Metadata {
     }
 
     fn tell(&self, decision: Decision) {
-        // Control is gone only when the node has ended.
+        // The control loop stops only when the node does.
         let _ = self.decisions.send(decision);
     }
 
-    /// Stores a snapshot; it is the newest one when it is durable. Openraft builds one in a task
-    /// of its own, and may have one installed meanwhile: the log may be purged by the newer of
-    /// the two at once, so an older one never takes its place.
+    /// Stores a snapshot, and makes it the current one once it is durable.
+    ///
+    /// Openraft builds snapshots in a separate task, and may install one meanwhile. The log may be
+    /// purged up to the newer of the two immediately, so an older snapshot must never replace it.
     async fn keep(&self, snapshot: StoredSnapshot, is_installed: bool) -> io::Result<()> {
         let _one_at_a_time = self.keeping.lock().await;
         let is_behind = self.snapshot().as_ref().is_some_and(|held| held.is_past(&snapshot));

@@ -1,5 +1,5 @@
-//! This node's member of the group: it finds its cluster, takes part, and shows how the group
-//! stands.
+//! This node's member of the metadata Raft group: joins a cluster, runs openraft and publishes its
+//! status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -44,13 +44,13 @@ use crate::storage::Cell;
 use crate::sync::watch::{Follower, Signal};
 use crate::writer::WriterHandle;
 
-/// How long a node that has moved waits for an answer from where it was.
+/// Timeout of the request that a moved node sends to its previous address.
 const LOOK_WAIT: Duration = Duration::from_secs(3);
-/// To how many microseconds it is told when a majority last answered: far less than it matters, and
-/// each other time is news for the control machine.
+/// Granularity of the last quorum acknowledgement time, in microseconds. It is far finer than
+/// needed. Rounding avoids sending the control loop a new status for every acknowledgement.
 const QUORUM_GRAIN: u64 = 50_000;
 
-/// What a member is reached by: the network, and the lanes that are the group's.
+/// The network, and the inbound lanes that the Raft member serves.
 pub(crate) struct Reached<N> {
     network: N,
     door: mpsc::Receiver<Incoming>,
@@ -69,14 +69,14 @@ impl<N> Reached<N> {
     }
 }
 
-/// This node's member of the group.
+/// This node's member of the metadata Raft group.
 pub(crate) struct Member<N, C> {
     membership: Option<Membership>,
-    /// Whether nobody else votes, so that there is nobody to wait for.
+    /// Whether this node is the only voter, and so can elect itself immediately.
     is_alone: bool,
-    /// Where the node was registered last, if that was at another address.
+    /// The node's last registered address, if it differs from the current one.
     moved_from: Option<SocketAddr>,
-    /// Whether its disk names other members.
+    /// Whether the committed metadata on disk lists any nodes.
     knows_others: bool,
     search: Search,
     clock: C,
@@ -84,7 +84,7 @@ pub(crate) struct Member<N, C> {
     metadata: Metadata,
     disk: Disk,
     observed: Observed,
-    /// What the disk held at the start, for whoever observes.
+    /// The Raft state found on disk at the start, for the observer.
     recovered: Recovered,
     reached: Reached<N>,
     proposals: Proposals,
@@ -97,7 +97,7 @@ pub(crate) struct Member<N, C> {
 }
 
 impl<N: Network, C: Clock> Member<N, C> {
-    /// A member as its disk left it, and the group as control sees it.
+    /// Creates the member from its stored state, along with the control loop's handle to it.
     pub(crate) fn new(
         mut stored: Stored,
         applied: Applied,
@@ -106,7 +106,7 @@ impl<N: Network, C: Clock> Member<N, C> {
         (clock, writer, observed): (C, WriterHandle, Observed),
         stop: Signal<Option<Ended>>,
     ) -> Result<(Self, Group), BadMetadata> {
-        // Decisions are bounded by the changes that the disk takes while control is busy.
+        // Bounded by the changes that the disk can commit while the control loop is busy.
         let (decide, decisions) = mpsc::unbounded_channel();
         let (propose, proposed) = mpsc::channel(PROPOSALS_MAX);
         let (change, changes) = mpsc::channel(CHANGES_MAX);
@@ -159,10 +159,10 @@ impl<N: Network, C: Clock> Member<N, C> {
         Ok((member, group))
     }
 
-    /// Takes part until the node ends.
+    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         if let Err(why) = self.take_part().await
-            // A disk that has failed is the reason, where it has.
+            // An earlier reason, such as a disk failure, takes precedence.
             && self.stop.set_where(Option::is_none, Some(Ended::Halted(why.clone())))
         {
             tracing::error!(why, "the node halts");
@@ -173,8 +173,8 @@ impl<N: Network, C: Clock> Member<N, C> {
         let mut stopped = self.stop.follow();
         let membership = tokio::select! {
             biased;
-            // Looking for a cluster has no end of its own. What comes after it is not broken off:
-            // openraft is shut down, or others who wait for that would wait for nobody.
+            // Joining can wait forever, so it is cancelled on stop. The later steps are not
+            // cancelled: openraft must be shut down, or tasks that wait for it would hang.
             _ = stopped.until(Option::is_some) => return Ok(()),
             membership = self.belong() => membership?,
         };
@@ -228,7 +228,8 @@ impl<N: Network, C: Clock> Member<N, C> {
         outcome
     }
 
-    /// Why its cluster does not take this run, where nobody else than its seeds can say that.
+    /// Resolves with a reason if the cluster refuses this boot. Applies only to a node that knows
+    /// no members, and so can learn this only from its seeds.
     fn turned_away(&self, membership: Membership) -> impl Future<Output = String> + use<N, C> {
         let asks = self.membership.is_some() && !self.knows_others && membership.node != FOUNDER;
         let Search { said, seeds, .. } = self.search.clone();
@@ -241,7 +242,7 @@ impl<N: Network, C: Clock> Member<N, C> {
         }
     }
 
-    /// Belongs to a cluster: as the disk says, or after a search.
+    /// Returns the stored cluster membership, or else bootstraps or joins a cluster and stores it.
     async fn belong(&mut self) -> Result<Membership, String> {
         let membership = match self.membership {
             Some(membership) => membership,
@@ -267,8 +268,10 @@ impl<N: Network, C: Clock> Member<N, C> {
         Ok(membership)
     }
 
-    /// A copy has the vote of its original, and one of a node that alone votes has nobody who would
-    /// refuse it. So a run that has moved looks for itself where it was registered.
+    /// Fails if this node is a copy of one that still runs at its registered address.
+    ///
+    /// A copy has its original's vote, and no other node would refuse the copy of a sole voter. So
+    /// a node that has moved checks its previous address itself.
     async fn look_for_original(&self) -> Result<(), String> {
         let Some(address) = self.moved_from else {
             return Ok(());
@@ -311,7 +314,7 @@ impl<N: Network, C: Clock> Member<N, C> {
         Ok(raft)
     }
 
-    /// Somebody is at the door: a node that looks for its cluster.
+    /// Handles a request on the join lane.
     fn open(&self, incoming: Incoming, membership: Membership) {
         let (ask, Some(answer)) = (wire::decode(&incoming.body), incoming.answer) else {
             return;
@@ -323,13 +326,13 @@ impl<N: Network, C: Clock> Member<N, C> {
                 answer.answer(wire::encode(&told).into());
             }
             Ok(DoorAsk::Locate) => answer.answer(self.search.discovery.on_locate(&incoming.from)),
-            // Whoever finds no room asks again.
+            // If the queue is full, the joining node retries.
             Ok(DoorAsk::Join(said)) => drop(self.visitors.try_send(Visitor { said, answer })),
             Err(error) => tracing::debug!(%error, "nobody understands what is said at the door"),
         }
     }
 
-    /// How the group stands.
+    /// Builds the Raft status from openraft's metrics.
     fn seen(&self, shown: &Shown, membership: Membership) -> RaftStatus {
         let (group, log) = shown.borrow();
         let members = group.membership_config.membership();
@@ -339,13 +342,13 @@ impl<N: Network, C: Clock> Member<N, C> {
         let undecided = voters.iter().filter(is_undecided).copied().collect();
         let leads = group.state.is_leader();
         let term = |id: LogId| id.committed_leader_id().term;
-        // A leader may have appended to the log before its vote for itself is on the disk.
+        // A leader may append to the log before its own vote is durable.
         let current = group.vote.leader_id.term.max(log.last_log.map_or(0, term));
         let matched = |id: &u64| {
             let replication = log.replication.as_ref()?;
             Some(replication.get(id)?.as_ref()?.index)
         };
-        // A lone voter needs nobody's answer.
+        // A sole voter needs no acknowledgements.
         let alone = voters.len() == 1 && voters.contains(&NodeId(membership.node));
         let acked = log.last_quorum_acked.filter(|_| leads && !alone);
         let quorum_acked = acked.map(|at| {
@@ -372,15 +375,16 @@ impl<N: Network, C: Clock> Member<N, C> {
 
 type Borrowed<'a, T> = RwLockReadGuard<'a, T>;
 
-/// What openraft shows: who is in the group and leads it, and how far the log is. Of each it tells
-/// when it has changed; of the two together, `Raft::metrics`, whenever it has looked around.
+/// Openraft's server metrics (membership, leader) and data metrics (log progress). These notify
+/// only on change, whereas `Raft::metrics` notifies on every pass of openraft's loop.
 struct Shown {
     group: Watcher<RaftServerMetrics<Kinds>>,
     log: Watcher<RaftDataMetrics<Kinds>>,
 }
 
 impl Shown {
-    /// Both, the log as it was when the group stood so, or later: openraft shows it first.
+    /// Borrows both. The log metrics are at least as new as the server metrics, because openraft
+    /// publishes them first.
     fn borrow(
         &self,
     ) -> (Borrowed<'_, RaftServerMetrics<Kinds>>, Borrowed<'_, RaftDataMetrics<Kinds>>) {
@@ -388,7 +392,8 @@ impl Shown {
         (group, self.log.borrow_watched())
     }
 
-    /// Whom to hand proposals to: nobody while it is unknown who leads.
+    /// The destination of proposals: `None` if the leader is unknown, and `Some(None)` if it is
+    /// this node.
     fn leader(&self) -> Option<Option<Place>> {
         let group = self.group.borrow_watched();
         let leader = group.current_leader?;
@@ -399,7 +404,7 @@ impl Shown {
         place.map(Some)
     }
 
-    /// Whether the first step of a change of the voters is agreed on, and the second not begun.
+    /// Whether a joint configuration is committed and the step to the final one has not begun.
     fn is_half_changed(&self) -> bool {
         let (group, log) = self.borrow();
         let members = &group.membership_config;
@@ -407,13 +412,13 @@ impl Shown {
     }
 }
 
-/// Ends a change of the voters: between its two steps both the old and the new voters decide, and
-/// nothing else is changed. Another leader began it, or this one did, and was not sure at its
-/// second step that it still led.
+/// Completes a voter change that is stuck in the joint configuration, which blocks all other
+/// membership changes. This happens if another leader began the change, or this one could not
+/// confirm its leadership for the second step.
 fn finish_change(raft: &Raft) -> JoinHandle<()> {
     let raft = raft.clone();
     tokio::spawn(async move {
-        // Nobody is added: openraft takes the one step that is left.
+        // With an empty change, openraft performs just the remaining step.
         let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
         match raft.change_membership(nobody, true).await {
             Ok(_) => tracing::info!("a change of the voters that was half done is finished"),
@@ -422,10 +427,11 @@ fn finish_change(raft: &Raft) -> JoinHandle<()> {
     })
 }
 
-/// Hands the lead to the voter that has most of the log, when this node is about to end or has no
-/// vote any more: a leader that was taken out of the voters by a change that another one began
-/// leads on as far as openraft is concerned, and hears nobody. Where that is lost, the voters miss
-/// its heartbeats and elect one of them.
+/// Transfers Raft leadership to the voter with the longest log.
+///
+/// Used when this node is about to stop or is no longer a voter: openraft keeps a leader that was
+/// demoted by a change that another leader began, and that leader receives no heartbeats. If the
+/// transfer is lost, the voters time out and elect a new leader.
 async fn hand_over(raft: Raft) {
     let successor = {
         let metrics = raft.metrics();
@@ -441,7 +447,8 @@ async fn hand_over(raft: Raft) {
     }
 }
 
-/// Changes the group, if this node leads it and nothing else is being changed.
+/// Changes the Raft membership. Has no effect unless this node is the leader and no other change is
+/// in progress.
 fn reconfigure(raft: &Raft, change: RaftChange) -> JoinHandle<()> {
     let raft = raft.clone();
     tokio::spawn(async move {
@@ -466,7 +473,7 @@ fn reconfigure(raft: &Raft, change: RaftChange) -> JoinHandle<()> {
     })
 }
 
-/// Why the member has ended.
+/// Describes why openraft stopped.
 fn fate(raft: &Raft) -> String {
     let why = match &raft.metrics().borrow_watched().running_state {
         Ok(()) => "it ended without a reason".to_owned(),

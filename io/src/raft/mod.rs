@@ -1,8 +1,9 @@
-//! Consensus on the metadata: openraft, which is known to nobody outside of this folder
-//! (docs/adr/0006-openraft.md).
+//! The metadata Raft group, built on openraft. No code outside this module depends on openraft (ADR
+//! 0006).
 //!
-//! The group's member runs on a thread of its own. Control gives it proposals and gets back what is
-//! agreed, in the one order that all nodes see. A node that belongs to no cluster finds one first.
+//! The Raft member runs on its own thread. The control loop submits proposals and receives the
+//! committed changes, in the same order on every node. A node without a cluster first bootstraps or
+//! joins one.
 
 mod channels;
 mod entry;
@@ -41,66 +42,67 @@ use crate::peer::Answerer;
 use crate::seeds::Seeds;
 use crate::sync::watch::Follower;
 
-/// How many proposals wait until there is a leader, at most.
+/// Maximum number of proposals queued while there is no leader.
 const PROPOSALS_MAX: usize = 4_096;
-/// How many changes of the group wait at most.
+/// Maximum number of queued membership changes.
 const CHANGES_MAX: usize = 16;
-/// How many nodes wait at the door at most.
+/// Maximum number of queued join requests.
 const VISITORS_MAX: usize = 64;
 
 type Raft = openraft::Raft<Kinds, Metadata>;
 
-/// How a node without a cluster is to find one.
+/// The inputs that a node needs to bootstrap or join a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Search {
     pub(crate) said: Registration,
     pub(crate) seeds: Seeds,
     pub(crate) discovery: Discovery,
     pub(crate) founds: bool,
-    /// The identity of the cluster, should this node found one.
+    /// The cluster id to use if this node bootstraps the cluster.
     pub(crate) fresh: ClusterId,
-    /// After how many entries the metadata are stored as a snapshot.
+    /// The number of log entries between metadata snapshots.
     pub(crate) snapshot_entries: u64,
 }
 
-/// What control wants agreed on.
+/// A metadata change proposed by the control loop.
 #[derive(Clone, Debug)]
 struct Proposal {
     change: Change,
-    /// Whether it is this node's to decide, as the leader that it is now.
+    /// If set, the proposal is valid only while this node is the leader, and is never forwarded.
     only_here: bool,
 }
 
-/// A node that asks to be registered, and waits for the answer.
+/// A node's registration request, with its responder.
 #[derive(Debug)]
 pub(crate) struct Visitor {
     pub(crate) said: Registration,
     pub(crate) answer: Answerer,
 }
 
-/// The group, for control.
+/// The control loop's handle to the metadata Raft group.
 pub(crate) struct Group {
     proposals: mpsc::Sender<Proposal>,
     changes: mpsc::Sender<RaftChange>,
-    /// What is agreed, durably, in its order.
+    /// Committed changes, in log order.
     pub(crate) decisions: mpsc::UnboundedReceiver<Decision>,
     pub(crate) visitors: mpsc::Receiver<Visitor>,
     pub(crate) status: Follower<RaftStatus>,
-    /// Why this node belongs to no cluster yet; `None` when it does.
+    /// The reason why this node has not joined a cluster yet, or `None` once it has.
     pub(crate) waits: Follower<Option<String>>,
 }
 
 impl Group {
-    /// Proposes a change. It comes back among the decisions, or never.
+    /// Proposes a change. It either appears in `decisions` or is silently lost.
     pub(crate) fn propose(&self, change: Change, only_here: bool) {
         if self.proposals.try_send(Proposal { change, only_here }).is_err() {
             tracing::warn!("too many changes wait for a leader: one is dropped");
         }
     }
 
-    /// Has the group changed, if this node leads it. It shows in the status, or was lost.
+    /// Requests a membership change, if this node is the leader. It either appears in `status` or
+    /// is silently lost.
     pub(crate) fn reconfigure(&self, change: RaftChange) {
-        // What does not fit is asked for again.
+        // If the queue is full, the controller requests the change again.
         let _ = self.changes.try_send(change);
     }
 }

@@ -1,8 +1,7 @@
-//! How the group's members reach one another: openraft's requests over the node's network, and
-//! snapshots in pieces.
+//! Sends openraft's RPCs over the peer network, and splits snapshots into chunks.
 //!
-//! A peer is named by its address and its identity, so that a vote is never asked of, nor an entry
-//! counted for, a node that listens where another one did.
+//! A peer is addressed by both address and disk id. A different node at a reused address is thus
+//! never asked for a vote or counted as having an entry.
 
 use std::future::Future;
 use std::time::Duration;
@@ -29,67 +28,67 @@ use super::kinds::{Agreed, Entry, Kinds, LogId, Place, RPC_TIMEOUT, Snapshot, Sn
 use super::rivals::{Rivals, rank};
 use crate::peer::{CallError, Lane, Network, Peer};
 
-/// How many bytes of a snapshot go at once.
+/// Size of a snapshot chunk in bytes.
 const PIECE_BYTES: usize = 1 << 20;
-/// How long one piece may take.
+/// Timeout for one snapshot chunk.
 const PIECE_WAIT: Duration = Duration::from_secs(5);
 
-/// How many bytes of entries go at once, or one entry.
+/// Maximum bytes of entries per request. A single larger entry is still sent.
 const ENTRIES_BYTES_MAX: usize = Lane::Raft.body_bytes_max() / 2;
 
 const _: () = assert!(PIECE_BYTES * 2 < Lane::Snapshot.body_bytes_max());
 
-/// What a member asks another one.
+/// A request between Raft members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Ask {
     Append(AppendEntriesRequest<Kinds>),
     Vote(VoteRequest<Kinds>),
     PreVote(VoteRequest<Kinds>),
     Lead(TransferLeaderRequest<Kinds>),
-    /// Of the leader: have this agreed.
+    /// A proposal forwarded to the leader.
     Propose(Agreed),
     Piece(Piece),
 }
 
-/// A piece of a snapshot. The last one is answered when all is installed.
+/// A chunk of a snapshot. The response to the last chunk is sent after the snapshot is installed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Piece {
     pub(super) vote: Vote,
     pub(super) meta: SnapshotMeta,
-    /// Where the piece begins.
+    /// The chunk's byte offset in the snapshot.
     pub(super) at: u64,
-    /// How long the whole is.
+    /// The total size of the snapshot.
     pub(super) total: u64,
     pub(super) bytes: Bytes,
 }
 
-/// What it answers: what was asked for, or why not.
+/// The response to a `RaftRequest`, or an error message.
 pub(super) type Told<T> = Result<T, String>;
 
-/// What became of a proposal that another node forwarded.
+/// The outcome of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Proposed {
-    /// It is agreed on.
+    /// The proposal was committed.
     Agreed,
-    /// It was not taken, and will not be: this node does not lead.
+    /// The proposal was rejected because the node is not the leader. It will never be committed.
     NotLeader,
-    /// It may yet be agreed on.
+    /// The proposal may still be committed.
     Unknown,
 }
 
-/// The way to the other members.
+/// Creates openraft's clients for the other members.
 pub(super) struct Routes<N> {
     pub(super) network: N,
     pub(super) rivals: Rivals,
 }
 
-/// The way to one of them.
+/// Openraft's client for one member.
 pub(super) struct Route<N> {
     network: N,
     target: u64,
     peer: Peer,
     rivals: Rivals,
-    /// Set on the route that carries only heartbeats.
+    /// Set on the client that sends only heartbeats.
     heartbeats: Option<Heartbeats>,
 }
 
@@ -125,7 +124,7 @@ impl<N: Network> Route<N> {
         }
     }
 
-    /// Asks for a vote, or whether one would be granted.
+    /// Sends a vote or pre-vote request.
     async fn canvass(&self, vote: Vote, ask: &Ask) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
         match self.ask(Lane::Raft, ask, RPC_TIMEOUT, RPCTypes::Vote).await {
             Err(_) if planted(Bug::SilenceGrantsVote) => Ok(VoteResponse::new(vote, None, true)),
@@ -134,7 +133,7 @@ impl<N: Network> Route<N> {
     }
 }
 
-/// What openraft does next depends on whether the peer may be there.
+/// Converts a call error. Openraft treats an unreachable peer differently from a timeout.
 fn failed(error: &CallError, target: u64, timeout: Duration, action: RPCTypes) -> RPCError<Kinds> {
     match error {
         CallError::NotDelivered(_) => RPCError::Unreachable(Unreachable::new(error)),
@@ -177,7 +176,8 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
         self.canvass(request.vote, &Ask::Vote(request)).await
     }
 
-    /// A peer that is not reached grants nothing: openraft's own default would.
+    /// An unreachable peer grants no pre-vote. Openraft's default implementation would count it as
+    /// granted.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Kinds>,
@@ -244,8 +244,8 @@ impl<N: Network> Route<N> {
     }
 }
 
-/// Leaves out entries for which a frame has no room: they go next. Gives the last one that goes
-/// now, if some do not.
+/// Removes the entries that do not fit in a frame; a later request sends them. If any were removed,
+/// returns the id of the last remaining entry.
 fn leave_out(entries: &mut Vec<Entry>) -> Option<LogId> {
     let mut bytes = 0;
     let has_room = |entry: &&Entry| {
@@ -258,19 +258,19 @@ fn leave_out(entries: &mut Vec<Entry>) -> Option<LogId> {
     entries.last().map(|entry| entry.log_id).filter(|_| is_too_much)
 }
 
-/// A snapshot that is arriving.
+/// Reassembles a snapshot from its chunks.
 #[derive(Default)]
 pub(super) struct Arriving {
     of: Option<(Vote, SnapshotMeta, u64)>,
     bytes: Vec<u8>,
 }
 
-/// The longest snapshot that is taken, in bytes.
+/// Maximum size of a received snapshot in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
 impl Arriving {
-    /// Takes the next piece; gives the whole when it was the last. A piece of another snapshot, or
-    /// of another place, begins anew or is refused: its sender then begins anew.
+    /// Adds a chunk, and returns the snapshot once it is complete. A chunk at offset 0 starts a new
+    /// snapshot. Any other unexpected chunk is rejected, and the sender starts over.
     pub(super) fn take(&mut self, piece: Piece) -> Told<Option<(Vote, Snapshot)>> {
         let Piece { vote, meta, at, total, bytes } = piece;
         if total > SNAPSHOT_BYTES_MAX {
@@ -295,7 +295,7 @@ impl Arriving {
     }
 }
 
-/// An answer, as it goes back.
+/// Encodes a result as a `RaftResponse`.
 pub(super) fn told<T: Serialize, E: ToString>(told: Result<T, E>) -> Bytes {
     let told: Told<T> = told.map_err(|error| error.to_string());
     Bytes::from(wire::encode(&told))

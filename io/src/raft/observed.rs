@@ -1,7 +1,8 @@
-//! What the member does, in the words of core's model of Raft, for whoever observes it.
+//! Translates the member's activity into the events of core's Raft model, for the simulator's
+//! checks.
 //!
-//! The model counts entries from 1, openraft from 0. Nothing here is computed where nobody
-//! observes.
+//! The model numbers entries from 1, and openraft from 0. Events are built only if there is an
+//! observer.
 
 use std::hash::{Hash as _, Hasher as _};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +22,7 @@ use super::stored::{Stored, StoredSnapshot};
 use crate::storage::{Cell, MetadataWrite};
 use crate::trace::Observer;
 
-/// An observer, and whom it observes. A clone is the same one.
+/// Reports one member's Raft events to the observer. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Observed {
     member: Arc<AtomicU64>,
@@ -34,7 +35,7 @@ impl Observed {
         Self { member: Arc::default(), observer, shown: Arc::default() }
     }
 
-    /// The member is known by this id from now on.
+    /// Sets the member id for later events.
     pub(super) fn is_member(&self, id: u64) {
         self.member.store(id, Ordering::Relaxed);
     }
@@ -43,7 +44,7 @@ impl Observed {
         self.observer.tell(NodeId(self.member.load(Ordering::Relaxed)), event);
     }
 
-    /// The member is about to store a vote: when it is for itself, and granted, it leads.
+    /// Called before a vote is stored. A committed vote for this member means that it was elected.
     pub(super) fn leads(&self, vote: &Vote) {
         let leader = &vote.leader_id;
         if vote.committed && leader.voted_for == self.member.load(Ordering::Relaxed) {
@@ -51,18 +52,18 @@ impl Observed {
         }
     }
 
-    /// A vote was granted to another member.
+    /// Reports a vote granted to another member.
     pub(super) fn granted(&self, vote: &Vote) {
         let (term, candidate) = of_vote(vote);
         self.tell(|| RaftEvent::VoteAnswered { term, candidate });
     }
 
-    /// What the disk holds when the process starts, if anybody wants to know.
+    /// Describes the state on disk at the start. Returns an empty state if there is no observer.
     pub(super) fn recovered(&self, stored: &Stored) -> Recovered {
         if self.observer.is_somebody() { found(stored) } else { Recovered::default() }
     }
 
-    /// Entries were taken from a leader, and it is told so.
+    /// Reports that entries were acknowledged to a leader.
     pub(super) fn vouched(&self, leader: &Vote, last: Option<LogId>) {
         if let Some(last) = last {
             let (term, last) = (leader.leader_id.term, of_log(last));
@@ -74,7 +75,7 @@ impl Observed {
         self.tell(|| RaftEvent::Appended(entries.iter().map(of_entry).collect()));
     }
 
-    /// An entry is applied, and this is what it led to.
+    /// Reports an applied entry, with a digest of the resulting view.
     pub(super) fn applied(&self, at: LogId, view: &View) {
         self.tell(|| {
             let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
@@ -88,8 +89,8 @@ impl Observed {
     }
 }
 
-/// What a step of the metadata log means to the model once the disk has synced it. Only the disk
-/// can say when that is; what else the model wants to know of it, the member tells.
+/// Returns the model event for a metadata write that has become durable. The simulated disk calls
+/// this, because only it knows when that happens. The member reports all other events.
 #[must_use]
 pub fn synced(step: &MetadataWrite) -> Option<RaftEvent> {
     match step {
@@ -109,16 +110,16 @@ pub fn synced(step: &MetadataWrite) -> Option<RaftEvent> {
     }
 }
 
-/// What an entry of the metadata log does to copies of partitions, once it is agreed on.
+/// The effect that a metadata log entry will have on replicas once it is committed.
 #[derive(Debug, Default)]
 pub struct Pending {
-    /// Whom it takes out of which sets, or marks as lost.
+    /// The replicas that it removes from an ISR or marks as lost.
     pub excluded: Vec<(PartitionId, DiskId)>,
-    /// Whether it may make partitions, of which whoever is up then holds the only copies.
+    /// Whether it may create partitions, whose only replicas are then on the nodes that are up.
     pub creates: bool,
 }
 
-/// What a step of the metadata log will do to copies, if it is an entry.
+/// Returns the effect that a metadata write will have on replicas, if it is an entry with a change.
 #[must_use]
 pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, Pending)> {
     let MetadataWrite::Entry(index, bytes) = step else { return None };
@@ -147,7 +148,7 @@ pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, Pending)> {
     Some((of_log(entry.log_id), Pending { excluded, creates }))
 }
 
-/// What the disk holds when the process starts.
+/// Converts the stored state to the model's form.
 fn found(stored: &Stored) -> Recovered {
     let snapshot = stored.snapshot.as_ref().map(|snapshot| of_snapshot(&snapshot.meta));
     let (snapshot, voters) = snapshot.unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Changes on their way to the leader, whoever that is.
+//! Routes proposals to the current Raft leader.
 //!
-//! A proposal that certainly was not taken goes back to the queue, until its time is over; one
-//! whose fate is unknown is not repeated, because it may be agreed on yet.
+//! A proposal that was certainly rejected is requeued until its deadline. A proposal with an
+//! unknown outcome is not retried, because it may still be committed.
 
 use std::time::Duration;
 
@@ -17,21 +17,21 @@ use super::network::{Ask, Proposed, Told};
 use super::{PROPOSALS_MAX, Proposal, Raft};
 use crate::peer::{CallError, Lane, Network};
 
-/// For how long a proposal looks for a leader.
+/// Maximum time for which a proposal is retried.
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
-/// How long the leader may take to say that it is agreed on.
+/// Timeout for the leader to report a forwarded proposal as committed.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// The pause before a proposal that was not taken is handed on again.
+/// Delay before a rejected proposal is retried.
 const AGAIN_PAUSE: Duration = Duration::from_millis(50);
 
-/// A proposal, and until when it looks for a leader.
+/// A proposal with its retry deadline.
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
     proposal: Proposal,
     until: Instant,
 }
 
-/// The proposals that wait.
+/// The queues of new proposals and retries.
 pub(super) struct Proposals {
     fresh: mpsc::Receiver<Proposal>,
     again: mpsc::Receiver<Pending>,
@@ -44,7 +44,7 @@ impl Proposals {
         Self { fresh, again, put_back }
     }
 
-    /// The next one that is not too late.
+    /// Returns the next proposal, skipping expired retries.
     pub(super) async fn next(&mut self) -> Option<Pending> {
         loop {
             tokio::select! {
@@ -62,7 +62,7 @@ impl Proposals {
         }
     }
 
-    /// Hands one to the leader: this node, where there is no place.
+    /// Submits a proposal to `leader`, or to this node if `leader` is `None`.
     pub(super) fn hand_on<N: Network>(
         &self,
         pending: Pending,
@@ -75,25 +75,26 @@ impl Proposals {
         tokio::spawn(async move {
             let proposed = match leader {
                 None => propose(&raft, agreed).await,
-                // What only this node may decide is not the other's to decide.
+                // A leader-only proposal must not be forwarded.
                 Some(_) if pending.proposal.only_here => return,
                 Some(_) if planted(Bug::ProposalNotHandedOn) => return,
-                // Apart, so that thousands of proposals at the leader itself take no room for it.
+                // Boxed, so that thousands of local proposals do not each reserve space for this
+                // future.
                 Some(place) => Box::pin(forward(&network, place, agreed)).await,
             };
             if proposed == Proposed::NotLeader && !pending.proposal.only_here {
                 tokio::time::sleep(AGAIN_PAUSE).await;
-                // Where there is no room, control's own deadline speaks.
+                // If the queue is full, the control state machine's own timeout applies.
                 let _ = put_back.try_send(pending);
             }
         });
     }
 }
 
-/// Has a change agreed by the group that this node leads, if it does.
+/// Proposes a change to the local Raft instance, and waits for the outcome.
 pub(super) async fn propose(raft: &Raft, agreed: Agreed) -> Proposed {
-    // What hands it over takes kilobytes, which thousands of proposals need one after the other and
-    // not all at once while they wait.
+    // Boxed: this future takes kilobytes, which thousands of waiting proposals must not all keep
+    // allocated.
     let answer = match Box::pin(raft.client_write_many([agreed])).await {
         Ok(mut answers) => answers.next().await.unwrap_or(Err(Fatal::Stopped)),
         Err(error) => Err(error),

@@ -1,9 +1,9 @@
-//! When a majority of the voters is lost for good: how one node goes on with the metadata that it
-//! has, and what that costs.
+//! Unsafe recovery after a majority of the voters is permanently lost: one survivor continues with
+//! its own metadata.
 //!
-//! Nothing agrees to this. What the lost nodes had agreed on and this one has not is forgotten, and
-//! the lost ones are retired, so that they are refused if they come back. The next start finds a
-//! log at whose end this node is the only voter.
+//! This bypasses consensus. Changes that the lost nodes committed and this node lacks are lost. The
+//! lost nodes are decommissioned, so they are refused if they return. Recovery appends entries that
+//! make this node the only voter at its next start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,67 +16,67 @@ use super::kinds::{Agreed, Entry, Kinds, LogId, Place, Vote};
 use super::stored::{BadMetadata, Membership, Stored, write_cell, write_entry};
 use crate::storage::{Batch, Cell, CommitError, Disk, MetadataWrite, OpenError, Storage as _};
 
-/// What is left of a cluster on one node's disk.
+/// The effect of recovering a cluster from one node's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remains {
-    /// The node that goes on.
+    /// The name of the recovering node.
     pub node: String,
     /// The cluster.
     pub cluster: ClusterId,
-    /// The term of the last entry of its metadata log, and its index: of several survivors the one
-    /// for which this is the greatest knows most.
+    /// The term and index of its last metadata log entry. The survivor with the greatest value has
+    /// the newest metadata.
     pub end: (u64, u64),
-    /// The nodes that are retired.
+    /// The nodes that are decommissioned.
     pub lost: Vec<String>,
-    /// The others that stay members.
+    /// The other nodes that remain members.
     pub kept: Vec<String>,
-    /// The topics of which partitions are nowhere but on lost nodes, with the number of these.
+    /// For each affected topic, the number of partitions whose committed data is only on lost
+    /// nodes.
     pub topics: BTreeMap<TopicName, usize>,
 }
 
-/// Why a node does not go on. Its disk is as it was.
+/// The reason why recovery failed. The disk is unchanged, except possibly after `Commit`.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The database does not open.
+    /// The database could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The metadata do not read.
+    /// The metadata could not be read.
     #[error(transparent)]
     Metadata(#[from] BadMetadata),
     /// The directory has never belonged to a cluster.
     #[error("the directory belongs to no cluster: start the node with seeds")]
     NoCluster,
-    /// Its identity was retired.
+    /// This node is not a member according to its own metadata.
     #[error("this node was retired from its cluster, or never knew that it had joined it")]
     Retired,
-    /// No node has the name.
+    /// No node has the given name.
     #[error("no node of the cluster is called '{0}'")]
     Nobody(String),
-    /// There is nobody but this node.
+    /// All nodes are kept, so there is nothing to recover from.
     #[error("no other node is lost: start this one")]
     NothingLost,
-    /// The cluster can agree as it is.
+    /// The remaining nodes still have a quorum.
     #[error(
         "the nodes that stay have a majority of the votes ({alive} of {voters}): start them, and \
          they agree. Nodes that never come back: sprawlctl cluster decommission NODE"
     )]
     Majority {
-        /// How many voters are left.
+        /// The number of remaining voters.
         alive: usize,
-        /// How many there are.
+        /// The total number of voters.
         voters: usize,
     },
-    /// The disk did not take it.
+    /// The recovery write failed.
     #[error("nothing may be believed of the disk now: {0}")]
     Commit(#[from] CommitError),
 }
 
-/// What it would mean that the node of this disk goes on, with the nodes that are kept, and without
-/// all others. Nothing is changed.
+/// A dry run of [`recover`]: reports its effect without changing anything.
 ///
 /// # Errors
 ///
-/// [`RecoverError`].
+/// Returns a [`RecoverError`] if recovery is impossible or unnecessary.
 pub async fn survey<D: Disk>(disk: &D, kept: &[String]) -> Result<Remains, RecoverError> {
     let storage = disk.open().await?;
     let planned = plan(&Stored::load(&storage).await?, kept);
@@ -84,12 +84,12 @@ pub async fn survey<D: Disk>(disk: &D, kept: &[String]) -> Result<Remains, Recov
     Ok(planned?.0)
 }
 
-/// Has the node of this disk go on when it is started next: it alone votes then, the nodes that are
-/// kept follow it, and all others are retired.
+/// Makes this node the only voter from its next start. The nodes in `kept` remain members, and all
+/// others are decommissioned.
 ///
 /// # Errors
 ///
-/// [`RecoverError`].
+/// Returns a [`RecoverError`] if recovery is impossible or unnecessary, or the write fails.
 pub async fn recover<D: Disk>(disk: &D, kept: &[String]) -> Result<Remains, RecoverError> {
     let storage = disk.open().await?;
     let done = async {
@@ -113,7 +113,7 @@ fn plan(stored: &Stored, kept: &[String]) -> Result<(Remains, Vec<MetadataWrite>
         stay.insert(view.named(name).ok_or_else(|| RecoverError::Nobody(name.clone()))?);
     }
     let is_left = |id: &u64| view.disk_of(NodeId(*id)).is_some_and(|disk| stay.contains(&disk));
-    // While voters change, a majority of each set is needed.
+    // A joint configuration needs a majority of each voter set.
     let counts =
         all.voter_sets().iter().map(|set| (set.len(), set.iter().filter(|id| is_left(id)).count()));
     let (voters, alive) =
@@ -141,11 +141,11 @@ fn plan(stored: &Stored, kept: &[String]) -> Result<(Remains, Vec<MetadataWrite>
     Ok((remains, writes(stored, view, me, end, &stay)))
 }
 
-/// The topics of which partitions are nowhere but on lost nodes.
+/// Counts, per topic, the partitions whose committed data is only on lost nodes.
 fn gone(view: &View, stay: &BTreeSet<DiskId>) -> BTreeMap<TopicName, usize> {
     let mut gone = BTreeMap::new();
     for partition in view.partitions.values() {
-        // Other copies may lack what was acknowledged.
+        // Other replicas may lack acknowledged entries.
         let holders = partition.in_sync.iter().filter(|member| member.holds_committed());
         if !holders.map(|member| member.disk).any(|member| stay.contains(&member)) {
             *gone.entry(partition.topic.clone()).or_default() += 1;
@@ -154,12 +154,12 @@ fn gone(view: &View, stay: &BTreeSet<DiskId>) -> BTreeMap<TopicName, usize> {
     gone
 }
 
-/// So many terms are passed over: those that lost nodes may have led, of which this disk knows
-/// nothing, are among them.
+/// The number of terms to skip, so as to pass any term that lost nodes may have led without this
+/// node's knowledge.
 const TERMS_PASSED: u64 = 1 << 20;
 
-/// The end of the log: the group of the one voter, and the change by which it goes on alone and the
-/// others are retired, in a term that nobody else has led.
+/// Builds the writes that make this node the only voter and decommission the lost nodes, in a term
+/// that no other node has led.
 fn writes(
     stored: &Stored,
     view: &View,

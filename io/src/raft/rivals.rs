@@ -27,7 +27,7 @@ pub(super) fn rank(request: &VoteRequest<Kinds>) -> Rank {
 pub(super) struct Rivals(Arc<Mutex<Vec<(Rank, Instant)>>>);
 
 impl Rivals {
-    /// Notes another voter's pre-vote request.
+    /// Records another voter's pre-vote request.
     pub(super) fn on_pre_vote(&self, rival: Rank, now: Instant) {
         let mut rivals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         rivals.retain(|(known, at)| known.1 != rival.1 && now - *at < super::kinds::RPC_TIMEOUT);

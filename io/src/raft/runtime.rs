@@ -1,4 +1,4 @@
-//! The runtime that openraft runs on: the node's own tasks and clock, simulated or not.
+//! Implements openraft's `AsyncRuntime` on the node's own tasks and clock, real or simulated.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,17 +12,17 @@ use super::kinds::RPC_TIMEOUT;
 use super::watch::FifoWatch;
 use crate::sync::deadline::Alarm;
 
-/// The node's runtime, as openraft wants to see one.
+/// The node's runtime, adapted for openraft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Runtime;
 
-/// A time that has passed.
+/// The error of an expired timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("the time has passed")]
 pub(crate) struct Elapsed;
 
 pin_project_lite::pin_project! {
-    /// A future, for so long.
+    /// A future with a timeout.
     pub(crate) struct Timeout<F> {
         #[pin]
         future: F,
@@ -50,7 +50,7 @@ impl AsyncRuntime for Runtime {
     type Instant = Instant;
     type TimeoutError = Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
-    // Of rand 0.10, whose entropy the simulation draws from its seed.
+    // From rand 0.10, whose entropy the simulator derives from its seed.
     type ThreadLocalRng = rand::rngs::ThreadRng;
     type Mpsc = Queue;
     type Watch = FifoWatch;
@@ -73,8 +73,8 @@ impl AsyncRuntime for Runtime {
         Alarm::at(moment(deadline))
     }
 
-    /// Openraft wraps its RPCs in this, with the heartbeat interval or the shortest election
-    /// timeout as the span, and has no setting for it. Both are shorter than a slow round trip.
+    /// Openraft wraps its RPCs in this, with the heartbeat interval or the minimum election timeout
+    /// as the duration, and has no setting for it. Both are shorter than a slow round trip.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(span: Duration, future: F) -> Timeout<F> {
         Timeout { future, sleep: Self::sleep(span.max(RPC_TIMEOUT)) }
     }
@@ -105,7 +105,7 @@ impl AsyncRuntime for Runtime {
         panic!("openraft runs within the node's runtime, which is not entered anew")
     }
 
-    /// Not openraft's own default, which starts a thread that the simulation does not know.
+    /// Overrides openraft's default, which starts a thread outside the simulator's control.
     async fn spawn_blocking<F, T>(work: F) -> Result<T, std::io::Error>
     where
         F: FnOnce() -> T + Send + 'static,
@@ -115,7 +115,7 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// A moment as the runtime counts it; the simulated one counts by the standard library's.
+/// Converts to the runtime's `Instant`. The simulated runtime uses the standard library's type.
 #[cfg(not(madsim))]
 fn moment(at: Instant) -> tokio::time::Instant {
     at.into()
@@ -125,7 +125,7 @@ fn moment(at: Instant) -> tokio::time::Instant {
     at
 }
 
-/// Does something that takes long where it holds nobody up.
+/// Runs slow work on the blocking pool, or inline in simulation.
 pub(super) async fn apart<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {

@@ -1,4 +1,4 @@
-//! What other members ask of this one.
+//! Serves Raft RPCs from other members.
 
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
@@ -13,10 +13,10 @@ use super::proposals::propose;
 use super::rivals::{Rivals, rank};
 use crate::peer::{Answerer, Incoming};
 
-/// What a piece of a snapshot is answered: this, or nothing where more are to come.
+/// The response to a snapshot chunk, or `None` if more chunks are expected.
 type Installed = Option<SnapshotResponse<Kinds>>;
 
-/// Answers other members.
+/// Passes RPCs from other members to openraft.
 pub(super) struct Serving {
     raft: Raft,
     observed: Observed,
@@ -29,7 +29,7 @@ impl Serving {
         Self { raft, observed, arriving: Arriving::default(), rivals }
     }
 
-    /// Answers a request, when openraft has. Gives the vote of a leader that was heard by it.
+    /// Handles a request in a new task. For an append request, returns the sending leader's vote.
     pub(super) fn request(&self, incoming: Incoming) -> Option<Vote> {
         let (Ok(ask), Some(answer)) = (wire::decode::<Ask>(&incoming.body), incoming.answer) else {
             tracing::debug!("a member asks what nobody understands");
@@ -72,7 +72,7 @@ impl Serving {
         heard
     }
 
-    /// Takes a piece of a snapshot.
+    /// Handles a message on the snapshot lane.
     pub(super) fn piece(&mut self, incoming: Incoming) {
         match (wire::decode::<Ask>(&incoming.body), incoming.answer) {
             (Ok(Ask::Piece(piece)), Some(answer)) => self.take(piece, answer),
@@ -91,9 +91,9 @@ impl Serving {
     }
 }
 
-/// Has a snapshot installed, unless the log holds its last entry: then it says no more than that
-/// this much is committed, and the log behind it stays (Raft, figure 13, rule 6). Openraft would
-/// install it all the same, and go back behind what it has handed to the log.
+/// Installs a snapshot, unless the log already has its last entry. In that case the snapshot only
+/// advances the commit index, and later entries are kept (Raft, figure 13, rule 6). Openraft would
+/// install it anyway, and rewind past entries that it has already passed to the log.
 async fn install(
     raft: &Raft,
     vote: Vote,

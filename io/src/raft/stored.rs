@@ -1,8 +1,7 @@
-//! What the group's member keeps on its disk, and how it reads it back: whole, or not at all.
+//! The on-disk format of the Raft state, and its loading. The state loads completely or not at all.
 //!
-//! Every value is a frame of the codec behind a CRC32C over what it is, where it stands and its
-//! bytes, so that a value that is damaged or lies in the wrong place is never taken for another
-//! one, nor for none.
+//! Each value is an encoded frame prefixed by a CRC32C of its kind, index and bytes. A corrupt or
+//! misplaced value is thus never mistaken for another value, or for a missing one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,38 +19,38 @@ use openraft::EntryPayload;
 use super::kinds::{Agreed, Entry, LogId, Members, SnapshotMeta, Vote};
 use crate::storage::{Cell, MetadataWrite, ReadError, Storage};
 
-/// About how many bytes of the log are read at once.
+/// Approximate number of log bytes read at a time.
 const READ_BYTES: usize = 4 << 20;
-/// How many bytes the checksum takes.
+/// Checksum size in bytes.
 const CHECKSUM_BYTES: usize = 4;
 
-/// Why the metadata do not read. Nothing of them was used.
+/// An error loading the metadata. None of it was used.
 #[derive(Debug, thiserror::Error)]
 pub enum BadMetadata {
     /// The disk could not be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Something is not what was written, or is missing.
+    /// A value is corrupt or missing.
     #[error(
         "the metadata are damaged: {what}: {why}. Nothing was changed; a node of a cluster is \
          replaced by one with an empty directory, a lone node is restored from a copy"
     )]
     Damaged {
-        /// What.
+        /// The affected value.
         what: String,
-        /// What is wrong with it.
+        /// The problem with it.
         why: String,
     },
 }
 
-/// Which member of which group a node is.
+/// A node's Raft id and cluster id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub(crate) struct Membership {
     pub(crate) node: u64,
     pub(crate) cluster: ClusterId,
 }
 
-/// A snapshot as it is stored: what it covers, and the bytes of the view.
+/// A stored snapshot: its Raft metadata and the encoded view.
 #[derive(Clone, Debug)]
 pub(super) struct StoredSnapshot {
     pub(super) meta: SnapshotMeta,
@@ -59,13 +58,13 @@ pub(super) struct StoredSnapshot {
 }
 
 impl StoredSnapshot {
-    /// Whether it covers more of the log than another one.
+    /// Whether this snapshot covers more of the log than `other`.
     pub(super) fn is_past(&self, other: &Self) -> bool {
         self.meta.last_log_id > other.meta.last_log_id
     }
 }
 
-/// All that a member keeps.
+/// The complete persistent state of a Raft member.
 #[derive(Default)]
 pub(crate) struct Stored {
     pub(crate) membership: Option<Membership>,
@@ -76,7 +75,7 @@ pub(crate) struct Stored {
     pub(super) snapshot: Option<StoredSnapshot>,
 }
 
-/// What the stored entries have led to.
+/// The state that results from applying log entries.
 #[derive(Clone, Default)]
 pub(crate) struct Applied {
     pub(super) last: Option<LogId>,
@@ -85,7 +84,7 @@ pub(crate) struct Applied {
 }
 
 impl Stored {
-    /// Reads everything back.
+    /// Loads and validates the stored state.
     pub(crate) async fn load<S: Storage>(storage: &S) -> Result<Self, BadMetadata> {
         let mut stored = Self {
             membership: read(storage, Cell::Membership, "the membership").await?,
@@ -108,7 +107,7 @@ impl Stored {
         Ok(stored)
     }
 
-    /// The parts fit together: no hole between the snapshot and the log, nor within the log.
+    /// Checks that there is no gap between the snapshot and the log, or within the log.
     fn check(&self) -> Result<(), BadMetadata> {
         let covered = self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
         if self.purged > covered {
@@ -136,14 +135,14 @@ impl Stored {
         self.membership.map(|membership| membership.cluster)
     }
 
-    /// Applies what is known to be committed.
+    /// Applies the entries that are known to be committed.
     pub(crate) fn applied(&self) -> Result<Applied, BadMetadata> {
         let committed = self.committed.map_or(0, |committed| committed.index + 1);
         self.applied_below(committed)
     }
 
-    /// Applies the whole log, also what may not be committed: all that this node can ever have
-    /// seen agreed is in it.
+    /// Applies the whole log, including entries that may be uncommitted. The result covers every
+    /// change that this node can have seen committed.
     pub(crate) fn all(&self) -> Result<Applied, BadMetadata> {
         self.applied_below(u64::MAX)
     }
@@ -167,17 +166,17 @@ impl Stored {
 }
 
 impl Applied {
-    /// Who votes.
+    /// The ids of the voters.
     pub(super) fn voters(&self) -> impl Iterator<Item = u64> {
         self.members.membership().voter_ids()
     }
 
-    /// The sets of voters of which each must agree by majority.
+    /// The voter sets. A quorum needs a majority of each.
     pub(super) fn voter_sets(&self) -> &[BTreeSet<u64>] {
         self.members.membership().get_joint_config()
     }
 
-    /// Applies the next entry; gives the change, if it is one.
+    /// Applies the next entry. Returns its change, if it has one.
     pub(super) fn apply<'a>(&mut self, entry: &'a Entry) -> Option<&'a Agreed> {
         self.last = Some(entry.log_id);
         match &entry.payload {
@@ -198,7 +197,7 @@ fn damaged(what: &str, why: &str) -> BadMetadata {
     BadMetadata::Damaged { what: what.to_owned(), why: why.to_owned() }
 }
 
-/// What a value is and where it stands, as it goes into its checksum.
+/// The checksum seed for a value of this kind and index.
 fn place(kind: u8, index: u64) -> u32 {
     let mut place = [kind; 9];
     place[1..].copy_from_slice(&index.to_le_bytes());
@@ -224,7 +223,7 @@ fn seal(place: u32, frame: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// The frame of a sealed value.
+/// Verifies a value's checksum, and returns its frame.
 fn open(place: u32, bytes: &[u8]) -> Result<&[u8], String> {
     let (checksum, frame) =
         bytes.split_first_chunk::<CHECKSUM_BYTES>().ok_or("it is too short".to_owned())?;
@@ -235,19 +234,19 @@ fn open(place: u32, bytes: &[u8]) -> Result<&[u8], String> {
     }
 }
 
-/// An entry, as it is written.
+/// Encodes an entry as a write.
 pub(super) fn write_entry(entry: &Entry) -> MetadataWrite {
     let index = entry.log_id.index;
     let bytes = seal(place(ENTRY, index), &wire::encode(entry));
     MetadataWrite::Entry(ChangeIndex(index), bytes)
 }
 
-/// A cell's new value, as it is written.
+/// Encodes a cell's new value as a write.
 pub(super) fn write_cell<T: Serialize>(cell: Cell, value: &T) -> MetadataWrite {
     MetadataWrite::Cell(cell, seal(place(kind(cell), 0), &wire::encode(value)))
 }
 
-/// A snapshot, as it is written: its head and its body in one value.
+/// Encodes a snapshot as a write, with its metadata and view in a single value.
 pub(super) fn write_snapshot(StoredSnapshot { meta, view }: &StoredSnapshot) -> MetadataWrite {
     let head = wire::encode(meta);
     let mut bytes = BytesMut::with_capacity(CHECKSUM_BYTES + head.len() + view.len());
@@ -257,7 +256,7 @@ pub(super) fn write_snapshot(StoredSnapshot { meta, view }: &StoredSnapshot) -> 
     MetadataWrite::Cell(Cell::Snapshot, seal(place(kind(Cell::Snapshot), 0), &bytes))
 }
 
-/// An entry, as it was written at its place.
+/// Decodes the entry stored at an index.
 pub(super) fn read_entry(ChangeIndex(index): ChangeIndex, bytes: &[u8]) -> Result<Entry, String> {
     let frame = open(place(ENTRY, index), bytes)?;
     let entry: Entry = wire::decode(frame).map_err(|error| error.to_string())?;
@@ -267,7 +266,7 @@ pub(super) fn read_entry(ChangeIndex(index): ChangeIndex, bytes: &[u8]) -> Resul
     }
 }
 
-/// A cell's value, as it was written.
+/// Decodes a cell's value.
 pub(super) fn read_cell<T: DeserializeOwned>(cell: Cell, bytes: &[u8]) -> Result<T, String> {
     let frame = open(place(kind(cell), 0), bytes)?;
     wire::decode(frame).map_err(|error| error.to_string())

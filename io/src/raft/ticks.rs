@@ -1,7 +1,7 @@
-//! When openraft has to look at the time.
+//! Disables openraft's timer ticks while they are not needed.
 //!
-//! It does so fifty times a second, to send heartbeats and to miss them, and walks through all of
-//! its loop each time. Most members can know beforehand that it would find nothing to do.
+//! Openraft ticks fifty times a second to send heartbeats and detect missing ones, and runs its
+//! whole loop each time. Most members know in advance that a tick would do nothing.
 
 use std::time::Duration;
 
@@ -12,30 +12,32 @@ use tokio::time::Instant;
 use super::kinds::{ELECTION_MS_MIN, Vote};
 use crate::sync::deadline::Alarm;
 
-/// Knows whether a member needs ticks.
+/// Tracks whether a member needs ticks.
 #[derive(Default)]
 pub(super) struct Ticks {
-    /// The term and the leader that were heard so lately that no election against them is due.
+    /// The term and id of the last leader to make contact, while no election timeout can have
+    /// expired.
     heard: Option<(u64, NodeId)>,
-    /// When that is no longer so.
+    /// The time at which `recent_leader` expires.
     silent: Alarm,
 }
 
 impl Ticks {
-    /// Another member has spoken as a leader.
+    /// Records a message from a leader.
     pub(super) fn hear(&mut self, leader: Vote) {
         self.heard = Some((leader.leader_id.term, NodeId(leader.leader_id.voted_for)));
         self.silent.set(Some(Instant::now() + Duration::from_millis(ELECTION_MS_MIN)));
     }
 
-    /// Returns when that one has been silent for the shortest election timeout.
+    /// Waits until the leader has been silent for the minimum election timeout.
     pub(super) async fn miss(&mut self) {
         (&mut self.silent).await;
         *self = Self::default();
     }
 
-    /// Whether time means something to a member that stands so. It does not to a leader that has
-    /// nobody, nor to who has just heard its leader; but a lone voter waits for no silence.
+    /// Whether a member with this status needs ticks. A leader without followers does not, nor does
+    /// a follower that has just heard from its leader. A sole voter that is not yet leader always
+    /// does.
     pub(super) fn are_needed(&self, status: &RaftStatus) -> bool {
         if status.voters.len() == 1 {
             return !(status.is_leader_ready && status.learners.is_empty());

@@ -1,4 +1,4 @@
-//! Openraft's watched values, whose watchers are woken in one order.
+//! Implements openraft's watch channel with a deterministic wake order.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -7,7 +7,7 @@ use openraft_rt::{OptionalSend, OptionalSync, watch};
 
 use crate::sync::notify::{Bell, Listener};
 
-/// Watched values.
+/// Watch channels that wake receivers in FIFO order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FifoWatch;
 
@@ -19,10 +19,10 @@ struct Shared<T> {
     watchers: AtomicUsize,
 }
 
-/// Sets the value.
+/// The sending half of a watch channel.
 pub(crate) struct Setter<T>(Arc<Shared<T>>);
 
-/// Watches the value, and knows which version of it it has seen.
+/// The receiving half of a watch channel. It tracks the last version that it has seen.
 pub(crate) struct Watcher<T> {
     shared: Arc<Shared<T>>,
     seen: u64,

@@ -15,38 +15,39 @@ use crate::seeds::{SeedName, Seeds};
 use crate::spawn::spawn;
 use crate::sync::watch::Signal;
 
-/// Where a node is reached, and how it finds its cluster.
+/// A node's addresses, and its settings for joining a cluster.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// Where other nodes reach it.
+    /// The advertised address for other nodes.
     pub address: SocketAddr,
-    /// Where clients reach it.
+    /// The advertised address for clients.
     pub http: SocketAddr,
-    /// Where it looks for a cluster to join, and for members that have moved.
+    /// The addresses used to find a cluster to join, and members that have moved.
     pub seeds: BTreeSet<SocketAddr>,
     /// Further seeds, by name.
     pub seed_names: Vec<SeedName>,
-    /// Those that have no address at the moment: who belongs to a cluster does without them.
+    /// Seeds that currently do not resolve. A node that already belongs to a cluster starts without
+    /// them.
     pub lost_seeds: Vec<String>,
-    /// Whether it founds a cluster though seeds are silent.
+    /// Whether to bootstrap a cluster even if some seeds do not respond.
     pub founds: bool,
-    /// What it shares a fate with; empty where nobody said.
+    /// The node's failure domain, or empty if none is configured.
     pub zone: String,
-    /// How much it is to hold beside others.
+    /// The node's placement weight relative to other nodes.
     pub capacity: u32,
-    /// The cluster's secret.
+    /// The cluster key.
     pub key: Option<ClusterKey>,
-    /// Whether it compresses what it sends to other nodes.
+    /// Whether to compress traffic to other nodes.
     pub packs: bool,
-    /// After how many entries of its log the metadata are stored as a snapshot.
+    /// The number of log entries between metadata snapshots.
     pub snapshot_entries: u64,
-    /// The highest feature level that it says it understands: this version's, but where the run
-    /// stands for an older version in a cluster that is being upgraded.
+    /// The highest feature level that the node advertises. This is the build's own level, except in
+    /// tests that emulate an older version during a rolling upgrade.
     pub level: u32,
 }
 
 impl Cluster {
-    /// A node that founds a cluster of its own.
+    /// The settings of a node that bootstraps its own cluster.
     #[must_use]
     pub fn alone(address: SocketAddr, http: SocketAddr) -> Self {
         let (seeds, lost_seeds, founds) = (BTreeSet::new(), Vec::new(), false);
@@ -69,7 +70,8 @@ impl Cluster {
         }
     }
 
-    /// The inputs for finding the cluster. `fresh` is the id of a cluster that this node founds.
+    /// The inputs for finding the cluster. `fresh` is the cluster id to use if this node bootstraps
+    /// it.
     pub(super) fn search(&self, said: &Registration, view: &View, fresh: ClusterId) -> Search {
         let (addresses, names) = (self.seeds.clone(), self.seed_names.clone());
         let me = Location { disk: said.disk, boot: said.boot, address: said.address };

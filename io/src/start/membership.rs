@@ -1,4 +1,4 @@
-//! How gossip comes up, and what the rest of the node follows of it.
+//! Starts the gossip loop, and connects it to the rest of the node.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,19 +21,19 @@ use crate::spawn::spawn;
 use crate::sync::watch::{Follower, Signal};
 use crate::trace::Trace;
 
-/// A running gossip, for the rest of the node.
+/// The channels between the gossip loop and the rest of the node.
 pub(super) struct Gossiping {
     pub(super) membership: Follower<Arc<Membership>>,
     pub(super) verdicts: Follower<Arc<Verdicts>>,
-    /// Control sets what the metadata have retired.
+    /// Set by the control loop to the decommissioned nodes.
     pub(super) retired: Signal<Arc<BTreeSet<DiskId>>>,
-    /// Control sets that this node leaves for good.
+    /// Set by the control loop when this node leaves the cluster permanently.
     pub(super) leaves: Signal<bool>,
-    /// Control sets that this run is registered.
+    /// Set by the control loop when this boot is registered.
     pub(super) registered: Signal<bool>,
 }
 
-/// What the gossip machine is made from; `others` are the addresses that an earlier run has left.
+/// Builds the initial state of gossip. `others` are the addresses saved by an earlier boot.
 pub(super) fn seed(
     said: &Registration,
     cluster: Option<ClusterId>,
@@ -70,10 +70,10 @@ pub(super) fn seed(
     })
 }
 
-/// Sets gossip going. What is given beside it comes to an end when gossip has said its last word.
+/// Spawns the gossip loop. The returned receiver resolves when the loop has stopped.
 ///
-/// A node that is `known` from an earlier run says nothing before this one is registered: in gossip
-/// the greater boot is believed, and it may be a copy's.
+/// A node that is `known` from an earlier boot does not gossip until this boot is registered:
+/// gossip trusts the higher boot number, which could belong to a copy.
 pub(super) fn begin<C: Clock, T: Trace<Gossip>, S: Sockets>(
     seed: GossipSeed,
     (clock, trace, network): (C, T, Peers<S>),
@@ -114,7 +114,7 @@ pub(super) fn begin<C: Clock, T: Trace<Gossip>, S: Sockets>(
         }
         let gossip = Gossip::new(seed, hands.0.now());
         GossipLoop::new(gossip, inbox, hands, seeds, shown).run().await;
-        // Whoever waits for it hears that it is dropped.
+        // Signals that the loop has stopped.
         drop(bye);
     })?;
     Ok((gossiping, farewell))

@@ -1,8 +1,8 @@
-//! How a node comes up: identity and boot number, the database, recovery, the loops.
+//! Node start-up: loads the identity, opens the database, recovers the core and spawns the loops.
 
 mod cluster;
 mod membership;
-// The tests of this crate's parts start no node.
+// Excluded from unit tests, which start no node.
 #[cfg(not(any(madsim, test)))]
 mod real;
 mod ways;
@@ -50,63 +50,65 @@ use crate::transport::Neighbours;
 use crate::writer::{Job, Writer, WriterHandle};
 use crate::{contacts, peer};
 
-/// About how many bytes of a partition's log recovery reads at once.
+/// Approximate number of log bytes that recovery reads at a time.
 const RECOVERY_READ_BYTES: usize = 4 << 20;
 
-/// What a node is started with.
+/// The options that a node starts with.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Its name, for people; kept from the first start on.
+    /// The node name, fixed at the first start.
     pub name: Name,
-    /// How many shards it has, from 1 to core's `SHARDS_MAX`.
+    /// The number of shards, from 1 to core's `SHARDS_MAX`.
     pub shards: u16,
-    /// Where it is reached, and how it finds its cluster.
+    /// The node's addresses and cluster settings.
     pub cluster: Cluster,
-    /// How much all its shards together take on.
+    /// Resource limits for the whole node, which are divided among the shards.
     pub budget: ShardOptions,
-    /// Where old messages go, if anywhere.
+    /// The object store for old messages, if any.
     pub archive: Option<Archive>,
-    /// Random bytes, for the identities that a first start makes.
+    /// Random bytes, used for the ids that a first start creates.
     pub entropy: [u8; 32],
 }
 
-/// Why a node does not start. One line; the disk is as it was, but for the boot number.
+/// An error that prevents start-up, displayed as one line. Only the boot number has changed on
+/// disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The node's identity cannot be established.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The database does not open.
+    /// The database could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The metadata do not read.
+    /// The metadata could not be read.
     #[error(transparent)]
     Metadata(#[from] BadMetadata),
     /// A partition's log could not be read.
     #[error("recovery stopped: {0}")]
     Recovery(#[from] ReadError),
-    /// The disk holds a partition that the metadata log does not know: the log is not whole.
+    /// The disk holds a partition that is not in the metadata log, so that log is incomplete.
     #[error("the metadata log is damaged: it does not know partition {0}, which the disk holds")]
     UnknownPartition(PartitionId),
-    /// A node that belongs to no cluster yet has to ask every seed, or there may be two clusters.
+    /// A seed did not resolve. A node without a cluster must contact every seed, or two clusters
+    /// could form.
     #[error("the seed {0} has no address, and the node belongs to no cluster yet")]
     LostSeed(String),
-    /// The name or the zone is longer than what other nodes are told.
+    /// The node name or zone is too long to send to other nodes.
     #[error("a name has up to {MEMBER_NAME_BYTES_MAX} bytes, a zone up to {ZONE_BYTES_MAX}")]
     Texts,
     /// The number of shards is out of range.
     #[error("a node has 1 to {SHARDS_MAX} shards, not {0}")]
     Shards(u16),
-    /// The operating system gave no thread.
+    /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
-/// Starts a node from its disk; returns when it is recovered and its loops run.
+/// Starts a node from its disk. Returns once recovery has finished and the loops are running.
 ///
 /// # Errors
 ///
-/// [`StartError`] in one line. Nothing is served then.
+/// Returns a [`StartError`] if the node cannot start. It then serves nothing.
 pub async fn start<D, C, T, S>(
     disk: D,
     clock: C,
@@ -191,7 +193,7 @@ fn cluster_origin(now: Now, newest: WallTime, view: &View) -> Now {
     Now { wall: start_time(now.wall, newest, view.nodes.len()), ..now }
 }
 
-/// A node of a cluster starts without seeds that have no address; any other one does not.
+/// Fails on an unresolved seed, unless the node already belongs to a cluster.
 fn check_seeds(lost: &[String], cluster: Option<ClusterId>) -> Result<(), StartError> {
     for seed in lost {
         if cluster.is_none() {
@@ -202,7 +204,7 @@ fn check_seeds(lost: &[String], cluster: Option<ClusterId>) -> Result<(), StartE
     Ok(())
 }
 
-/// What this run says of itself.
+/// Builds this boot's registration.
 fn registration(identity: &Identity, options: &Options) -> Registration {
     let Cluster { address, http, zone, capacity, level, .. } = options.cluster.clone();
     Registration {
@@ -219,7 +221,7 @@ fn registration(identity: &Identity, options: &Options) -> Registration {
     }
 }
 
-/// What the node's network is started with.
+/// Builds the options of the peer network.
 fn peers(said: &Registration, cluster: Option<ClusterId>, options: &Options) -> peer::Options {
     let mut entropy = options.entropy;
     entropy.reverse();
@@ -240,7 +242,7 @@ fn identities(entropy: &[u8; 32]) -> (u128, ClusterId) {
     (number(disk), ClusterId(number(cluster)))
 }
 
-/// Brings the partitions of each shard back from the disk.
+/// Recovers all replicas from disk, grouped by shard.
 async fn recover<S: Storage>(
     storage: &S,
     view: &View,
@@ -248,13 +250,13 @@ async fn recover<S: Storage>(
 ) -> Result<BTreeMap<ShardId, Vec<(Replica, Epoch)>>, StartError> {
     let mut replicas: BTreeMap<ShardId, Vec<(Replica, Epoch)>> = BTreeMap::new();
     for partition in storage.partitions().await? {
-        // One that was deleted and not yet erased is its shard's to erase.
+        // A partition that was deleted but not yet erased is known. Its shard erases it.
         if !view.has_known(partition) && !planted(Bug::SnapshotHeadFirst) {
             return Err(StartError::UnknownPartition(partition));
         }
         let (checkpoint, unreadable) = match storage.checkpoint(partition).await {
             Ok(checkpoint) => (checkpoint, None),
-            // It costs the partition, not the node.
+            // A corrupt checkpoint disables only this partition, not the node.
             Err(ReadError::Unreadable(unreadable)) => (None, Some(unreadable)),
             Err(error) => return Err(error.into()),
         };
@@ -289,9 +291,9 @@ async fn recover<S: Storage>(
     Ok(replicas)
 }
 
-/// What every loop of a node is given.
+/// The resources shared by all driver loops.
 struct Ends<S, C, T> {
-    /// Both clocks at the start, one reading for all.
+    /// One reading of both clocks at the start, shared by all loops.
     origin: Now,
     storage: S,
     clock: C,
@@ -302,19 +304,19 @@ struct Ends<S, C, T> {
     stop: Signal<Option<Ended>>,
 }
 
-/// What control has of other nodes.
+/// The node's inputs from other nodes, and its handles to Raft, gossip and discovery.
 struct Lanes<N> {
     network: N,
     peers: mpsc::Receiver<Incoming>,
-    /// What other nodes' shards send.
+    /// Messages from the shards of other nodes.
     data: Arriving,
-    /// Who wants to know what partitions hold.
+    /// Requests for partition statistics.
     curious: mpsc::Receiver<Incoming>,
     group: Group,
     traffic: Arc<Counters>,
     gossiping: Gossiping,
     discovery: Discovery,
-    /// Why no later start from this directory may go on either.
+    /// Set to a reason if this directory must never be started again.
     fence: Signal<Option<String>>,
 }
 
@@ -358,7 +360,7 @@ where
         (stop, ended): (mpsc::Sender<()>, Follower<Option<Ended>>),
     ) -> std::io::Result<NodeHandle> {
         let node = (identity.disk, identity.boot);
-        // Bounded by what the shards have under way (core's `*_MAX`).
+        // Bounded by the work that the shards have in flight (core's `*_MAX`).
         let (reports, reported) = mpsc::unbounded_channel();
         let face = lanes.discovery.view.clone();
         let Lanes { network, peers, data, curious, group, traffic, gossiping, fence, .. } = lanes;
@@ -432,24 +434,24 @@ where
     }
 }
 
-/// What the draws of a shard of this number come from.
+/// Derives the RNG seed of a shard.
 fn draws(entropy: &[u8; 32], number: u16) -> u64 {
     let first = u64::from_le_bytes(*entropy.first_chunk().expect("32 bytes"));
     first.wrapping_add(u64::from(number))
 }
 
-/// What may wait in one shard at least, in bytes; in a node that lets less wait, all of that.
+/// Minimum size of a shard's admission queue in bytes, unless the node's total is smaller.
 const WAITING_BYTES_MIN: usize = 32 << 20;
 
-/// Each shard's part of the node's budget.
+/// Returns one shard's share of the node's budget.
 fn share(budget: ShardOptions, shards: u16) -> ShardOptions {
     let parts = NonZeroU64::new(shards.into()).unwrap_or(NonZeroU64::MIN);
     let shards = usize::from(shards);
     ShardOptions {
         cache_bytes: budget.cache_bytes / shards,
         in_flight_bytes: budget.in_flight_bytes / shards,
-        // Room for a large message beside others. What waits is held by the face already, within a
-        // bound of its own.
+        // Leaves space for a large message alongside others. The server already holds the queued
+        // data, under its own limit.
         waiting_bytes: (budget.waiting_bytes / shards)
             .max(WAITING_BYTES_MIN.min(budget.waiting_bytes)),
         older_rate: budget.older_rate.map(|rate| rate.div_ceil(parts)),
@@ -457,31 +459,31 @@ fn share(budget: ShardOptions, shards: u16) -> ShardOptions {
     }
 }
 
-/// What the keeper waits for.
+/// The events that the supervisor waits for.
 struct Watch {
-    /// Whose addresses are kept for the next start.
+    /// The members, whose addresses are saved for the next start.
     membership: Follower<Arc<Membership>>,
     stopping: mpsc::Receiver<()>,
-    /// Comes to an end when the database is closed.
+    /// Resolves when the database is closed.
     closed: oneshot::Receiver<()>,
-    /// Comes to an end when gossip has said its last word.
+    /// Resolves when the gossip loop has stopped.
     farewell: oneshot::Receiver<()>,
-    /// Another node says that this directory is not the node, or not any more.
+    /// Set when another node reports that this directory is a copy or is stale.
     fenced: Follower<Option<Refusal>>,
-    /// Whether this run has been registered.
+    /// Whether this boot has been registered.
     registered: Follower<bool>,
 }
 
-/// Keeps the directory locked until the node has ended, and ends it when asked.
+/// Runs the shutdown sequence, and keeps the data directory locked until the node has stopped.
 struct Keeper<D, F> {
     directory: Arc<Directory<D>>,
     watch: Watch,
     writer: WriterHandle,
     stop: Signal<Option<Ended>>,
     ended: Signal<Option<Ended>>,
-    /// Why no later start from this directory may go on either.
+    /// Set to a reason if this directory must never be started again.
     fence: Signal<Option<String>>,
-    /// Ends the network.
+    /// Closes the peer network.
     closing: F,
 }
 
@@ -494,7 +496,7 @@ impl<D: Disk, F: FnOnce()> Keeper<D, F> {
             biased;
             _ = stopped.until(Option::is_some) => {}
             _ = stopping.recv() => {
-                // What was handed to the writer before is synced and answered first.
+                // First sync and acknowledge everything already submitted to the writer.
                 flush(&self.writer).await;
                 self.stop.set_where(Option::is_none, Some(Ended::Shutdown));
             }
@@ -505,35 +507,36 @@ impl<D: Disk, F: FnOnce()> Keeper<D, F> {
             }
             never = contacts::keep(self.directory.disk.files(), membership) => match never {},
         }
-        // An error is the signal: the loop of gossip has ended.
+        // The gossip loop drops the sender when it stops.
         let _ = farewell.await;
         (self.closing)();
         drop(self.writer);
-        // An error is the signal: the writer has closed the database and dropped its end.
+        // The writer drops the sender after closing the database.
         let _ = closed.await;
         if let Some(why) = self.fence.follow().get() {
             crate::data_dir::fence(self.directory.disk.files(), &why).await;
         }
-        // What a run before has lost is told to the cluster by the one that registers.
+        // After an unclean shutdown, the flag stays unclean until a registration has reported it to
+        // the cluster.
         let is_told = self.directory.identity.clean || registered.get();
         if stopped.get() == Some(Ended::Shutdown) && is_told {
             self.directory.leave().await;
         }
         drop(self.directory);
-        // A disk that failed on the way down is the reason, whoever asked for the end.
+        // A disk failure during shutdown overrides the original reason.
         self.ended.set(stopped.get());
     }
 }
 
-/// Returns when everything handed to the writer before is durable, or never will be.
+/// Waits until everything already submitted to the writer is durable, or the disk has failed.
 async fn flush(writer: &WriterHandle) {
     let (tell, told) = oneshot::channel();
     let done = Box::new(move || {
-        // Whoever asked is still there: it waits below.
+        // The receiver is awaited below.
         let _ = tell.send(());
     });
     if writer.take(Job::stores(Vec::new(), done)).await {
-        // An error means that the disk has failed; `ended` says so.
+        // An error means that the disk failed, which `ended` reports.
         let _ = told.await;
     }
 }

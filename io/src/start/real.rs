@@ -1,4 +1,4 @@
-//! A node on a real machine.
+//! Starts a node with the production disk, clock and network.
 
 use std::pin::Pin;
 
@@ -9,10 +9,10 @@ use crate::handle::NodeHandle;
 use crate::peer::tcp::TcpSockets;
 use crate::trace::Untraced;
 
-/// [`start`] on this machine's disk, clock and network.
+/// Calls [`start`] with the production disk, clock and network.
 ///
-/// What is generic is compiled again in each program that uses it, and here that is all of a node:
-/// so this is not, and its future stands behind a pointer.
+/// This function is not generic and boxes its future, so that the node is compiled once here
+/// instead of in every program that uses it.
 pub fn start_here(
     disk: DataDir,
     sockets: TcpSockets,

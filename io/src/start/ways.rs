@@ -1,4 +1,4 @@
-//! The ways to the shards of a node, and their other ends.
+//! Creates the input channels of a node's shards.
 
 use sprawl_core::broker::event::Message;
 use sprawl_core::broker::request::{Request, Response};
@@ -11,7 +11,7 @@ use crate::driver::{control, shard};
 use crate::handle::INBOX_REQUESTS_MAX;
 use crate::sync::watch::Signal;
 
-/// One of each for each shard.
+/// Both ends of the shards' channels. Each vector has one element per shard.
 pub(super) struct Ways {
     pub(super) views: Vec<mpsc::UnboundedSender<control::Told>>,
     pub(super) doors: Vec<mpsc::Sender<Asked<Request, Response>>>,
@@ -22,9 +22,9 @@ pub(super) struct Ways {
 
 impl Ways {
     pub(super) fn open(shards: u16, stop: &Signal<Option<Ended>>) -> Self {
-        // The channels without a bound of their own are bounded by their senders: messages and
-        // completions by what the shards have under way (core's `*_MAX`), views by the changes that
-        // the disk takes while a shard is busy, what replicas say by the room of their lane.
+        // The unbounded channels are bounded by their senders: messages and completions by the work
+        // that the shards have in flight (core's `*_MAX`), views by the changes that the disk can
+        // commit while a shard is busy, and replication messages by their lane's inbox size.
         let (mut views, mut doors, mut neighbours) = (Vec::new(), Vec::new(), Vec::new());
         let (mut ears, mut inboxes) = (Vec::new(), Vec::new());
         for _ in 0..shards {

@@ -1,4 +1,6 @@
-//! What a node's disk does for it, and the contract that every implementation passes.
+//! The storage interface of a node: partition logs, checkpoints, the metadata log and small files.
+//!
+//! RocksDB implements it in production, and the simulator provides its own disk.
 
 use std::future::Future;
 use std::io;
@@ -17,42 +19,42 @@ use sprawl_core::time::WallTime;
 #[cfg(not(madsim))]
 pub mod rocks;
 
-/// What one sync is to make durable: all of it or nothing.
+/// A set of writes that becomes durable atomically.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// Entries and states of partitions, in the order in which the shards asked.
+    /// Entries and checkpoints of partitions, in the order in which the shards submitted them.
     pub stores: Vec<Store>,
-    /// Partitions to forget, after what is stored of them.
+    /// Partitions to delete. Applied after `stores`.
     pub erased: Vec<PartitionId>,
-    /// What consensus on the metadata asks for, in its order.
+    /// Writes of the metadata Raft group, in order.
     pub metadata: Vec<MetadataWrite>,
 }
 
-/// A step of the metadata log and of what stands beside it.
+/// A write to the metadata log or to one of its cells.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataWrite {
-    /// An entry stands at this index.
+    /// Writes an entry at this index.
     Entry(ChangeIndex, Bytes),
-    /// The entries from this index on are gone.
+    /// Deletes the entries from this index on.
     Truncate(ChangeIndex),
-    /// The entries below this index are gone.
+    /// Deletes the entries below this index.
     Purge(ChangeIndex),
-    /// A cell holds this, and not what it held.
+    /// Overwrites a cell.
     Cell(Cell, Bytes),
 }
 
-/// What stands beside the metadata log, each as one value.
+/// A single value of Raft state, stored next to the metadata log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cell {
-    /// Who this node is in the group that agrees.
+    /// This node's identity in the metadata Raft group.
     Membership,
-    /// The newest vote.
+    /// The latest vote.
     Vote,
-    /// Up to where the log is known to be committed.
+    /// The last log position known to be committed.
     Committed,
-    /// Up to where the log was purged.
+    /// The last purged log position.
     Purged,
-    /// The newest snapshot.
+    /// The latest snapshot.
     Snapshot,
 }
 
@@ -66,14 +68,14 @@ impl MetadataWrite {
 }
 
 impl Batch {
-    /// How many keys the batch touches, about.
+    /// The approximate number of keys that the batch writes.
     #[must_use]
     pub fn writes(&self) -> usize {
         let of = |store: &Store| store.records.len() + 3;
         self.stores.iter().map(of).sum::<usize>() + self.erased.len() + self.metadata.len()
     }
 
-    /// How many bytes the batch holds, without keys.
+    /// The total size of the batch's values in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let records = self.stores.iter().flat_map(|store| &store.records).map(Record::len);
@@ -89,22 +91,22 @@ impl Versioned for Batch {
     }
 }
 
-/// Why a batch is not durable.
+/// An error from writing or syncing a batch.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
-    /// There is no room. Nothing of the batch was written; it may be committed again later.
+    /// The disk is full. Nothing was written, and the batch may be retried.
     #[error("no space left on the disk")]
     NoSpace,
-    /// The write or the sync failed. What is on the disk is unknown until the node has started
-    /// anew and read it back; this storage takes nothing more.
+    /// The write or sync failed. The state on disk is unknown until the node restarts and reads it
+    /// back, so the storage rejects all further writes.
     #[error("the disk failed: {0}")]
     Failed(String),
 }
 
-/// Why a read gave nothing.
+/// An error from reading storage.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// An entry within the range is not what was written.
+    /// An entry in the range is corrupt or missing.
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
     /// The disk could not be read at all.
@@ -112,73 +114,72 @@ pub enum ReadError {
     Failed(String),
 }
 
-/// Which messages a read wants.
+/// The bounds of a read.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRange {
-    /// Of which partition.
+    /// The partition to read.
     pub partition: PartitionId,
-    /// The first offset wanted; the read begins at the first message not below it.
+    /// The read starts at the first message at or after this offset.
     pub from: Offset,
-    /// No entry below this index is there any more.
+    /// The local log start. Entries below this index are deleted.
     pub first: EntryIndex,
-    /// No entry at or above this index.
+    /// The exclusive upper bound on entry indexes.
     pub below: EntryIndex,
-    /// How many messages at most.
+    /// Maximum number of messages.
     pub count_max: usize,
-    /// How many bytes at most, but always one message.
+    /// Maximum number of bytes. The first message is returned even if it is larger.
     pub bytes_max: usize,
 }
 
-/// How full the disk is.
+/// Disk usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes in use: of the configured bound by this node, else of the whole disk by anyone.
+    /// Bytes in use: by this node if a limit is configured, otherwise on the whole disk.
     pub used: u64,
-    /// Bytes that there are.
+    /// Total bytes available.
     pub capacity: u64,
 }
 
-/// Of what the room is to be given back, the least first.
+/// The scope of space reclamation, from the smallest to the largest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reclaim {
-    /// What was deleted of partitions where it is so much that rewriting the rest is worth it.
+    /// Only partitions with enough deleted data to justify a rewrite.
     Much,
-    /// What was deleted since the last time.
+    /// All data deleted since the last reclamation.
     Deleted,
-    /// All that was ever deleted: everything is rewritten.
+    /// All deleted data. Rewrites every table.
     All,
 }
 
-/// Is told how many parts are done, and of how many.
+/// A progress callback. Receives the number of completed parts and the total.
 pub type Progress = Arc<dyn Fn(usize, usize) + Send + Sync>;
 
-/// A node's durable memory: partition logs and states, and the metadata log.
+/// A node's durable storage: partition logs and checkpoints, and the metadata log.
 ///
-/// A batch is atomic and, once a [`sync`](Storage::sync) that began after it was written has
-/// returned `Ok`, survives the loss of power. After a crash the disk holds every batch that was
-/// synced and, of those written later, some first ones, each whole. Cloning gives another handle
-/// to the same disk.
+/// A batch is atomic. It survives power loss once a [`sync`](Storage::sync) that began after the
+/// write has returned `Ok`. After a crash the disk holds every synced batch and a prefix of the
+/// later ones. Clones are handles to the same disk.
 pub trait Storage: Clone + Send + Sync + 'static {
-    /// Hands a batch to the disk, which may lose it until it is synced. Called by one task at a
-    /// time, also while a sync is under way.
+    /// Writes a batch, which may be lost until it is synced. Called by one task at a time, possibly
+    /// during a sync.
     ///
     /// # Errors
     ///
-    /// [`CommitError`] says what then is on the disk.
+    /// The [`CommitError`] variant tells the resulting state on disk.
     fn write(&self, batch: &Batch) -> impl Future<Output = Result<(), CommitError>> + Send;
 
-    /// Makes everything durable that was written before. Called by one task at a time.
+    /// Makes all earlier writes durable. Called by one task at a time.
     ///
     /// # Errors
     ///
-    /// [`CommitError::Failed`].
+    /// [`CommitError::Failed`] if the sync fails.
     fn sync(&self) -> impl Future<Output = Result<(), CommitError>> + Send;
 
     /// Writes a batch and syncs it.
     ///
     /// # Errors
     ///
-    /// Those of both.
+    /// Fails if the write or the sync fails.
     fn commit(&self, batch: &Batch) -> impl Future<Output = Result<(), CommitError>> + Send {
         async {
             self.write(batch).await?;
@@ -186,34 +187,34 @@ pub trait Storage: Clone + Send + Sync + 'static {
         }
     }
 
-    /// Gives the room of what was deleted back to the disk, as far as it still takes any. Called by
-    /// one task at a time.
+    /// Frees the disk space that deleted data still occupies. Called by one task at a time.
     fn reclaim(&self, what: Reclaim, progress: Progress) -> impl Future<Output = ()> + Send;
 
-    /// Whether something that was deleted may still take room; never, where deleting gives it back.
+    /// Whether deleted data may still occupy space. Always false if deletion frees space
+    /// immediately.
     fn holds_deleted(&self) -> bool {
         false
     }
 
-    /// Reads messages (notes are stepped over), each checked.
+    /// Reads and verifies messages, skipping control records.
     ///
-    /// A damaged entry ends the read before it; when it is the first, it is the error.
+    /// The read stops before a corrupt entry, and fails if that is the first one. It never returns
+    /// corrupt data, and otherwise stops only at a bound of `range`.
     ///
     /// # Errors
     ///
-    /// [`ReadError`]; never a wrong byte, and never fewer messages than there are without one of
-    /// the bounds of `range` being reached. What is missing below `below`, at the end of the log
-    /// too, is as bad as what is damaged.
+    /// [`ReadError`]. An entry that is missing below `range.below`, even at the end of the log,
+    /// counts as corrupt.
     fn read(&self, range: ReadRange)
     -> impl Future<Output = Result<Vec<Record>, ReadError>> + Send;
 
-    /// The offset of the first message, or of the message after the first note, that is not older
-    /// than `at`, among the entries from `first` to before `below`; `None` when all are older.
-    /// Times do not fall from one entry to the next.
+    /// Returns the offset at the first entry in `first..below` with a timestamp at or after `at`,
+    /// or `None` if all are older. For a control record, that is the offset of the next message.
+    /// Timestamps never decrease along a log.
     ///
     /// # Errors
     ///
-    /// [`ReadError`].
+    /// [`ReadError`] if an entry is corrupt or the disk fails.
     fn seek(
         &self,
         partition: PartitionId,
@@ -222,41 +223,40 @@ pub trait Storage: Clone + Send + Sync + 'static {
         below: EntryIndex,
     ) -> impl Future<Output = Result<Option<Offset>, ReadError>> + Send;
 
-    /// The partitions of which anything is on the disk, ascending.
+    /// Lists the partitions that have data on disk, in ascending order.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Failed`].
+    /// [`ReadError::Failed`] if the disk fails.
     fn partitions(&self) -> impl Future<Output = Result<Vec<PartitionId>, ReadError>> + Send;
 
-    /// The newest state that was stored of a partition, as it was given.
+    /// Returns the latest checkpoint of a partition, as it was written.
     ///
     /// # Errors
     ///
-    /// [`ReadError`]; a state that cannot be read costs its partition, not the node.
+    /// [`ReadError`]. An unreadable checkpoint fails only its partition, not the node.
     fn checkpoint(
         &self,
         partition: PartitionId,
     ) -> impl Future<Output = Result<Option<Bytes>, ReadError>> + Send;
 
-    /// The highest epoch of a partition that was stored as accepted.
+    /// Returns the highest leader epoch that a partition has accepted.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Failed`].
+    /// [`ReadError::Failed`] if the disk fails.
     fn accepted(
         &self,
         partition: PartitionId,
     ) -> impl Future<Output = Result<Option<Epoch>, ReadError>> + Send;
 
-    /// Raw entries of a partition with their indexes, from `from` on, unchecked, about
-    /// `bytes_max` of them but at least one; none when there are none. For recovery, which checks
-    /// them itself.
+    /// Returns raw entries and their indexes from `from` on: about `bytes_max` bytes, but at least
+    /// one entry if there is one. The caller, such as recovery, must verify them.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Unreadable`] when the disk does not give the first of them, and
-    /// [`ReadError::Failed`].
+    /// [`ReadError::Unreadable`] if the first entry cannot be read, and [`ReadError::Failed`] if
+    /// the disk fails.
     fn scan(
         &self,
         partition: PartitionId,
@@ -264,94 +264,93 @@ pub trait Storage: Clone + Send + Sync + 'static {
         bytes_max: usize,
     ) -> impl Future<Output = Result<Vec<(EntryIndex, Bytes)>, ReadError>> + Send;
 
-    /// The metadata log from `from` on, about `bytes_max` of it but at least one entry; none
-    /// when there is none.
+    /// Reads the metadata log from `from` on: about `bytes_max` bytes, but at least one entry if
+    /// there is one.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Failed`].
+    /// [`ReadError::Failed`] if the disk fails.
     fn changes(
         &self,
         from: ChangeIndex,
         bytes_max: usize,
     ) -> impl Future<Output = Result<Vec<(ChangeIndex, Bytes)>, ReadError>> + Send;
 
-    /// What a cell beside the metadata log holds.
+    /// Reads a cell.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Failed`].
+    /// [`ReadError::Failed`] if the disk fails.
     fn cell(&self, cell: Cell) -> impl Future<Output = Result<Option<Bytes>, ReadError>> + Send;
 
-    /// How full the disk is.
+    /// Returns the disk usage.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Failed`].
+    /// [`ReadError::Failed`] if the disk fails.
     fn usage(&self) -> impl Future<Output = Result<Usage, ReadError>> + Send;
 
-    /// Leaves the disk so that the next start has nothing to replay. Nothing is lost without it.
+    /// Flushes and closes, so that the next start has nothing to replay. Not needed for durability.
     fn close(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// The few small files beside the database.
+/// The small files stored next to the database.
 pub trait Files: Send + Sync + 'static {
-    /// A file's content; `None` when there is no such file.
+    /// Reads a file, or returns `None` if it does not exist.
     ///
     /// # Errors
     ///
-    /// The disk's own.
+    /// Any I/O error.
     fn read(&self, name: &str) -> impl Future<Output = io::Result<Option<Vec<u8>>>> + Send;
 
-    /// Puts `content` in the place of the file's former content: durable, and never a mixture,
-    /// when it returns.
+    /// Replaces a file's content atomically and durably.
     ///
     /// # Errors
     ///
-    /// The disk's own; the file then holds the former or the new content, whole.
+    /// Any I/O error. The file then holds either the old or the new content in full.
     fn replace(&self, name: &str, content: &[u8]) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Whether there is a database beside the files, so that a missing file means damage.
+    /// Whether a database exists next to the files. If so, a missing file means corruption.
     ///
     /// # Errors
     ///
-    /// The disk's own.
+    /// Any I/O error.
     fn holds_data(&self) -> impl Future<Output = io::Result<bool>> + Send;
 }
 
-/// A place where a node keeps itself: small files, and a database that opens after them.
+/// A node's data directory: small files, and a database that is opened after they are checked.
 pub trait Disk: Send + Sync + 'static {
     /// The database.
     type Storage: Storage;
     /// The small files.
     type Files: Files;
 
-    /// The small files.
+    /// Returns the small files.
     fn files(&self) -> &Self::Files;
 
-    /// Opens the database, or makes an empty one.
+    /// Opens the database, or creates an empty one.
     ///
     /// # Errors
     ///
-    /// [`OpenError`] in one line; nothing on the disk was changed for the worse.
+    /// A one-line [`OpenError`]. A failed open destroys no data.
     fn open(&self) -> impl Future<Output = Result<Self::Storage, OpenError>> + Send;
 }
 
-/// Why a database does not open.
+/// An error from opening the database.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// It ends before what is known to have been synced.
+    /// The database lacks writes that are known to have been synced.
     #[error(
         "the database is damaged: it holds writes up to {found}, but {noted} were synced; \
          {} are missing. Restore the directory from a copy; nothing was changed", noted - found
     )]
     Truncated {
-        /// The last write that it holds.
+        /// The sequence number of the last write in the database.
         found: u64,
-        /// The last write that was noted as synced.
+        /// The sequence number in the sync marker.
         noted: u64,
     },
-    /// The database itself refuses.
+    /// Any other failure.
     #[error("the database does not open: {0}")]
     Failed(String),
 }

@@ -1,4 +1,4 @@
-//! A timer whose time may be put off at no cost.
+//! A timer that is cheap to postpone.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -6,28 +6,28 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::time::{Instant, Sleep};
 
-/// Goes off at a time that may be put off while it is waited for.
+/// A future that completes at a deadline, which can be moved while it is awaited.
 ///
-/// Most deadlines are put off again and again before they come: that of a silent connection with
-/// each read, that of a loop with each input. The runtime's own timer is set once for many of
-/// them, and set again only where it goes off too early, or where the time is brought forward. As a
-/// future it may be awaited again once it has gone off.
+/// Most deadlines are postponed many times before they expire: a connection's read timeout on each
+/// read, a driver loop's wakeup on each input. The runtime timer is therefore reset only if it
+/// fires too early or the deadline moves earlier. The future can be awaited again after it
+/// completes.
 #[derive(Debug, Default)]
 pub(crate) struct Alarm {
     at: Option<Instant>,
     timer: Option<Timer>,
 }
 
-/// The runtime's timer, not later than the time of the alarm.
+/// The runtime timer. It fires no later than the deadline.
 #[derive(Debug)]
 struct Timer {
     sleep: Pin<Box<Sleep>>,
-    /// Whom it wakes; nobody before it was polled.
+    /// The waker registered with `sleep`; `None` before the first poll.
     waker: Option<Waker>,
 }
 
 impl Timer {
-    /// Whether it is going to wake this task, at this time or before.
+    /// Whether this timer will wake `task` at or before `by`.
     fn wakes(&self, task: &Waker, by: Instant) -> bool {
         let is_its = self.waker.as_ref().is_some_and(|waker| waker.will_wake(task));
         is_its && self.sleep.deadline() <= by && !self.sleep.is_elapsed()
@@ -35,12 +35,12 @@ impl Timer {
 }
 
 impl Alarm {
-    /// An alarm for this time.
+    /// Creates a deadline that expires at `at`.
     pub(crate) fn at(at: Instant) -> Self {
         Self { at: Some(at), timer: None }
     }
 
-    /// It goes off at this time now; never, if there is none.
+    /// Moves the deadline. With `None` it never expires.
     pub(crate) fn set(&mut self, at: Option<Instant>) {
         self.at = at;
     }
@@ -51,7 +51,7 @@ impl Future for Alarm {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Some(at) = self.at else { return Poll::Pending };
-        // A loop polls it after each input, and mostly this is all: no clock is read.
+        // Fast path without a clock read: driver loops poll after every input.
         if self.timer.as_ref().is_some_and(|timer| timer.wakes(context.waker(), at)) {
             return Poll::Pending;
         }
@@ -65,7 +65,7 @@ impl Future for Alarm {
         timer.sleep.as_mut().reset(at);
         timer.waker = Some(context.waker().clone());
         let sleep = timer.sleep.as_mut();
-        // Polled by a task that has used up its turn, tokio's timer would not note whom to wake.
+        // Tokio's timer does not register the waker if the task has exhausted its coop budget.
         #[cfg(not(madsim))]
         let sleep = tokio::task::unconstrained(sleep);
         pin!(sleep).poll(context)
@@ -84,12 +84,12 @@ mod tests {
         Instant::now() + Duration::from_millis(millis)
     }
 
-    /// Has it polled, and left alone again.
+    /// Polls the deadline once, and asserts that it is pending.
     async fn touch(alarm: &mut Alarm) {
         assert!(timeout(Duration::ZERO, alarm).await.is_err());
     }
 
-    /// It goes off, and not before this.
+    /// Asserts that the deadline expires, and not before `at`.
     async fn goes_off(mut alarm: Alarm, at: Instant) -> Alarm {
         timeout(Duration::from_secs(60), &mut alarm).await.expect("it goes off");
         assert!(Instant::now() >= at);

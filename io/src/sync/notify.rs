@@ -1,37 +1,37 @@
-//! What wakes those who wait for something to change, in the order in which they first waited.
+//! A notification primitive that wakes waiters in the order in which they first waited.
 //!
-//! Tokio's own wakes them in an order that differs from run to run of one process; a simulation
-//! that runs seeds one after the other would not repeat itself. And a loop waits for the same few
-//! things again after each step: here it stays on the list meanwhile, so that waiting again takes
-//! no lock.
+//! Tokio's wake order differs between runs within one process, so a simulator that runs several
+//! seeds in sequence could not replay them. Waiters also stay registered between waits, so a loop
+//! that waits for the same events after each step takes no lock.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
-/// Rung after each change.
+/// Wakes waiters in FIFO order. Call `notify_all` after each change.
 #[derive(Debug, Default)]
 pub(crate) struct Bell(Mutex<List>);
 
-/// Who is woken, by number.
+/// Registered wakers by registration number.
 #[derive(Debug, Default)]
 struct List {
     wakers: BTreeMap<u64, Waker>,
     last: u64,
 }
 
-/// One who waits: its number on the list, from the first time on until it leaves.
+/// A waiter's registration. It lasts from the first wait until `unregister`.
 #[derive(Debug, Default)]
 pub(crate) struct Listener(Option<(u64, Waker)>);
 
 impl Bell {
-    /// Wakes all who are on the list: whoever waits for something else just now looks in vain.
+    /// Wakes all registered listeners. Listeners that are waiting for something else wake
+    /// spuriously.
     pub(crate) fn ring(&self) {
         let wakers: Vec<Waker> = self.lock().wakers.values().cloned().collect();
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Returns what `look` finds, when it finds something: now, or after a ring.
+    /// Waits until `check` returns a value. It is called now and after each notification.
     pub(crate) async fn until<R>(
         &self,
         listener: &mut Listener,
@@ -39,7 +39,8 @@ impl Bell {
     ) -> R {
         let found = std::future::poll_fn(|context| {
             let found = look().or_else(|| {
-                // A ring between the look and the entry on the list was missed.
+                // Check again: a notification between the check and the registration would be
+                // missed.
                 self.enters(listener, context.waker()).then(&mut look).flatten()
             });
             found.map_or(Poll::Pending, Poll::Ready)
@@ -47,14 +48,14 @@ impl Bell {
         found.await
     }
 
-    /// Somebody waits no more.
+    /// Removes a listener.
     pub(crate) fn leave(&self, listener: &mut Listener) {
         if let Some((number, _)) = listener.0.take() {
             self.lock().wakers.remove(&number);
         }
     }
 
-    /// Sees to it that a ring wakes this one; says whether it would not have.
+    /// Registers `waker` for notifications. Returns `false` if it was already registered.
     fn enters(&self, listener: &mut Listener, waker: &Waker) -> bool {
         if listener.0.as_ref().is_some_and(|(_, known)| known.will_wake(waker)) {
             return false;
@@ -86,7 +87,7 @@ mod tests {
 
     use super::*;
 
-    /// Notes who was woken.
+    /// A waker that records its number when woken.
     struct Woken(u32, Arc<Mutex<Vec<u32>>>);
 
     impl Wake for Woken {
@@ -95,7 +96,7 @@ mod tests {
         }
     }
 
-    /// Has one wait, and leaves it alone; says whether it found something.
+    /// Polls `wait_until` once. Returns whether it was ready.
     fn poll(
         bell: &Bell,
         listener: &mut Listener,

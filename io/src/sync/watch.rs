@@ -1,4 +1,4 @@
-//! A value that one side sets and several follow.
+//! A watch channel with a deterministic wake order: senders set a value, and receivers observe it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -8,24 +8,24 @@ use super::notify::{Bell, Listener};
 #[derive(Debug)]
 struct Shared<T> {
     value: RwLock<T>,
-    /// How often it was set; changed while the value is locked.
+    /// The number of changes so far. Incremented while `value` is locked.
     version: AtomicU64,
     changed: Bell,
 }
 
 impl<T: Clone> Shared<T> {
-    /// The value, and how often it was set.
+    /// Returns the value and its version.
     fn get(&self) -> (T, u64) {
         let value = self.value.read().unwrap_or_else(PoisonError::into_inner);
         (value.clone(), self.version.load(Ordering::SeqCst))
     }
 }
 
-/// Sets the value.
+/// The sending half of a watch channel.
 #[derive(Debug)]
 pub(crate) struct Signal<T>(Arc<Shared<T>>);
 
-/// Follows the value. A clone has seen what its origin has.
+/// The receiving half of a watch channel. A clone inherits the version that the original has seen.
 #[derive(Debug)]
 pub(crate) struct Follower<T> {
     shared: Arc<Shared<T>>,
@@ -52,18 +52,18 @@ impl<T> Drop for Follower<T> {
 }
 
 impl<T: Clone + PartialEq> Signal<T> {
-    /// A signal with its first value, which followers have seen.
+    /// Creates a channel. Receivers treat the initial value as already seen.
     pub(crate) fn new(value: T) -> Self {
         let (version, changed) = Default::default();
         Self(Arc::new(Shared { value: RwLock::new(value), version, changed }))
     }
 
-    /// Sets the value; says whether it was another.
+    /// Sets the value. Returns whether it changed.
     pub(crate) fn set(&self, value: T) -> bool {
         self.set_where(|_| true, value)
     }
 
-    /// Sets the value if the one that it has fits; says whether it became another.
+    /// Sets the value if the current one satisfies `predicate`. Returns whether it changed.
     pub(crate) fn set_where(&self, fits: impl FnOnce(&T) -> bool, value: T) -> bool {
         let mut held = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
         let other = fits(&held) && *held != value;
@@ -78,7 +78,7 @@ impl<T: Clone + PartialEq> Signal<T> {
         other
     }
 
-    /// Somebody who follows from now on.
+    /// Creates a receiver that sees changes from now on.
     pub(crate) fn follow(&self) -> Follower<T> {
         let seen = self.0.version.load(Ordering::SeqCst);
         Follower { shared: self.0.clone(), seen, listener: Listener::default() }
@@ -86,12 +86,12 @@ impl<T: Clone + PartialEq> Signal<T> {
 }
 
 impl<T: Clone> Follower<T> {
-    /// The value as it is.
+    /// Returns the current value.
     pub(crate) fn get(&self) -> T {
         self.shared.get().0
     }
 
-    /// Returns when the value was set since this follower last returned from here.
+    /// Waits until the value has changed since this receiver last saw a change, and returns it.
     pub(crate) async fn changed(&mut self) -> T {
         let Self { shared, seen, listener } = self;
         let look = || {
@@ -105,7 +105,7 @@ impl<T: Clone> Follower<T> {
         shared.changed.until(listener, look).await
     }
 
-    /// Returns when the value fits, with it.
+    /// Waits until the value satisfies `predicate`, and returns it.
     pub(crate) async fn until(&mut self, fits: impl Fn(&T) -> bool) -> T {
         loop {
             let value = self.get();

@@ -1,14 +1,14 @@
-//! What every object store must do, as one function that each implementation passes.
+//! Conformance test that every `ObjectStore` implementation must pass.
 
 use bytes::Bytes;
 
 use crate::archive::objects::{LISTED_MAX, ObjectError, Objects};
 
-/// Checks all laws, in a store that holds nothing below `prefix`, which ends with a slash.
+/// Runs all checks. `prefix` must end with a slash, and the store must hold nothing under it.
 ///
 /// # Panics
 ///
-/// When one does not hold.
+/// Panics if a check fails.
 pub async fn check(store: &dyn Objects, prefix: &str) {
     let name = |last: &str| format!("{prefix}{last}");
     let absent = store.get(&name("none"), 0..10).await;
@@ -51,7 +51,7 @@ pub async fn check(store: &dyn Objects, prefix: &str) {
     }
     assert_eq!(store.list(prefix, "").await, Ok(Vec::new()));
 
-    // More than one list holds.
+    // More objects than fit in one page of a listing.
     let all: Vec<String> = (0..=LISTED_MAX).map(|number| name(&format!("{number:05}"))).collect();
     for name in &all {
         store.put(name, other.clone()).await.expect("it is put there");

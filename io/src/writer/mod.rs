@@ -1,9 +1,9 @@
-//! Group commit: one writer for all shards and the metadata log, and one syncer behind it.
+//! Group commit: one writer for all shards and the metadata log, followed by one syncer.
 //!
-//! While a batch is being synced, the next ones gather and are written; one sync then covers all
-//! of them, and everybody who waits for a part is answered. A batch that finds no room is kept and
-//! tried again, so that an entry that was given its place is never forgotten; what makes room and
-//! what changes the metadata goes past it ([`queue`]), and the storage gives back what was deleted.
+//! While a batch is being synced, later batches are collected and written. One sync then covers
+//! them all, and their callbacks run. A batch that fails for lack of space is kept and retried, so
+//! an entry that was assigned an index is never dropped. Jobs that free space or change the
+//! metadata may overtake it ([`queue`]), and the storage reclaims deleted data.
 
 mod queue;
 
@@ -25,36 +25,35 @@ use crate::reclaim::Reclaimer;
 use crate::storage::{Batch, CommitError, Disk, Reclaim, Storage, Usage};
 use crate::sync::watch::{Follower, Signal};
 
-/// How many batches are written and not synced at most.
+/// Maximum number of batches that are written but not synced.
 const WRITTEN_MAX: usize = 4;
-/// For how long what nobody waits for is not written, unless somebody waits for what follows it.
+/// Maximum delay of a job that no caller awaits. An awaited job behind it ends the delay.
 const UNAWAITED_FOR: Duration = Duration::from_millis(5);
-/// How many jobs wait for the writer at most.
+/// Maximum number of jobs queued for the writer.
 pub(crate) const QUEUE_JOBS_MAX: usize = 4_096;
-/// How long the writer waits before it tries again to write to a full disk.
+/// Delay before retrying a write to a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
-/// How often the writer looks how full the disk is.
+/// Interval between disk usage checks.
 const USAGE_INTERVAL: Duration = Duration::from_secs(1);
-/// From which share of the disk on publishes are refused, in percent, and below which they are
-/// taken again.
+/// Publishes are rejected from `FULL_PERCENT` disk usage, until it drops below `FREE_PERCENT`.
 const FULL_PERCENT: u64 = 90;
 const FREE_PERCENT: u64 = 85;
-/// How often the room of what was deleted is wanted back: all of it while the disk is full.
+/// Minimum interval between reclaim requests. While the disk is full they cover all deleted data.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How the loops reach the writer, and what it tells all of them.
+/// The loops' handle for submitting jobs and watching disk space.
 #[derive(Clone)]
 pub(crate) struct WriterHandle {
     jobs: mpsc::Sender<Job>,
-    /// Says that somebody waits for what was handed over.
+    /// Notified when an awaited job is submitted.
     awaited: Arc<Notify>,
     pub(crate) space: Follower<DiskSpace>,
     pub(crate) reclaimer: Reclaimer,
 }
 
 impl WriterHandle {
-    /// Hands something over, in order; says whether it was taken. The writer is gone only when the
-    /// disk has failed.
+    /// Submits a job. Jobs are written in order. Returns `false` if the writer has stopped, which
+    /// happens only after a disk failure.
     pub(crate) async fn take(&self, job: Job) -> bool {
         let is_awaited = job.is_awaited();
         let taken = self.jobs.send(job).await.is_ok();
@@ -65,30 +64,30 @@ impl WriterHandle {
     }
 }
 
-/// The one who writes.
+/// Writes batches to storage, and passes their callbacks to the syncer.
 pub(crate) struct Writer<D: Disk> {
     storage: D::Storage,
     directory: Arc<Directory<D>>,
     jobs: mpsc::Receiver<Job>,
     awaited: Arc<Notify>,
     queue: Queue,
-    /// When to try again what found no room.
+    /// The time to retry jobs that failed for lack of space.
     retry_at: Option<Instant>,
     written: mpsc::Sender<Waiting>,
-    /// Resolves when the syncer has ended; to an error when that was for a failure.
+    /// Resolves when the syncer stops, with an error if a sync failed.
     synced: oneshot::Receiver<()>,
     space: Signal<DiskSpace>,
     stop: Signal<Option<Ended>>,
     is_full: bool,
     next_look: Instant,
-    /// Whether nobody has looked yet how full the disk is.
+    /// Whether disk usage has not been measured yet.
     is_new: bool,
     reclaimer: Reclaimer,
-    /// When to ask it again.
+    /// The earliest time of the next reclaim request.
     reclaim_at: Instant,
 }
 
-/// The one who syncs what was written.
+/// Syncs written batches, and then runs their callbacks.
 pub(crate) struct Syncer<S> {
     storage: S,
     written: mpsc::Receiver<Waiting>,
@@ -97,7 +96,7 @@ pub(crate) struct Syncer<S> {
 }
 
 impl<S: Storage> Syncer<S> {
-    /// Syncs until the writer has ended, or the disk fails.
+    /// Syncs until the writer stops or the disk fails.
     pub(crate) async fn run(mut self) {
         let mut batches = Vec::new();
         while self.written.recv_many(&mut batches, WRITTEN_MAX).await > 0 {
@@ -108,7 +107,7 @@ impl<S: Storage> Syncer<S> {
             }
             batches.drain(..).flatten().for_each(|tell| tell());
         }
-        // The writer waits for it, or has ended.
+        // The writer may have stopped already.
         let _ = self.ended.send(());
     }
 }
@@ -119,7 +118,7 @@ fn fail(stop: &Signal<Option<Ended>>, reason: String) {
 }
 
 impl<D: Disk> Writer<D> {
-    /// A writer, its syncer, and how to reach them. They tell `stop` when the disk fails.
+    /// Creates a writer, its syncer and a handle. Both report a disk failure through `stop`.
     pub(crate) fn new(
         storage: D::Storage,
         directory: Arc<Directory<D>>,
@@ -161,7 +160,7 @@ impl<D: Disk> Writer<D> {
         (writer, syncer, handle)
     }
 
-    /// Writes until nobody is left who could ask, or the disk fails; drops `finished` at the end.
+    /// Writes until all handles are dropped or the disk fails. Drops `finished` on exit.
     pub(crate) async fn run(mut self, finished: oneshot::Sender<()>) {
         match self.write_all().await {
             Ok(()) => {
@@ -205,8 +204,8 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Whether the node ends because it has to: then nothing waits for room any more, and nobody
-    /// was told that it is stored.
+    /// Whether the node is stopping because of a failure. Jobs that wait for space are then
+    /// abandoned; they were never acknowledged.
     fn is_halted(&self) -> bool {
         match self.stop.follow().get() {
             Some(Ended::Halted(_) | Ended::DiskFailed(_)) => true,
@@ -214,7 +213,7 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Waits for what may share a write with these, for which nobody waits.
+    /// Briefly waits for more jobs to batch with `fresh`, which no caller awaits.
     async fn gather(&mut self, fresh: &mut Vec<Job>) {
         tokio::select! {
             biased;
@@ -235,8 +234,8 @@ impl<D: Disk> Writer<D> {
         match self.store(&job.batch).await {
             Ok(()) => {
                 let is_freed = job.makes_room() && self.is_full;
-                // The syncer is gone only when it has failed, and has said so: the next write fails
-                // too.
+                // The syncer stops only after a failure, which it has reported. The next write
+                // fails too.
                 let _ = self.written.send(job.done).await;
                 if is_freed {
                     self.reclaimer.ask(Reclaim::Deleted);
@@ -253,7 +252,7 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Writes a batch, after raising the directory format if the batch holds a newer form.
+    /// Writes a batch, after raising the directory format if the batch needs a newer one.
     async fn store(&mut self, batch: &Batch) -> Result<(), CommitError> {
         match self.directory.allow(|| batch.level()).await {
             Ok(()) => self.storage.write(batch).await,
@@ -262,8 +261,8 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Looks how full the disk is, if this is the time. A disk that was found full is free again
-    /// when it is clearly below the bound.
+    /// Checks disk usage if a check is due. A full disk counts as free again only below
+    /// `FREE_PERCENT`.
     async fn look(&mut self) {
         let now = Instant::now();
         if now < self.next_look {
@@ -279,7 +278,7 @@ impl<D: Disk> Writer<D> {
                     self.reclaimer.ask(match (is_full, self.is_new) {
                         (false, _) => Reclaim::Much,
                         (true, false) => Reclaim::Deleted,
-                        // What was deleted by earlier runs of the node nobody remembers.
+                        // Deletions by earlier boots are not tracked, so compact everything.
                         (true, true) => Reclaim::All,
                     });
                     self.reclaim_at = now + RECLAIM_INTERVAL;

@@ -1,5 +1,5 @@
-//! What waits to be written, in the order in which it came, and what may go past the others while a
-//! disk has no room.
+//! The writer's FIFO job queue, and the rules for which jobs may overtake others while the disk is
+//! full.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -10,31 +10,31 @@ use sprawl_core::zoo::{Bug, planted};
 use super::QUEUE_JOBS_MAX;
 use crate::storage::{Batch, MetadataWrite};
 
-/// About how many bytes one batch has at most.
+/// Approximate maximum size of a batch in bytes.
 const BATCH_BYTES_MAX: usize = 32 << 20;
 
-/// From which size on nothing is gained by a write together with others.
+/// Jobs of at least this size gain nothing from being batched with others.
 const LARGE_BYTES: usize = 256 << 10;
 
-/// Whom to tell when something is durable.
+/// A callback that runs once a write is durable.
 pub(crate) type Tell = Box<dyn FnOnce() + Send>;
-/// Those who wait for one batch.
+/// The callbacks of one batch.
 pub(crate) type Waiting = Vec<Tell>;
 
-/// What the parts of a batch have in common.
+/// The type of a job. Only jobs of the same type are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// It stores entries and states, or nothing and waits for what came before.
+    /// Stores entries and checkpoints. An empty job acts as a barrier for earlier jobs.
     Stores,
-    /// It erases partitions, and makes room by it.
+    /// Erases partitions, which frees space.
     Erases,
-    /// It stores states that take the place of logs, or of their beginnings, and makes room by it.
+    /// Stores checkpoints that replace logs or their prefixes, which frees space.
     Replaces,
-    /// It changes the metadata log, of which the steps have an order.
+    /// Changes the metadata log. These writes must stay in order.
     Metadata,
 }
 
-/// What is to be written in one batch, and whom to tell.
+/// A batch to write, with its callbacks.
 pub(crate) struct Job {
     kind: Kind,
     pub(super) batch: Batch,
@@ -43,29 +43,30 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// Stores these; where there is nothing to store, `done` waits for all that came before.
+    /// Creates a job that stores partition data. If `stores` is empty, `done` runs once all earlier
+    /// jobs are durable.
     pub(crate) fn stores(stores: Vec<Store>, done: Tell) -> Self {
         Self::of(Kind::Stores, Batch { stores, ..Batch::default() }, vec![done])
     }
 
-    /// Forgets partitions, after what was to be stored of them before.
+    /// Creates a job that erases partitions, after their earlier writes.
     pub(crate) fn erases(erased: Vec<PartitionId>) -> Self {
         Self::of(Kind::Erases, Batch { erased, ..Batch::default() }, Vec::new())
     }
 
-    /// Whether it is to be written at once: somebody waits until it is durable, or it is large.
+    /// Whether the job should be written immediately, because a caller awaits it or it is large.
     pub(super) fn is_awaited(&self) -> bool {
         let stores = &self.batch.stores;
         let is_large = self.bytes >= LARGE_BYTES;
         stores.is_empty() || is_large || stores.iter().any(|store| store.is_awaited)
     }
 
-    /// Whether the disk has more room after it.
+    /// Whether the job frees disk space.
     pub(super) fn makes_room(&self) -> bool {
         matches!(self.kind, Kind::Erases | Kind::Replaces)
     }
 
-    /// Takes steps of the metadata log.
+    /// Creates a job that writes to the metadata log.
     pub(crate) fn metadata(metadata: Vec<MetadataWrite>, done: Tell) -> Self {
         Self::of(Kind::Metadata, Batch { metadata, ..Batch::default() }, vec![done])
     }
@@ -85,11 +86,11 @@ impl Job {
     }
 }
 
-/// The jobs, those of one kind that came one after the other as one.
+/// The job queue. Consecutive jobs of the same kind are merged.
 #[derive(Default)]
 pub(super) struct Queue {
     jobs: VecDeque<Job>,
-    /// The kinds of which the first one finds no room.
+    /// The kinds whose first job failed for lack of space.
     stuck: Vec<Kind>,
 }
 
@@ -98,7 +99,7 @@ impl Queue {
         self.jobs.is_empty()
     }
 
-    /// How many more jobs it takes.
+    /// The number of further jobs that the queue accepts.
     pub(super) fn room(&self) -> usize {
         QUEUE_JOBS_MAX.saturating_sub(self.jobs.len())
     }
@@ -111,9 +112,8 @@ impl Queue {
         }
     }
 
-    /// The next one that is to be written. While the first ones find no room, those go past them
-    /// that make some, and those that say what is to be; what was to be stored of an erased
-    /// partition is not written any more.
+    /// Returns the next job to write. While jobs are blocked for lack of space, metadata writes and
+    /// jobs that free space overtake them. Overtaken writes to an erased partition are dropped.
     pub(super) fn next(&mut self) -> Option<Job> {
         let may_go = |(at, job): (usize, &Job)| {
             let passes = at == 0 || job.kind != Kind::Stores;
@@ -129,10 +129,12 @@ impl Queue {
         Some(job)
     }
 
-    /// The states that take the place of whole logs, from among what finds no room: what was to be
-    /// stored of their partitions before is not written any more. And those that let the beginnings
-    /// of logs go, where nothing of their partitions waits before them. Who waits for them waits
-    /// for all that came with them.
+    /// Extracts the checkpoints that free space from the blocked jobs:
+    ///
+    /// - Checkpoints that replace a whole log. Earlier writes to their partitions are dropped.
+    /// - Checkpoints that trim a log's prefix, if no earlier write to their partition is queued.
+    ///
+    /// Their callbacks stay with the original jobs.
     fn replacements(&mut self) -> Option<Job> {
         let waits = |kind| self.jobs.iter().any(|job| job.kind == kind);
         let may = !waits(Kind::Replaces) && !waits(Kind::Erases) && !planted(Bug::ReplacementsWait);
@@ -160,13 +162,13 @@ impl Queue {
         (!batch.stores.is_empty()).then(|| Job::of(Kind::Replaces, batch, Waiting::new()))
     }
 
-    /// There was no room for it, nor is there for others of its kind before all are tried again.
+    /// Requeues a job that failed for lack of space, and blocks its kind until `unblock_all`.
     pub(super) fn put_back(&mut self, job: Job) {
         self.stuck.push(job.kind);
         self.jobs.push_front(job);
     }
 
-    /// There may be room again.
+    /// Allows blocked jobs to be retried.
     pub(super) fn try_all(&mut self) {
         self.stuck.clear();
     }
@@ -182,7 +184,7 @@ mod tests {
 
     use super::*;
 
-    /// Says under which names who waits is told.
+    /// The names of the callbacks that have run.
     type Told = Arc<Mutex<Vec<&'static str>>>;
 
     fn tell(told: &Told, name: &'static str) -> Tell {
@@ -198,7 +200,7 @@ mod tests {
         Job::metadata(vec![MetadataWrite::Truncate(ChangeIndex(index))], tell(told, name))
     }
 
-    /// A state that lets the beginning of a log go.
+    /// A job with a checkpoint that trims a log's prefix.
     fn cuts(told: &Told, partition: u64, name: &'static str) -> Job {
         let (applied, from) = (EntryIndex(9), EntryIndex(7));
         let checkpoint = Some(Checkpoint { applied, from, bytes: Bytes::new() });
@@ -210,7 +212,7 @@ mod tests {
         job.batch.stores.iter().map(|store| store.partition.0).collect()
     }
 
-    /// Writes all that may be written; says which partitions were stored, and who was told.
+    /// Writes all unblocked jobs. Returns the stored partitions and the callbacks that ran.
     fn write(queue: &mut Queue, told: &Told) -> (Vec<u64>, Vec<&'static str>) {
         let mut stored = Vec::new();
         while let Some(job) = queue.next() {

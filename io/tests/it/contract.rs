@@ -1,4 +1,4 @@
-//! RocksDB keeps the laws that every storage keeps.
+//! Runs the storage conformance tests on RocksDB.
 
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::data_dir::DataDir;
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::folder;
 
-/// One directory at a time, each new disk in a new one.
+/// Gives each new disk its own temporary directory.
 struct Folders {
     current: TempDir,
 }
@@ -33,8 +33,8 @@ impl Bench for Folders {
         self.open()
     }
 
-    /// The operating system keeps what this process has written; the sync itself is watched from
-    /// outside, under strace.
+    /// Power loss cannot be simulated here, because the OS keeps all written data. The sync calls
+    /// are verified separately under strace.
     async fn lose_power(&mut self, _: DataDir) -> Option<DataDir> {
         None
     }

@@ -1,5 +1,5 @@
-//! A directory that is not as it was left: the node says so in one line, changes nothing, and
-//! never takes a shorter log for the whole.
+//! Tests corrupt data directories. The node must report a one-line error, change nothing, and never
+//! accept a truncated log as complete.
 
 use std::fs::{self, OpenOptions};
 use std::path::Path;
@@ -17,14 +17,14 @@ use crate::folder;
 
 const PARTITIONS: u64 = 3;
 const COMMITS: u64 = 100;
-/// How many places of a file are damaged, one after the other.
+/// Number of positions in a file that are corrupted, one at a time.
 const PLACES: usize = 24;
 
 pub(crate) fn message(partition: PartitionId, number: u64) -> Record {
     let id = format!("{partition}-{number}").parse().expect("an id");
     let envelope =
         Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
-    // Bytes that do not compress, so that the files are as large as what was written.
+    // Incompressible, so that file sizes match the data written.
     let noise = (0..32).map(|word| (number * 31 + word).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let payload: Vec<u8> = noise.flat_map(u64::to_le_bytes).collect();
     let body = Body::Message(Draft { envelope, payload: payload.into() });
@@ -38,7 +38,7 @@ fn open_dir(path: &Path) -> DataDir {
     DataDir::open(path, RocksOptions::default()).expect("nobody else has it")
 }
 
-/// A directory with an identity, and a database that was written and not closed.
+/// Creates an identity and a database with data, and leaves the database open.
 async fn written(path: &Path) -> RocksStorage {
     let dir = open_dir(path);
     enter(&dir).await.expect("a new node");
@@ -65,7 +65,7 @@ fn everything(partition: u64) -> ReadRange {
     ReadRange { partition, from, first, below, count_max, bytes_max }
 }
 
-/// Everything that was committed is there.
+/// Asserts that all committed messages are readable.
 async fn whole(path: &Path) {
     let storage = open_dir(path).open().await.expect("the database opens");
     for partition in 1..=PARTITIONS {
@@ -74,7 +74,7 @@ async fn whole(path: &Path) {
     }
 }
 
-/// The directory is refused in one line, and is afterwards as it was before.
+/// Asserts that opening fails with a one-line error and leaves the directory unchanged.
 async fn refused(path: &Path, what: &str) -> OpenError {
     let dir = open_dir(path);
     let before = folder::content(path);
@@ -87,7 +87,7 @@ async fn refused(path: &Path, what: &str) -> OpenError {
     error
 }
 
-/// What a killed process leaves of a directory with a database.
+/// Returns a data directory as a killed process leaves it.
 async fn killed() -> TempDir {
     let folder = folder::empty();
     let storage = written(folder.path()).await;
@@ -178,7 +178,7 @@ async fn a_damaged_note_of_the_last_sync_is_noticed() {
     }
 }
 
-/// A table is not read as a whole at the start; its blocks are checked when they are read.
+/// Tables are not fully read at startup. Their blocks are verified on each read.
 #[tokio::test]
 async fn a_flipped_bit_in_a_table_is_an_error_and_no_byte_of_it_is_served() {
     let folder = folder::empty();
@@ -207,7 +207,7 @@ async fn a_flipped_bit_in_a_table_is_an_error_and_no_byte_of_it_is_served() {
     assert!(served > 0, "what is not damaged is served");
 }
 
-/// Reads a partition message by message; what is served is what was written.
+/// Reads a partition message by message, and checks each one that is served. Returns their number.
 async fn read_beside_damage(storage: &RocksStorage, partition: u64, refusals: &mut usize) -> u64 {
     let mut served = 0;
     for number in 0..COMMITS {
@@ -219,7 +219,7 @@ async fn read_beside_damage(storage: &RocksStorage, partition: u64, refusals: &m
                 served += 1;
             }
             Err(ReadError::Unreadable(unreadable)) => {
-                // Where a whole block is damaged, the first entry that may lie in it is named.
+                // For a corrupt block, the error names the first entry that may be in it.
                 assert_eq!(unreadable.partition, PartitionId(partition));
                 let index = unreadable.index;
                 assert!((1..=number + 1).contains(&index.0), "{unreadable} for {number}");
@@ -232,7 +232,7 @@ async fn read_beside_damage(storage: &RocksStorage, partition: u64, refusals: &m
     served
 }
 
-/// The files of a new database appear one by one; the process may end between any two.
+/// The files of a new database are created one by one, and the process may crash between any two.
 #[tokio::test]
 async fn a_first_start_that_was_cut_short_starts_again() {
     let begun = folder::empty();

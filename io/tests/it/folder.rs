@@ -1,4 +1,4 @@
-//! Directories to damage, and what stands in them.
+//! Functions to create, copy, inspect and corrupt test directories.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-/// An empty directory, gone at the end of the test.
+/// Creates a temporary directory.
 pub(crate) fn empty() -> TempDir {
     tempfile::tempdir().expect("a directory")
 }
@@ -26,7 +26,7 @@ pub(crate) fn content(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// A copy of a directory: what a process that is killed now leaves behind.
+/// Copies a directory, which captures what a process killed now would leave behind.
 pub(crate) fn image(folder: &Path) -> TempDir {
     let copy = empty();
     for (path, bytes) in content(folder) {

@@ -1,4 +1,4 @@
-//! A disk without room: nothing is half written, reads go on, and writes go on once there is room.
+//! Tests a full disk: no partial writes, reads still work, and writes resume once space is free.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,13 +20,13 @@ const DISK_BYTES: usize = 64 << 20;
 const BALLAST_BYTES: usize = 16 << 20;
 const CHANGE_BYTES: usize = 64 << 10;
 
-/// A small file system of its own, gone at the end of the test.
+/// A small tmpfs, unmounted on drop.
 struct SmallDisk {
     folder: TempDir,
 }
 
 impl SmallDisk {
-    /// `None` where this process may not mount one.
+    /// Returns `None` if this process may not mount file systems.
     fn mount() -> Option<Self> {
         let folder = folder::empty();
         let options = format!("size={DISK_BYTES}");
@@ -47,7 +47,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Bytes that do not compress, other ones for each number.
+/// Returns a metadata entry with incompressible content that differs for each number.
 fn change(number: u64) -> (ChangeIndex, Bytes) {
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let words = (0..CHANGE_BYTES / 8).flat_map(|_| {
@@ -69,7 +69,7 @@ async fn open(path: &Path) -> RocksStorage {
     dir.open().await.expect("the database opens")
 }
 
-/// Commits from `next` on until there is no room; says which one found none.
+/// Commits batches from `next` on until the disk is full. Returns the number of the rejected batch.
 async fn fill(storage: &RocksStorage, mut next: u64) -> u64 {
     for _ in 0..2 * DISK_BYTES / CHANGE_BYTES {
         match storage.commit(&batch(next)).await {
@@ -81,7 +81,7 @@ async fn fill(storage: &RocksStorage, mut next: u64) -> u64 {
     panic!("the disk takes more than its size");
 }
 
-/// The changes below `end` are there, and no other.
+/// Asserts that the metadata log holds exactly the entries below `end`.
 async fn holds(storage: &RocksStorage, end: u64) {
     let found = storage.changes(ChangeIndex(1), usize::MAX).await.expect("it reads");
     assert_eq!(found.len() as u64, end - 1);
@@ -135,7 +135,7 @@ async fn a_bound_counts_what_the_node_itself_takes() {
     assert!(usage.used >= 128 * CHANGE_BYTES as u64, "{usage:?}");
 }
 
-/// One entry of a partition's log, of 64 KiB.
+/// A write of one 64 KiB log entry.
 fn entry(number: u64) -> Store {
     let partition = PartitionId(7);
     let id = number.to_string().parse().expect("an id");

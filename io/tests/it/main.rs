@@ -1,4 +1,4 @@
-//! The hands of a node on a real disk, in one binary.
+//! Integration tests of the I/O layer on real disks and sockets, in one binary.
 #![cfg(not(madsim))]
 
 mod contract;

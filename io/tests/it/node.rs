@@ -1,4 +1,4 @@
-//! A whole node without its face: start, publish, read back, end, start again.
+//! Tests a complete node without HTTP: start, publish, read back, stop and restart.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -106,7 +106,7 @@ async fn what_was_published_is_there_after_a_restart_with_other_shards() {
     assert_eq!(node_2.shutdown().await, Ended::Shutdown);
 }
 
-/// Waits until the node serves what it holds.
+/// Waits until a partition is serving, then returns the stored message IDs.
 async fn ids_when_serving(node: &NodeHandle) -> Vec<String> {
     let serving = async {
         loop {
@@ -122,7 +122,7 @@ async fn ids_when_serving(node: &NodeHandle) -> Vec<String> {
     ids(node).await
 }
 
-/// A table block that does not read costs its partition; what else the node holds is served.
+/// An unreadable table block fails only its own partition.
 #[tokio::test]
 async fn a_damaged_partition_is_refused_and_the_others_are_served() {
     let dir = folder::empty();
@@ -130,7 +130,7 @@ async fn a_damaged_partition_is_refused_and_the_others_are_served() {
     for number in 0..200 {
         for topic in ["first", "orders"] {
             let mut large = draft(&format!("{topic}-{number}"));
-            // Bytes that do not compress, so that each topic fills blocks of its own.
+            // Incompressible, so that each topic fills its own blocks.
             let noise = (0..128).map(|word| (number * 131 + word) * 0x9e37_79b9_7f4a_7c15_u128);
             large.payload = noise.flat_map(|word| word.to_be_bytes()).collect();
             assert_eq!(publish_to(&first, topic, large).await, (number as u64, false));

@@ -1,5 +1,5 @@
-//! The contract of object stores, held by a folder, and by an S3 service where one is named by the
-//! variables that MinIO's users set.
+//! Runs the object store conformance test on a folder, and on an S3 service if the `MINIO_*`
+//! variables name one.
 
 use std::env::var_os;
 
@@ -18,7 +18,7 @@ async fn a_folder_is_an_object_store() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = Folder::open(folder.path()).expect("it is there");
     check(&store, "test/").await;
-    // The disk with the folder is not mounted any more: nothing is said of what is there.
+    // Simulate an unmounted disk: every operation must fail, rather than report a missing object.
     let path = folder.path().to_owned();
     folder.close().expect("it is removed");
     let name = "test/unknown";

@@ -1,4 +1,4 @@
-//! How nodes reach one another over real sockets.
+//! Tests the connections between nodes over real sockets.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,10 +15,10 @@ mod frames;
 mod proxy;
 mod strangers;
 
-/// How long anything takes at most here that is to happen.
+/// Timeout for anything that is expected to happen.
 const SOON: Duration = Duration::from_secs(20);
 
-/// A node that waits for nothing long.
+/// Starts a peer endpoint with short timeouts.
 async fn node(disk: u8, change: impl FnOnce(&mut Options)) -> (Peers<TcpSockets>, Inbound) {
     node_at(disk, TcpSockets::bind(anywhere()).await.expect("a port is free"), change).await
 }
@@ -44,7 +44,7 @@ async fn node_at(
     Peers::start(sockets, options)
 }
 
-/// Gives back everything on a lane.
+/// Echoes every request on a lane.
 fn echo(inbound: &mut Inbound, lane: Lane) {
     let mut lane = inbound.lane(lane);
     tokio::spawn(async move {
@@ -60,7 +60,7 @@ fn hello() -> Bytes {
     Bytes::from_static(b"hello")
 }
 
-/// Returns when a counter is as wanted.
+/// Waits until a counter satisfies `condition`.
 async fn counted(what: &str, counter: &Counter, wanted: impl Fn(u64) -> bool) {
     let counting = async {
         while !wanted(counter.get()) {
@@ -88,7 +88,7 @@ impl Bench for Loopback {
         loop {
             match TcpSockets::bind(at).await {
                 Ok(sockets) => return sockets,
-                // The tasks of the former process let go of it in a moment.
+                // The tasks of the previous endpoint release the port shortly.
                 Err(_) => tokio::task::yield_now().await,
             }
         }

@@ -1,4 +1,4 @@
-//! Nodes whose seed name resolves late, and later to other addresses.
+//! Tests nodes whose seed name resolves late, and later to different addresses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use sprawl_io::storage::rocks::RocksOptions;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// One name, with the addresses that the test gives it.
+/// A resolver for one name, whose addresses the test sets.
 #[derive(Debug, Default)]
 struct Records(Mutex<Vec<SocketAddr>>);
 
@@ -59,7 +59,7 @@ async fn nodes_wait_for_their_seed_name_and_follow_it() {
     b.0.shutdown().await;
     a.0.shutdown().await;
 
-    // The name has the old addresses when the nodes return at new ones.
+    // The name still resolves to the old addresses when the nodes restart at new ones.
     let (a, b) = (start(root.path(), 1, &records).await, start(root.path(), 2, &records).await);
     *records.0.lock().expect("no panic") = vec![a.1, b.1];
     assert!(a.0.settled(LIMIT).await && b.0.settled(LIMIT).await);

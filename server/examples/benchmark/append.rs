@@ -1,11 +1,11 @@
-//! The reference: the same bytes appended to a plain file, one fdatasync a batch.
+//! The baseline: appends the same bytes to a plain file, with one fdatasync per batch.
 
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Messages of so many bytes per second.
+/// Measures messages per second, for messages of size `bytes`.
 pub(crate) fn rate(
     folder: &Path,
     batch: usize,

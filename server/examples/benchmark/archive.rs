@@ -1,5 +1,5 @@
-//! How fast old messages go to the object store and are read there, beside the disk; and how small
-//! real text becomes. The store is a folder, or the service that `MINIO_ENDPOINT` names.
+//! Benchmarks the archive: upload rate, read rate compared with the disk, and the compression of
+//! real text. The object store is a folder, or the service at `MINIO_ENDPOINT`.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,27 +14,27 @@ use super::node::Node;
 use super::nodes::Nodes;
 use super::{SPAN, latency, runtime};
 
-/// What a node is told that is alone and says little.
+/// Flags for a single node that logs only errors.
 pub(crate) const QUIET: [&str; 6] =
     ["--bind-port", "0", "--http-port", "0", "--log-level", "error"];
-/// The bucket of a service.
+/// The bucket used with an S3 service.
 pub(crate) const BUCKET: &str = "sprawl-benchmark";
-/// How many messages a request publishes.
+/// Messages per request.
 const BATCH: usize = 1_000;
-/// How many a request publishes whose latency is measured, and how often each is.
+/// Messages per request in the latency measurement, and its number of rounds.
 const REQUEST: usize = 16;
 const ROUNDS: usize = 3;
-/// How long everything may take to be archived, and how often it is asked whether it is.
+/// Timeout and poll interval of the wait until everything is archived.
 const ARCHIVED_MAX: Duration = Duration::from_secs(600);
 const LOOK: Duration = Duration::from_millis(50);
-/// How many bytes of text are compressed, in pieces of the size of an archived block.
+/// Amount of text to compress, and the size of an archived block.
 const TEXT_BYTES: usize = 32 << 20;
 const BLOCK_BYTES: usize = 256 << 10;
 
 /// Prints the tables.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let data = folder.join("data");
-    // Little memory, so that reads are of the disk and of objects.
+    // A small cache, so that reads hit the disk or the object store.
     let small = [&QUIET[..], &["--memory-max-size", "1MiB"]].concat();
     let load = Load::of(BATCH_CONNECTIONS, BATCH);
     let node = Node::start_with(&data, &small)?;
@@ -52,7 +52,7 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
         anyhow::Ok((archived, reads(&node).await?))
     })?;
     drop(node);
-    // The same load while everything that is a second old is archived.
+    // Repeat the load while messages older than one second are archived.
     let node = Node::start_with(&folder.join("other"), &flags)?;
     let beside = runtime()?.block_on(load.publish(&node.address, SPAN))?;
     drop(node);
@@ -70,7 +70,7 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     compress()
 }
 
-/// What names the object store: the service's bucket, or a folder that is made.
+/// Returns the flags that select the object store: the S3 bucket, or a new folder.
 pub(crate) fn store(objects: &Path) -> anyhow::Result<[&str; 4]> {
     if std::env::var_os("MINIO_ENDPOINT").is_some() {
         return Ok(["--storage-type", "s3", "--s3-bucket", BUCKET]);
@@ -80,13 +80,13 @@ pub(crate) fn store(objects: &Path) -> anyhow::Result<[&str; 4]> {
     Ok(["--storage-type", "folder", "--archive-folder", objects])
 }
 
-/// How many messages a second are read in their order, and one by one at places that are far apart.
+/// Measures sequential reads and random single reads, in messages per second.
 async fn reads(node: &Node) -> anyhow::Result<(f64, f64)> {
     Ok((read(&node.address, SPAN).await?, pick(&node.address, SPAN).await?))
 }
 
-/// Prints how long publishes take at half of what a node takes, while nothing is archived and while
-/// everything that is a second old is, by turns.
+/// Prints publish latency at half of peak throughput, alternately with archiving off and with
+/// archiving after one second.
 fn publish_beside(folder: &Path, alone: &[&str], archiving: &[&str]) -> anyhow::Result<()> {
     let load = Load::of(latency::CONNECTIONS, REQUEST);
     let runtime = runtime()?;
@@ -110,7 +110,7 @@ fn publish_beside(folder: &Path, alone: &[&str], archiving: &[&str]) -> anyhow::
     Ok(())
 }
 
-/// Returns when everything is archived and has left the disk: how many messages a second.
+/// Waits until all messages are archived and evicted from disk. Returns messages per second.
 pub(crate) async fn archived(node: &Node) -> anyhow::Result<f64> {
     node.ready().await?;
     let mut connection = Connection::open(&node.address).await?;
@@ -127,7 +127,7 @@ pub(crate) async fn archived(node: &Node) -> anyhow::Result<f64> {
     }
 }
 
-/// Some sources of the dependencies: text as people write it.
+/// Returns source code of the dependencies, as a sample of real text.
 pub(crate) fn sources() -> anyhow::Result<Vec<u8>> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
@@ -137,7 +137,7 @@ pub(crate) fn sources() -> anyhow::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// What Zstandard makes of text, by its levels.
+/// Prints the compression ratio and speed of several Zstandard levels.
 fn compress() -> anyhow::Result<()> {
     let text = sources()?;
     println!("\n| level | of the size | MB/s | processor, ratio |\n|---|---|---|---|");
@@ -157,7 +157,7 @@ fn compress() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads sources, in the order of their names, until there are enough.
+/// Appends Rust sources in name order until `text` is large enough.
 fn gather(folder: &Path, text: &mut Vec<u8>) -> anyhow::Result<()> {
     let mut all: Vec<PathBuf> = std::fs::read_dir(folder)?
         .map(|entry| entry.map(|entry| entry.path()))

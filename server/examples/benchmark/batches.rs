@@ -1,4 +1,5 @@
-//! Batches of 1 KiB: in the process and over HTTP, beside plain append and fdatasync.
+//! Benchmarks batches of 1 KiB messages, in process and over HTTP, against plain append +
+//! fdatasync.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,16 +12,16 @@ use super::load::{Load, PAYLOAD_BYTES, Requests};
 use super::node::Node;
 use super::{SPAN, append, process, runtime};
 
-/// How many connections publish batches.
+/// Number of connections that publish batches.
 pub(crate) const BATCH_CONNECTIONS: usize = 4;
-/// How many connections read.
+/// Number of connections that read.
 pub(crate) const READ_CONNECTIONS: usize = 2;
-/// Its multiples, without what is before the point, are spread evenly.
+/// The fractional parts of its multiples are evenly distributed.
 const GOLDEN_RATIO: f64 = 0.618_033_988_749_895;
-/// How long a node is left alone before its memory is that of an idle one.
+/// Wait before a node's idle memory is measured.
 const REST: Duration = Duration::from_secs(2);
 
-/// Prints the table; `only` is the one batch that is wanted.
+/// Prints the table. `only` restricts it to one batch size.
 pub(crate) fn run(folder: &Path, only: Option<usize>) -> anyhow::Result<()> {
     println!(
         "| batch | append + fdatasync, msg/s | in process | ratio | HTTP, a request each | ratio \
@@ -51,8 +52,8 @@ pub(crate) fn run(folder: &Path, only: Option<usize>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Messages per second, `batch` to a request, over a few connections; and how many a second are
-/// read back.
+/// Measures publishing with `batch` messages per request over a few connections, then reading back.
+/// Both are in messages per second.
 pub(crate) fn batched(folder: &Path, batch: usize) -> anyhow::Result<(f64, f64)> {
     let node = Node::start(folder)?;
     runtime()?.block_on(async {
@@ -61,7 +62,7 @@ pub(crate) fn batched(folder: &Path, batch: usize) -> anyhow::Result<(f64, f64)>
     })
 }
 
-/// Reads the first topic from its beginning, again and again.
+/// Reads the first topic from its start in a loop. Returns messages per second.
 pub(crate) async fn read(address: &str, span: Duration) -> anyhow::Result<f64> {
     let began = Instant::now();
     let mut readers = Vec::new();
@@ -93,7 +94,7 @@ pub(crate) async fn read(address: &str, span: Duration) -> anyhow::Result<f64> {
     Ok(count as f64 / began.elapsed().as_secs_f64())
 }
 
-/// Reads single messages of the first topic, each from another place in it.
+/// Reads single messages at scattered offsets of the first topic. Returns messages per second.
 pub(crate) async fn pick(address: &str, span: Duration) -> anyhow::Result<f64> {
     let mut connection = Connection::open(address).await?;
     let topic: Value = serde_json::from_slice(connection.exchange(&get("/topics/topic-0")).await?)?;
@@ -121,7 +122,7 @@ pub(crate) async fn pick(address: &str, span: Duration) -> anyhow::Result<f64> {
     Ok(count as f64 / began.elapsed().as_secs_f64())
 }
 
-/// How long a new node takes to its first stored message, and the resident bytes of an idle one.
+/// Measures a new node's time to its first stored message, and its idle resident memory in bytes.
 fn idle(folder: &Path) -> anyhow::Result<(Duration, u64)> {
     let began = Instant::now();
     let node = Node::start(folder)?;

@@ -1,5 +1,5 @@
-//! One connection to a node: HTTP/1.1 by hand, so that the client costs little of the machine that
-//! it shares with the node.
+//! A minimal HTTP/1.1 client, so that the load generator takes little CPU from the node on the same
+//! machine.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -9,22 +9,22 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// The head of an answer must come within this many bytes.
+/// Maximum size of a response head.
 const HEAD_BYTES_MAX: usize = 8 << 10;
-/// About how long an answer is.
+/// Initial capacity of the response buffer.
 const ANSWER_BYTES: usize = 64 << 10;
-/// How long a request that ends in 503 is sent again, and after what pause.
+/// Time limit and interval for retrying a request after a 503.
 pub(crate) const RETRY_MAX: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The status of a node that cannot do it now, and could soon.
+/// The status of a transient failure.
 const UNAVAILABLE: u16 = 503;
-/// The status of a batch of which each message has a status of its own.
+/// The status of a batch whose messages have individual statuses.
 const MULTI_STATUS: u16 = 207;
 
-/// How many requests were sent again since this was last asked.
+/// Number of retries since the last `take_retries`.
 static RETRIES: AtomicU64 = AtomicU64::new(0);
 
-/// How many requests were sent again after a 503, on all connections, since this was last called.
+/// Returns and resets the number of retries after a 503, over all connections.
 pub(crate) fn take_retries() -> u64 {
     RETRIES.swap(0, Ordering::Relaxed)
 }
@@ -33,19 +33,19 @@ pub(crate) fn take_retries() -> u64 {
 pub(crate) struct Connection {
     stream: TcpStream,
     answer: Vec<u8>,
-    /// The status of the last answer, and where its body begins.
+    /// The status of the last response, and the position of its body.
     status: u16,
     body: usize,
 }
 
-/// What a node answered.
+/// An HTTP response.
 pub(crate) struct Answer<'a> {
     pub(crate) status: u16,
     pub(crate) body: &'a [u8],
 }
 
 impl Answer<'_> {
-    /// Whether 503 is all that went wrong: with the request, or with messages of a batch.
+    /// Whether the request, or some messages of a batch, failed, and only with 503.
     fn is_unavailable(&self) -> bool {
         if self.status != MULTI_STATUS {
             return self.status == UNAVAILABLE;
@@ -63,13 +63,13 @@ impl Connection {
         Self::on(TcpStream::connect(address).await?)
     }
 
-    /// Takes a socket that is connected.
+    /// Wraps a connected socket.
     pub(crate) fn on(stream: TcpStream) -> anyhow::Result<Self> {
         stream.set_nodelay(true)?;
         Ok(Self { stream, answer: Vec::with_capacity(ANSWER_BYTES), status: 0, body: 0 })
     }
 
-    /// Sends a request and reads its answer, whatever it is.
+    /// Sends a request and returns the response, whatever its status.
     pub(crate) async fn converse(&mut self, request: &[u8]) -> anyhow::Result<Answer<'_>> {
         self.stream.write_all(request).await?;
         self.answer.clear();
@@ -91,14 +91,14 @@ impl Connection {
         Ok(self.answered())
     }
 
-    /// The last answer.
     fn answered(&self) -> Answer<'_> {
         Answer { status: self.status, body: &self.answer[self.body..] }
     }
 
-    /// Sends a request and reads its answer, which must be a success; gives its body. As long as
-    /// the node says 503, of all or a part, as it does while a lead is handed over, the request is
-    /// sent again: the ids of what it stored the first time are recognised.
+    /// Sends a request that must succeed, and returns the response body.
+    ///
+    /// Retries while all or part of it fails with 503, as during a leader handover. The node
+    /// deduplicates by ID the messages that it has already stored.
     pub(crate) async fn exchange(&mut self, request: &[u8]) -> anyhow::Result<&[u8]> {
         let began = Instant::now();
         while self.converse(request).await?.is_unavailable() && began.elapsed() < RETRY_MAX {
@@ -122,17 +122,17 @@ impl Connection {
     }
 }
 
-/// A request without a body.
+/// Builds a `GET` request.
 pub(crate) fn get(path: &str) -> Vec<u8> {
     format!("GET {path} HTTP/1.1\r\nhost: node\r\n\r\n").into_bytes()
 }
 
-/// A request that adds what its body says.
+/// Builds a `POST` request with a JSON body.
 pub(crate) fn post(path: &str, body: &[u8]) -> Vec<u8> {
     with_body("POST", path, body)
 }
 
-/// A request that makes something what its body says.
+/// Builds a `PUT` request with a JSON body.
 pub(crate) fn put(path: &str, body: &[u8]) -> Vec<u8> {
     with_body("PUT", path, body)
 }

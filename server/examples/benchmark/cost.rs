@@ -1,4 +1,5 @@
-//! What an object store is asked for a million messages of text, by how many topics they are of.
+//! Measures the object store requests and bytes needed to archive a million text messages, by
+//! number of topics.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use super::load::PAYLOAD_BYTES;
 use super::node::Node;
 use super::runtime;
 
-/// How many messages are archived, how many a request publishes, and over how many connections.
+/// Total messages, messages per request, and number of connections.
 const MESSAGES: usize = 1_000_000;
 const BATCH: usize = 1_000;
 const CONNECTIONS: usize = 4;
-/// How often all of the text is put there as it is, to see what the link takes.
+/// Number of raw uploads of the text that measure the link's bandwidth.
 const PLAIN_PUTS: usize = 8;
 
 /// Prints the table.
@@ -65,7 +66,7 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How many bytes a second the store takes where nothing is read, packed or verified.
+/// Measures raw upload bandwidth in bytes per second, without reading, compressing or verifying.
 async fn link(folder: &Path, text: &str) -> anyhow::Result<f64> {
     let given = |name| std::env::var_os(name)?.into_string().ok();
     let store: Box<dyn Objects> = match given("MINIO_ENDPOINT") {
@@ -88,7 +89,7 @@ async fn link(folder: &Path, text: &str) -> anyhow::Result<f64> {
     Ok(rate)
 }
 
-/// Publishes all messages, each to the next topic, and each with the next piece of text.
+/// Publishes all messages round-robin over the topics, each with the next slice of the text.
 async fn publish(address: &str, topics: usize, text: &Arc<str>) -> anyhow::Result<()> {
     let mut writers = Vec::new();
     for first in 0..CONNECTIONS {
@@ -114,7 +115,7 @@ async fn publish(address: &str, topics: usize, text: &Arc<str>) -> anyhow::Resul
     Ok(())
 }
 
-/// A piece of text of the size of a payload, or a little less: it ends between two characters.
+/// Returns a slice of about the payload size, aligned to character boundaries.
 fn piece(text: &str, number: usize) -> &str {
     let at = number * PAYLOAD_BYTES % (text.len() - PAYLOAD_BYTES);
     let start = text.floor_char_boundary(at);

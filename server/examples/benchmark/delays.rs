@@ -1,9 +1,9 @@
-//! Delayed messages across restarts: none may come early, all must come, and how late they are.
+//! Tests delayed messages across restarts: all must arrive, none may be early, and lateness is
+//! measured.
 //!
-//! A message is early when it is received before its `deliver_at`, or before its delay has passed
-//! on this program's own clock since it was sent. It is late by the time from its `deliver_at` to
-//! when it was first received, less the part of that time in which the node was down: from its kill
-//! to when it said that it was ready again.
+//! A message is early if it arrives before its `deliver_at`, or before its delay has elapsed on
+//! this program's clock. Lateness is the time from `deliver_at` to the first delivery, minus the
+//! node's downtime (from the kill until it reports ready) in that interval.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -22,33 +22,33 @@ use super::runtime;
 
 const MESSAGES: usize = 100_000;
 const TOPICS: usize = 10;
-/// Messages in a request.
+/// Messages per request.
 const BATCH: usize = 1_000;
 const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(60);
-/// When the node is killed, from the beginning.
+/// Times since the start at which the node is killed.
 const KILLS: [Duration; 3] =
     [Duration::from_secs(10), Duration::from_secs(25), Duration::from_secs(40)];
-/// How long after the last one is due all must have come.
+/// Time allowed for delivery after the last message is due.
 const GRACE: Duration = Duration::from_secs(20);
-/// How many connections pull.
+/// Number of connections that pull.
 const SUBSCRIBERS: usize = 2;
-/// How long a subscriber waits before it tries again.
+/// A subscriber's delay before it reconnects.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
-/// To how many decimal digits spans are told apart.
+/// Significant digits of the histograms.
 const DIGITS: u8 = 3;
 
-/// The moments of one run, on this program's clock.
+/// The timestamps of one run, on this program's clock.
 struct Run {
     began: Instant,
-    /// What the wall clock showed then, since 1970.
+    /// The wall-clock time at `started`, since the Unix epoch.
     wall: Duration,
-    /// When each message was sent, at the earliest.
+    /// A lower bound on each message's send time.
     sent: Mutex<Vec<Instant>>,
     received: Mutex<HashMap<usize, Receipt>>,
 }
 
-/// The first delivery of a message, and how many there were.
+/// The first delivery of a message, and the number of deliveries.
 struct Receipt {
     at: Instant,
     deliver_at: Instant,
@@ -67,7 +67,7 @@ struct Message {
     ack_token: String,
 }
 
-/// Prints what came; an error when a message came early or not at all.
+/// Prints the results. Fails if a message arrived early or not at all.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let mut node = Node::start(folder)?;
     let port = node.address.rsplit(':').next().context("an address has a port")?.to_owned();
@@ -107,7 +107,7 @@ fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Every delay between the least and the most, in no order.
+/// Spreads delays pseudo-randomly between the minimum and the maximum.
 fn delay(number: usize) -> Duration {
     let span = (DELAY_MAX - DELAY_MIN).as_millis() as usize;
     DELAY_MIN + Duration::from_millis((number * 7_919 % (span + 1)) as u64)
@@ -135,11 +135,11 @@ async fn publish(address: &str, run: &Run) -> anyhow::Result<()> {
 }
 
 impl Run {
-    /// Pulls and acknowledges until all are there or the time is over. A connection that breaks,
-    /// as it does when the node is killed, is followed by the next one.
+    /// Pulls and acknowledges until all messages have arrived or time is up. Reconnects when the
+    /// connection breaks, as it does when the node is killed.
     async fn receive(&self, address: &str, until: Instant) {
         while lock(&self.received).len() < MESSAGES && Instant::now() < until {
-            // What the node did not answer, it is asked again.
+            // Errors are expected while the node is down: retry.
             let _ = self.receive_on_one(address, until).await;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -176,7 +176,7 @@ impl Run {
     }
 }
 
-/// How much of the time between two moments the node was down.
+/// The node's total downtime between `from` and `to`.
 fn down_between(outages: &[(Instant, Instant)], from: Instant, to: Instant) -> Duration {
     let overlap =
         |&(down, up): &(Instant, Instant)| up.min(to).saturating_duration_since(down.max(from));

@@ -1,5 +1,5 @@
-//! How long messages take to whoever subscribed, while they are published: a subscriber a topic,
-//! who pulls and acknowledges, of whatever system.
+//! Measures delivery latency under publish load, on any `System`. One subscriber per topic pulls
+//! and acknowledges.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +14,10 @@ use super::latency::DIGITS;
 use super::load::TOPICS;
 use super::system::{Reader, Received, System};
 
-/// When the messages of each request were due: by the writer and the number of the request.
+/// The scheduled send time of each request, keyed by writer and request number.
 type Due = Mutex<HashMap<String, Instant>>;
 
-/// Those who receive what is published.
+/// The subscriber tasks of one measurement.
 pub(crate) struct Subscribers {
     due: Arc<Due>,
     is_over: Arc<AtomicBool>,
@@ -25,7 +25,7 @@ pub(crate) struct Subscribers {
 }
 
 impl Subscribers {
-    /// Subscribes to what comes from now on.
+    /// Subscribes to new messages on every topic.
     pub(crate) async fn start<S: System>(system: &S) -> anyhow::Result<Self> {
         let (due, is_over) = (Arc::<Due>::default(), Arc::<AtomicBool>::default());
         let mut tasks = Vec::new();
@@ -36,14 +36,14 @@ impl Subscribers {
         Ok(Self { due, is_over, tasks })
     }
 
-    /// The messages of a request were due at this moment.
+    /// Records the scheduled send time of a request.
     pub(crate) fn expect(&self, (writer, number): (usize, usize), moment: Instant) {
         let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
         due.insert(format!("{writer}-{number}"), moment);
     }
 
-    /// All is published. In microseconds, from when each message was due until it was received, if
-    /// that was said.
+    /// Drains the subscribers after publishing has ended. Returns the latencies from scheduled send
+    /// to receipt in microseconds, for the requests passed to `expect`.
     pub(crate) async fn finish(self) -> anyhow::Result<Histogram<u64>> {
         self.is_over.store(true, Ordering::Relaxed);
         let mut latencies = Histogram::<u64>::new(DIGITS)?;
@@ -54,7 +54,7 @@ impl Subscribers {
     }
 }
 
-/// Receives until all is published and nothing more comes.
+/// Receives until publishing has ended and a pull comes back empty.
 async fn receive<R: Reader>(
     mut reader: R,
     due: Arc<Due>,

@@ -1,5 +1,5 @@
-//! What nodes cost that have nothing to do: processor time, wakeups, bytes and datagrams a second,
-//! of one node, three and ten.
+//! Measures the cost of idle clusters of one, three and ten nodes: CPU time, wakeups, bytes and
+//! datagrams per second.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use anyhow::Context as _;
 use super::connection::{Connection, get};
 use super::node::Node;
 
-/// For how long it is measured.
+/// Duration of the measurement.
 const SPAN: Duration = Duration::from_secs(30);
-/// How long nodes are left alone before: what a start leaves to be done is done by then.
+/// Wait before measuring, so that startup work has finished.
 const REST: Duration = Duration::from_secs(10);
 
-/// What a node has taken so far.
+/// A node's resource counters.
 #[derive(Clone, Copy, Default)]
 struct Taken {
     processor: f64,
@@ -43,7 +43,7 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What each of so many nodes takes in a second.
+/// Returns the usage per second of each node in a cluster of `count` nodes.
 async fn measure(folder: &Path, count: usize) -> anyhow::Result<Vec<Taken>> {
     let nodes = Node::cluster(folder, count).await?;
     tokio::time::sleep(REST).await;

@@ -1,5 +1,5 @@
-//! The NATS client protocol by hand, as far as JetStream's publishes and pull consumers need it:
-//! lines of text, `PUB subject reply length` up and `MSG subject sid reply length` down.
+//! A minimal NATS client for JetStream publishes and pull consumers. It sends `PUB subject reply
+//! length` and receives `MSG subject sid reply length`.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,13 @@ use tokio::net::TcpStream;
 
 use super::system::RECEIVE_WAIT;
 
-/// How much is read from the socket at once, in bytes.
+/// Size of the read buffer.
 const BUFFER_BYTES: usize = 256 << 10;
-/// How many messages a pull asks for.
+/// Messages requested per pull.
 const PULL_MESSAGES: usize = 1_000;
-/// How many pulls are under way, so that the server never waits for the next one.
+/// Number of pulls in flight, so that the server never waits for the next one.
 const PULLS: u64 = 2;
-/// How long the server keeps a pull or a consumer that nobody uses.
+/// Time after which the server expires an idle pull or consumer.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// A connection to a server.
@@ -27,34 +27,34 @@ pub(crate) struct JetStream {
     payload: Vec<u8>,
 }
 
-/// A durable consumer that acknowledges each message, on a connection of its own.
+/// A durable consumer with explicit acknowledgements, on its own connection.
 pub(crate) struct DurableConsumer {
     client: JetStream,
     stream: String,
     name: String,
-    /// Messages that the pulls under way may still bring.
+    /// Messages that the pulls in flight may still deliver.
     wanted: usize,
-    /// Where the acknowledgements go of what was received last.
+    /// The ack subjects of the messages received last.
     replies: Vec<String>,
 }
 
-/// What came to the inbox; its bytes are in `payload`.
+/// A delivery to the inbox. Its bytes are in `payload`.
 enum Arrival {
-    /// A message, with the subject for an answer to it.
+    /// A message, with its reply subject.
     Message(Option<String>),
-    /// Headers alone: a pull is over.
+    /// A headers-only status message, which ends a pull.
     Status,
 }
 
-/// What a consumer has brought.
+/// An ephemeral consumer.
 struct Consumer {
     name: String,
-    /// Messages of the present pull that are still to come.
+    /// Messages that the current pull has yet to deliver.
     wanted: usize,
 }
 
 impl JetStream {
-    /// Connects; `name` tells this connection from all others.
+    /// Connects. `name` must be unique among connections.
     pub(crate) async fn open(address: &str, name: &str) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -66,13 +66,13 @@ impl JetStream {
         Ok(client)
     }
 
-    /// Sends what is written in the protocol.
+    /// Sends raw protocol text.
     pub(crate) async fn send(&mut self, text: &str) -> anyhow::Result<()> {
         Ok(self.stream.get_mut().write_all(text.as_bytes()).await?)
     }
 
-    /// Waits for the next message to the inbox, whose payload is in `self.payload` then. Gives the
-    /// subject for an answer to it; status messages without a payload are passed over.
+    /// Waits for the next inbox message and returns its reply subject. The payload is left in
+    /// `self.payload`. Status messages are skipped.
     async fn receive(&mut self) -> anyhow::Result<Option<String>> {
         loop {
             if let Some(Arrival::Message(reply)) = self.take().await? {
@@ -81,7 +81,7 @@ impl JetStream {
         }
     }
 
-    /// Takes one line of the server, with what belongs to it.
+    /// Reads one protocol line and its payload.
     async fn take(&mut self) -> anyhow::Result<Option<Arrival>> {
         self.line.clear();
         if self.stream.read_until(b'\n', &mut self.line).await? == 0 {
@@ -106,8 +106,8 @@ impl JetStream {
         Ok(None)
     }
 
-    /// Asks the server's own interface. Only its answers come without a place in a stream; what
-    /// else comes first is passed over.
+    /// Calls the JetStream API. Only its responses lack a reply subject, so other messages are
+    /// skipped.
     async fn ask(&mut self, subject: &str, body: &Value) -> anyhow::Result<Value> {
         self.put(subject, body).await?;
         while self.receive().await?.is_some() {}
@@ -124,7 +124,7 @@ impl JetStream {
         self.send(&format!("PUB $JS.API.{subject} {inbox}.0 {len}\r\n{body}\r\n")).await
     }
 
-    /// Makes a stream in files, of so many replicas, that takes the subject of its name.
+    /// Creates a file-backed stream whose subject is its name.
     pub(crate) async fn create(&mut self, stream: &str, replicas: usize) -> anyhow::Result<()> {
         let config = json!({
             "name": stream, "subjects": [stream], "retention": "limits", "storage": "file",
@@ -133,12 +133,12 @@ impl JetStream {
         self.ask(&format!("STREAM.CREATE.{stream}"), &config).await.map(drop)
     }
 
-    /// A message in the protocol, of so many bytes that begin with these.
+    /// Encodes a `PUB` whose payload is `start`, padded to `bytes`.
     pub(crate) fn message(&self, stream: &str, start: &str, bytes: usize) -> String {
         format!("PUB {stream} {}.0 {bytes}\r\n{start:x<bytes$}\r\n", self.inbox)
     }
 
-    /// Waits until one more message is acknowledged.
+    /// Waits for the next publish acknowledgement.
     pub(crate) async fn stored(&mut self) -> anyhow::Result<()> {
         self.receive().await?;
         let answer = &self.payload;
@@ -148,7 +148,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Publishes with this many messages under way until the time is over; gives how many were
+    /// Publishes with `window` messages in flight until the deadline. Returns the number
     /// acknowledged.
     pub(crate) async fn publish(
         &mut self,
@@ -166,7 +166,7 @@ impl JetStream {
                 self.stream.get_mut().write_all(text).await?;
                 under_way = window;
             }
-            // What has come already is taken too, so that what follows is sent at once.
+            // Drain the buffered acknowledgements, so that the next messages go out in one write.
             while under_way > 0 {
                 self.stored().await?;
                 (under_way, stored) = (under_way - 1, stored + 1);
@@ -180,14 +180,13 @@ impl JetStream {
         }
     }
 
-    /// Reads a stream from its beginning, again and again, until the time is over; gives how many
-    /// messages came.
+    /// Reads a stream from its start in a loop until the deadline. Returns the number of messages.
     pub(crate) async fn read(&mut self, stream: &str, until: Instant) -> anyhow::Result<u64> {
         let mut count = 0;
         let mut consumer = self.consume(stream).await?;
         while Instant::now() < until {
             let reply = self.receive().await?.context("a message of a stream says its place")?;
-            // Names of consumers that are done are passed over: something of them may still come.
+            // Skip late messages of finished consumers.
             let mut words = reply.split('.').skip(3);
             if words.next() != Some(consumer.name.as_str()) {
                 continue;
@@ -204,7 +203,7 @@ impl JetStream {
         Ok(count)
     }
 
-    /// Makes a consumer that begins at the beginning and wants no acknowledgements.
+    /// Creates a consumer that starts at the first message and needs no acknowledgements.
     async fn consume(&mut self, stream: &str) -> anyhow::Result<Consumer> {
         let idle_max = IDLE_MAX.as_nanos() as u64;
         let config = json!({ "stream_name": stream, "config": {
@@ -226,7 +225,7 @@ impl JetStream {
 }
 
 impl JetStream {
-    /// Becomes a consumer of what comes to a stream from now on.
+    /// Turns this connection into a durable consumer of a stream's new messages.
     pub(crate) async fn subscribe(
         mut self,
         stream: &str,
@@ -243,8 +242,8 @@ impl JetStream {
 }
 
 impl DurableConsumer {
-    /// Waits for messages, but not for ever, and takes what came with the first of them; gives the
-    /// first word of each.
+    /// Waits up to `RECEIVE_WAIT` for a message, then drains the buffer. Returns the first word of
+    /// each payload, which is its ID.
     pub(crate) async fn following(&mut self) -> anyhow::Result<Vec<String>> {
         let mut ids = Vec::new();
         while ids.is_empty() || !self.client.stream.buffer().is_empty() {
@@ -252,7 +251,7 @@ impl DurableConsumer {
                 self.client.pull(&self.stream, &self.name).await?;
                 self.wanted += PULL_MESSAGES;
             }
-            // Only this wait can be given up without losing what it has read.
+            // Only `fill_buf` is cancellation-safe, so the timeout covers nothing else.
             let filled = self.client.stream.fill_buf();
             if tokio::time::timeout(RECEIVE_WAIT, filled).await.is_err() {
                 break;
@@ -273,7 +272,7 @@ impl DurableConsumer {
         Ok(ids)
     }
 
-    /// Acknowledges each message that was received.
+    /// Acknowledges every received message.
     pub(crate) async fn acknowledge_all(&mut self) -> anyhow::Result<()> {
         let acks = self.replies.drain(..).map(|reply| format!("PUB {reply} 4\r\n+ACK\r\n"));
         let acks: String = acks.collect();
@@ -281,7 +280,7 @@ impl DurableConsumer {
     }
 }
 
-/// How many messages a pull that is over did not bring.
+/// The number of messages that an expired pull did not deliver.
 fn pending(headers: &[u8]) -> usize {
     let headers = String::from_utf8_lossy(headers);
     let line = headers.lines().find_map(|line| line.strip_prefix("Nats-Pending-Messages: "));

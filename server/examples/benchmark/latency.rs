@@ -1,6 +1,7 @@
-//! Latency of durable publishes, and of their delivery, at half of what the node takes, in an open
-//! loop: each request is due at its moment, whether or not the node is behind, and its latency
-//! counts from that moment.
+//! Measures the latency of durable publishes and of their delivery at half of peak throughput.
+//!
+//! The load is open-loop: each request has a scheduled time, even if the node falls behind, and its
+//! latency counts from that time.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,14 +20,14 @@ use super::nodes::Nodes;
 use super::system::{RECEIVE_WAIT, System, Writer as _};
 use super::{SPAN, runtime};
 
-/// How long the open loop lasts.
+/// Duration of the open-loop run.
 const OPEN_SPAN: Duration = Duration::from_secs(15);
-/// How many connections publish.
+/// Number of connections that publish.
 pub(crate) const CONNECTIONS: usize = 64;
-/// To how many decimal digits latencies are told apart.
+/// Significant digits of the histograms.
 pub(crate) const DIGITS: u8 = 3;
 
-/// Prints the table of one node.
+/// Prints the table for a single node.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     table(|name| {
         let node = Node::start(&folder.join(name))?;
@@ -35,7 +36,8 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// Prints the table of what is started for each size: who runs, and what clients see of it.
+/// Prints the table for any system. `start` is called per batch size, and returns the running
+/// servers and a client for them.
 pub(crate) fn table<T, S: System>(
     start: impl Fn(&str) -> anyhow::Result<(T, S)>,
 ) -> anyhow::Result<()> {
@@ -66,7 +68,7 @@ pub(crate) fn table<T, S: System>(
     Ok(())
 }
 
-/// Messages a second that are published, and, where somebody subscribes, received as well.
+/// Measures peak throughput in messages per second, including delivery if `is_subscribed`.
 pub(crate) async fn peak<S: System>(
     system: &S,
     load: Load,
@@ -80,7 +82,7 @@ pub(crate) async fn peak<S: System>(
     let began = Instant::now();
     let published = load.publish_to(system, SPAN).await? * began.elapsed().as_secs_f64();
     subscribers.finish().await?;
-    // They wait for one more message before they end.
+    // Subscribers end with one empty wait, which is not counted.
     Ok(published / (began.elapsed() - RECEIVE_WAIT).as_secs_f64())
 }
 
@@ -89,17 +91,17 @@ pub(crate) fn percentiles(latencies: &Histogram<u64>) -> String {
     shares.map(|micros| format!("| {:.2}", micros as f64 / 1e3)).join(" ")
 }
 
-/// What the open loop found.
+/// The results of an open-loop run.
 pub(crate) struct Found {
-    /// In microseconds, from when a request was due to its answer.
+    /// Microseconds from a request's scheduled time to its response.
     pub(crate) stored: Histogram<u64>,
-    /// In microseconds, from when a message was due until a subscriber had it, if there are any.
+    /// Microseconds from a message's scheduled time to its delivery, if there are subscribers.
     delivered: Option<Histogram<u64>>,
-    /// Which share of the requests was due when no connection was free.
+    /// The fraction of requests that were due while no connection was free.
     behind: f64,
 }
 
-/// Publishes at this rate.
+/// Publishes open-loop at `rate` messages per second.
 pub(crate) async fn open<S: System>(
     system: &S,
     load: Load,
@@ -110,7 +112,7 @@ pub(crate) async fn open<S: System>(
         true => Some(Arc::new(Subscribers::start(system).await?)),
         false => None,
     };
-    // These ids are not those of the closed loop, nor of the other open one.
+    // Use IDs distinct from those of the closed-loop run and of the other open-loop run.
     let load = Load { first: if is_subscribed { 2_000 } else { 1_000 }, ..load };
     let interval = Duration::from_secs_f64(load.batch as f64 / rate);
     let turns = (OPEN_SPAN.as_secs_f64() / interval.as_secs_f64()) as u64;
@@ -156,8 +158,8 @@ pub(crate) async fn open<S: System>(
     Ok(Found { stored, delivered, behind })
 }
 
-/// A permit for each turn, given when it is due by a thread of its own: the runtime's timers round
-/// up to the millisecond, which would be counted as the node's latency.
+/// Releases one permit per request at its scheduled time. Uses a thread, because Tokio's timers
+/// round up to the millisecond, which would count as latency.
 fn pace(began: Instant, interval: Duration, turns: u64) -> Arc<Semaphore> {
     let due = Arc::new(Semaphore::new(0));
     let permits = due.clone();
@@ -172,7 +174,7 @@ fn pace(began: Instant, interval: Duration, turns: u64) -> Arc<Semaphore> {
             let next = interval.mul_f64(given as f64);
             std::thread::park_timeout(next.saturating_sub(began.elapsed()));
         }
-        // Whoever waits for one more turn learns that there is none.
+        // Wake the writers that still wait, so that they exit.
         permits.add_permits(CONNECTIONS);
     });
     due

@@ -1,5 +1,5 @@
-//! What clients publish, and publishing it in a closed loop: on each connection the next request
-//! follows on the answer to the last one.
+//! Workload definitions, and closed-loop publishing: each connection sends its next request after
+//! the previous response.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -10,56 +10,57 @@ use super::connection::post;
 use super::nodes::Nodes;
 use super::system::{System, Writer as _};
 
-/// How many topics there are where nothing else is said.
+/// The default number of topics.
 pub(crate) const TOPICS: usize = 4;
-/// How many bytes a payload has where nothing else is said.
+/// The default payload size.
 pub(crate) const PAYLOAD_BYTES: usize = 1_024;
 
-/// A load.
+/// A publish workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     pub(crate) connections: usize,
-    /// Messages to a request.
+    /// Messages per request.
     pub(crate) batch: usize,
-    /// Bytes of each payload.
+    /// Payload size in bytes.
     pub(crate) bytes: usize,
     pub(crate) topics: Topics,
     pub(crate) form: Form,
-    /// The number of its first writer: loads of other numbers have other ids.
+    /// The number of the first writer. It is part of the message IDs, and keeps those of different
+    /// loads distinct.
     pub(crate) first: usize,
 }
 
-/// Where the messages of a load go.
+/// The distribution of messages over topics.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Topics {
-    /// Each connection has its topic, of so many.
+    /// Each connection publishes to one of this many topics.
     ByConnection(usize),
-    /// Each message goes to the next one, of so many.
+    /// Messages go round-robin over this many topics.
     ByMessage(usize),
 }
 
-/// How messages are written.
+/// The request encoding.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Form {
-    /// `/publish`, or `/publish/batch` with an object a line.
+    /// `/publish`, or `/publish/batch` with one object per line.
     Json,
-    /// The body is the one payload.
+    /// The body is a single payload.
     Raw,
 }
 
 impl Load {
-    /// Messages of 1 KiB as JSON, over few topics.
+    /// A load of 1 KiB JSON messages over the default number of topics.
     pub(crate) fn of(connections: usize, batch: usize) -> Self {
         let (topics, form) = (Topics::ByConnection(TOPICS), Form::Json);
         Self { connections, batch, bytes: PAYLOAD_BYTES, topics, form, first: 0 }
     }
 
-    /// Messages per second that are stored; any refusal is an error.
+    /// Publishes to one node, and returns stored messages per second. Any rejection is an error.
     pub(crate) async fn publish(self, address: &str, span: Duration) -> anyhow::Result<f64> {
         self.publish_among(&[address.to_owned()], span).await
     }
 
-    /// The same, with each connection to the next one of some nodes.
+    /// Like `publish`, with the connections spread round-robin over several nodes.
     pub(crate) async fn publish_among(
         self,
         addresses: &[String],
@@ -68,7 +69,7 @@ impl Load {
         self.publish_to(&Nodes::at(addresses), span).await
     }
 
-    /// The same of any system.
+    /// Like `publish`, for any system.
     pub(crate) async fn publish_to<S: System>(
         self,
         system: &S,
@@ -96,7 +97,7 @@ impl Load {
     }
 }
 
-/// The requests of one connection, each with messages of ids of their own.
+/// Generates the requests of one connection, with unique message IDs.
 pub(crate) struct Requests {
     load: Load,
     writer: usize,
@@ -110,7 +111,6 @@ impl Requests {
         Self { load, writer, number: 0, payload: "x".repeat(load.bytes), body: Vec::new() }
     }
 
-    /// The next request.
     pub(crate) fn following(&mut self) -> Vec<u8> {
         let (writer, number) = (self.load.first + self.writer, self.number);
         self.number += 1;
@@ -137,7 +137,7 @@ impl Requests {
         match self.load.topics {
             Topics::ByConnection(count) => self.writer % count,
             Topics::ByMessage(count) => {
-                // Connections begin apart, so that they do not go about in step.
+                // Connections start at different topics, so that they do not move in lockstep.
                 let start = self.writer * count / self.load.connections;
                 (start + self.number * self.load.batch + place) % count
             }

@@ -1,10 +1,11 @@
-//! Measures a node beside a reference of the same run.
+//! Benchmarks a node against baselines measured in the same run.
 //!
-//! `cargo run --release -p sprawl-server --example benchmark -- [DIRECTORY [WHAT]]`, where the
-//! directory says which disk, and what is one of: `batches` (the default; a number means the one
-//! batch), `nats`, `topics`, `trio` (`trio BATCH` for the one batch), `sizes`, `latency`, `delays`,
-//! `overload`, `archive`, `cost`, `idle`.
-//! docs/benchmarks.md says how to read the tables.
+//! `cargo run --release -p sprawl-server --example benchmark -- [DIRECTORY [SUITE]]`
+//!
+//! The directory selects the disk. The suite is one of `batches` (the default; a number runs that
+//! batch size only), `nats`, `topics`, `trio` (`trio BATCH` for one batch size), `sizes`,
+//! `latency`, `delays`, `overload`, `archive`, `cost` and `idle`. `docs/benchmarks.md` explains the
+//! tables.
 
 #[cfg(not(madsim))]
 mod append;
@@ -49,7 +50,7 @@ mod topics;
 #[cfg(not(madsim))]
 mod trio;
 
-/// How long each measurement lasts.
+/// Duration of each measurement.
 #[cfg(not(madsim))]
 const SPAN: std::time::Duration = std::time::Duration::from_secs(4);
 
@@ -68,7 +69,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Measures what is named.
+/// Runs the named suite.
 #[cfg(not(madsim))]
 fn measure(folder: &std::path::Path, what: &str) -> anyhow::Result<()> {
     match what {
@@ -103,7 +104,7 @@ fn measure(folder: &std::path::Path, what: &str) -> anyhow::Result<()> {
     }
 }
 
-/// The client's own threads.
+/// Builds the runtime of the load generator.
 #[cfg(not(madsim))]
 fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread().enable_all().build()

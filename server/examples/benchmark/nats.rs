@@ -1,5 +1,5 @@
-//! NATS JetStream of one replica beside a node: the same messages over as many connections, with
-//! as many under way, on the same disk in the same run.
+//! Compares a node with single-replica NATS JetStream: the same messages, connections and in-flight
+//! window, on the same disk in the same run.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -14,37 +14,36 @@ use super::jetstream::JetStream;
 use super::load::PAYLOAD_BYTES;
 use super::{SPAN, append, batches, runtime};
 
-/// Where Debian's package puts the server, which is not in everybody's path.
+/// The path of Debian's `nats-server`, which is often not in `PATH`.
 const DEBIAN: &str = "/usr/sbin/nats-server";
-/// How long a server may take to begin.
 const START_MAX: Duration = Duration::from_secs(10);
-/// How long replicas are given to choose who leads a stream.
+/// Wait for the replicas of a stream to elect a leader.
 pub(crate) const ELECTED: Duration = Duration::from_secs(3);
-/// After what silence a server is asked again.
+/// Timeout after which an API request is retried.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How often a server that begins is tried.
+/// Poll interval while a server starts.
 const START_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A server of its own, killed when it is dropped.
+/// A `nats-server` child process, killed on drop.
 pub(crate) struct Server {
     child: Child,
     pub(crate) address: String,
 }
 
-/// A port that is free, below those that the kernel gives to connections; it is given once.
+/// Returns a free port below the kernel's ephemeral range, never the same one twice.
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(10_000);
     let mut tried = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed)).take(10_000);
     tried.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).context("a free port")
 }
 
-/// The configuration of a server at a port, its streams in this folder, with this line about them.
+/// Builds a server configuration. `line` is added to its `jetstream` block.
 pub(crate) fn config(folder: &Path, port: u16, line: Option<&str>) -> String {
     let (store, line) = (folder.join("store"), line.unwrap_or_default());
     format!("host: 127.0.0.1\nport: {port}\njetstream {{\n  store_dir: {store:?}\n  {line}\n}}\n")
 }
 
-/// The program to measure, whose version is printed; nothing where there is none, which is said.
+/// Finds `nats-server` and prints its version. Prints a hint and returns `None` if it is missing.
 pub(crate) fn program() -> Option<PathBuf> {
     let program = std::env::var_os("NATS_SERVER").unwrap_or_else(|| DEBIAN.into());
     let Ok(version) = Command::new(&program).arg("--version").output() else {
@@ -86,8 +85,8 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Messages a second published and read by a server with this line in its configuration; none
-/// when it does not know the line.
+/// Measures publish and read rates with `line` in the server's configuration. Returns `None` if the
+/// server does not support that line.
 fn measure(
     program: &Path,
     folder: &Path,
@@ -104,7 +103,7 @@ fn measure(
 }
 
 impl Server {
-    /// Starts one with this configuration, and returns when it listens; nothing when it ends.
+    /// Starts a server and waits until it listens. Returns `None` if it exits instead.
     pub(crate) async fn start(
         program: &Path,
         folder: &Path,
@@ -133,13 +132,13 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It is gone already, or goes now.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Connects under a name, and makes a stream.
+/// Connects as `name` and creates a stream.
 pub(crate) async fn with_stream(
     address: &str,
     name: &str,
@@ -149,7 +148,7 @@ pub(crate) async fn with_stream(
     let began = Instant::now();
     loop {
         let mut client = JetStream::open(address, name).await?;
-        // Servers that have just met say for a while that nobody leads, or nothing.
+        // A new cluster briefly reports that it has no leader, or does not respond.
         match tokio::time::timeout(ANSWER_MAX, client.create(stream, replicas)).await {
             Ok(Ok(())) => return Ok(client),
             Ok(Err(error)) => anyhow::ensure!(began.elapsed() < START_MAX, "{error}"),
@@ -159,8 +158,8 @@ pub(crate) async fn with_stream(
     }
 }
 
-/// Each connection, to the next one of some servers, has a stream of its own, as each of the node's
-/// has a topic.
+/// Measures the publish rate. Connections go round-robin over the servers, and each has its own
+/// stream, as each of the node's has its own topic.
 pub(crate) async fn publish(
     addresses: &[String],
     window: usize,
@@ -187,7 +186,7 @@ pub(crate) async fn publish(
     Ok(stored as f64 / began.elapsed().as_secs_f64())
 }
 
-/// Reads the first stream from its beginning, again and again.
+/// Reads the first stream from its start in a loop. Returns messages per second.
 pub(crate) async fn read(address: &str) -> anyhow::Result<f64> {
     let began = Instant::now();
     let readers = (0..READ_CONNECTIONS).map(|number| {

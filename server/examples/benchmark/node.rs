@@ -1,4 +1,4 @@
-//! The real binary as a process of its own.
+//! Runs the `sprawl` binary as a child process.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -11,32 +11,32 @@ use serde_json::Value;
 use super::connection::{Connection, get};
 use super::nats::free_port;
 
-/// How often a node that starts is asked whether it is ready.
+/// Poll interval of the readiness check.
 const READY_INTERVAL: Duration = Duration::from_millis(1);
-/// How long nodes may take to become one cluster, and how often they are asked.
+/// Timeout and poll interval of the wait for nodes to form a cluster.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A node of its own, killed when it is dropped.
+/// A node process, killed on drop.
 pub(crate) struct Node {
     child: Child,
-    /// Where it answers, `host:port`.
+    /// The HTTP address, as `host:port`.
     pub(crate) address: String,
 }
 
 impl Node {
-    /// Starts one on this folder, on free ports.
+    /// Starts a node on free ports.
     pub(crate) fn start(folder: &Path) -> anyhow::Result<Self> {
         Self::start_at(folder, "0")
     }
 
-    /// Starts one on this folder and this port for HTTP.
+    /// Starts a node on the given HTTP port.
     pub(crate) fn start_at(folder: &Path, port: &str) -> anyhow::Result<Self> {
         let flags = ["--bind-port", "0", "--http-port", port, "--log-level", "warn"];
         Self::start_with(folder, &flags)
     }
 
-    /// Starts one on this folder, with these flags.
+    /// Starts a node with the given flags.
     pub(crate) fn start_with(folder: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let here = std::env::current_exe()?;
         let release = here.parent().and_then(Path::parent).context("target/release/examples")?;
@@ -56,7 +56,7 @@ impl Node {
         Ok(Self { child, address })
     }
 
-    /// Starts so many, and returns when they are one cluster.
+    /// Starts `count` nodes and waits until they form a cluster.
     pub(crate) async fn cluster(folder: &Path, count: usize) -> anyhow::Result<Vec<Self>> {
         let ports = (0..count).map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
         let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
@@ -80,7 +80,7 @@ impl Node {
         Ok(nodes)
     }
 
-    /// How many nodes it finds healthy, itself included.
+    /// The number of nodes that this node sees as healthy, including itself.
     async fn members(&self) -> anyhow::Result<usize> {
         let mut connection = Connection::open(&self.address).await?;
         let answer = connection.converse(&get("/cluster/status")).await?;
@@ -89,7 +89,7 @@ impl Node {
         Ok(nodes.iter().filter(|node| node["state"] == "healthy").count())
     }
 
-    /// Returns when it is ready to serve.
+    /// Waits until the node is ready.
     pub(crate) async fn ready(&self) -> anyhow::Result<()> {
         let mut connection = Connection::open(&self.address).await?;
         while connection.converse(&get("/health/ready")).await?.status != 200 {
@@ -98,7 +98,7 @@ impl Node {
         Ok(())
     }
 
-    /// Its resident memory, in bytes.
+    /// Resident memory in bytes.
     pub(crate) fn resident(&self) -> anyhow::Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -108,12 +108,11 @@ impl Node {
     }
 }
 
-/// Ticks of processor time in a second, as Linux shows them to programs on every machine.
+/// `USER_HZ`: the unit of CPU time in `/proc`, on every Linux machine.
 const TICKS: f64 = 100.0;
 
 impl Node {
-    /// The processor time that it has taken so far, in seconds. Programs beside it change this
-    /// less than they change a rate.
+    /// CPU time used so far, in seconds. Less sensitive to other processes than a rate.
     pub(crate) fn processor(&self) -> anyhow::Result<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
         let (_, after_name) = stat.rsplit_once(')').context("the system says its name")?;
@@ -122,11 +121,11 @@ impl Node {
         Ok(ticks?.into_iter().sum::<f64>() / TICKS)
     }
 
-    /// How often its threads have gone to sleep so far, to be woken by something.
+    /// The number of voluntary context switches so far, over all threads.
     pub(crate) fn wakeups(&self) -> anyhow::Result<f64> {
         let mut wakeups = 0.0;
         for task in std::fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
-            // A thread may just have ended.
+            // The thread may have just exited.
             let Ok(status) = std::fs::read_to_string(task?.path().join("status")) else { continue };
             let line = status.lines().find_map(|l| l.strip_prefix("voluntary_ctxt_switches:"));
             wakeups += line.context("the system counts them")?.trim().parse::<f64>()?;
@@ -137,8 +136,8 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It is gone already, or goes now, without a chance to put anything in order; its folder
-        // goes with the run.
+        // No clean shutdown is needed, and the process may have exited already. Its directory is
+        // deleted at the end of the run.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

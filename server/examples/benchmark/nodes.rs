@@ -1,4 +1,4 @@
-//! Nodes as their clients see them, over HTTP.
+//! The `System` implementation for Sprawl nodes, over HTTP.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use super::connection::{Connection, get, post};
 use super::load::{Load, Requests};
 use super::system::{RECEIVE_WAIT, Reader, Received, System, Writer};
 
-/// One node or more.
+/// The addresses of one or more nodes.
 #[derive(Clone)]
 pub(crate) struct Nodes {
     addresses: Arc<[String]>,
@@ -26,9 +26,9 @@ pub(crate) struct NodeWriter {
 pub(crate) struct NodeReader {
     connection: Connection,
     pull: Vec<u8>,
-    /// Where acknowledgements go.
+    /// The path for acknowledgements.
     ack: String,
-    /// What the last pull brought, to be acknowledged; empty when that is nothing.
+    /// The comma-separated ack tokens of the last pull.
     tokens: String,
 }
 
@@ -45,7 +45,7 @@ struct Message<'a> {
 }
 
 impl Nodes {
-    /// Those that answer here.
+    /// Creates a client for the nodes at `addresses`.
     pub(crate) fn at(addresses: &[String]) -> Self {
         Self { addresses: addresses.into() }
     }

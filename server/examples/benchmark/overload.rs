@@ -1,5 +1,5 @@
-//! A node that is asked for many times what it takes: a greedy client, polite ones, a light one, a
-//! subscriber that never reads, and a backlog that nobody takes.
+//! Overloads a node many times over: one greedy client, several polite ones, a light one, a
+//! subscriber that never reads, and an unconsumed backlog.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use super::connection::{Connection, post};
 use super::load::{Load, Requests};
 use super::node::Node;
 
-/// Messages in a request.
+/// Messages per request.
 const BATCH: usize = 64;
-/// What the node holds for a subscription before the load begins.
+/// Number of messages in the subscription's backlog before the load starts.
 const BACKLOG: u64 = 1_000_000;
 const POLITE: usize = 4;
 const GREEDY_CONNECTIONS: usize = 64;
 const SPAN: Duration = Duration::from_secs(20);
 
-/// What became of one client's messages.
+/// The counters of one client.
 #[derive(Debug, Default)]
 struct Tally {
     asked: AtomicU64,
@@ -29,7 +29,7 @@ struct Tally {
     slowest_us: AtomicU64,
 }
 
-/// Prints what each of them got, and what the node held meanwhile.
+/// Prints each client's throughput, and the node's memory use.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let node = Arc::new(Node::start(&folder.join("overload"))?);
     super::runtime()?.block_on(async {
@@ -49,7 +49,7 @@ async fn subscribe(address: &str) -> anyhow::Result<()> {
     connection.exchange(&post("/subscribe", body.as_bytes())).await.map(drop)
 }
 
-/// Publishes small messages to the topic of the subscription until there are enough.
+/// Publishes small messages to the subscribed topic until the backlog is full.
 async fn fill(address: &str) -> anyhow::Result<u64> {
     let mut connection = Connection::open(address).await?;
     let line = r#"{"topic":"topic-0","payload":"backlog"}"#;
@@ -117,11 +117,12 @@ async fn overload(node: &Arc<Node>, peak: f64) -> anyhow::Result<()> {
 
 /// One connection of one client.
 struct Client {
-    /// The last byte of the loopback address that it comes from.
+    /// The last byte of the client's loopback source address.
     host: u8,
     connection: usize,
     batch: usize,
-    /// Messages a second; without it, the next request follows on each answer, whatever it says.
+    /// Messages per second. With `None`, each request follows the previous response, whatever its
+    /// status.
     rate: Option<f64>,
 }
 

@@ -1,4 +1,4 @@
-//! A node without its face: `batch` tasks publish one message after the other.
+//! Benchmarks a node in process, without HTTP: `batch` tasks each publish one message at a time.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -19,7 +19,7 @@ use sprawl_io::start::{Cluster, Options, start};
 use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_io::trace::Untraced;
 
-/// Messages per second.
+/// Measures messages per second.
 pub(crate) fn rate(folder: &Path, batch: usize, span: Duration) -> anyhow::Result<f64> {
     super::runtime()?.block_on(async {
         let dir = DataDir::open(folder, RocksOptions::default())?;

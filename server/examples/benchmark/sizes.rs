@@ -1,5 +1,5 @@
-//! Payloads from 10 bytes to 10 MiB over HTTP, beside plain append and fdatasync of the same
-//! bytes.
+//! Benchmarks payloads from 10 bytes to 10 MiB over HTTP, against plain append + fdatasync of the
+//! same bytes.
 
 use std::path::Path;
 
@@ -7,13 +7,13 @@ use super::load::{Form, Load};
 use super::node::Node;
 use super::{SPAN, append, runtime};
 
-/// The largest body that is sent as a batch.
+/// Maximum body size of a batch.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The most messages in a batch.
+/// Maximum number of messages in a batch.
 const BATCH_MESSAGES_MAX: usize = 1_000;
-/// How many connections publish batches or large bodies.
+/// Number of connections for batches and large bodies.
 const FEW: usize = 4;
-/// How many connections publish a small message a request.
+/// Number of connections for one small message per request.
 const MANY: usize = 64;
 
 /// Prints the table.

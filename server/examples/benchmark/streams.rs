@@ -1,5 +1,5 @@
-//! Servers of NATS JetStream under the loads of the nodes: a stream for each topic, a message that
-//! begins with its id, and a durable consumer who acknowledges each message.
+//! The `System` implementation for NATS JetStream. Each topic is a stream, each payload starts with
+//! its ID, and a durable consumer acknowledges every message.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use super::load::{Load, TOPICS};
 use super::nats;
 use super::system::{Reader, Received, System, Writer};
 
-/// Servers with a stream of their replicas for each topic.
+/// A JetStream cluster with one fully replicated stream per topic.
 #[derive(Clone)]
 pub(crate) struct Streams {
     addresses: Arc<[String]>,
@@ -28,7 +28,7 @@ pub(crate) struct StreamWriter {
 }
 
 impl Streams {
-    /// Makes the streams, and returns when they have had time to choose who leads them.
+    /// Creates the streams and waits for their leader elections.
     pub(crate) async fn create(addresses: Vec<String>) -> anyhow::Result<Self> {
         for topic in 0..TOPICS {
             let address = &addresses[topic % addresses.len()];

@@ -1,52 +1,52 @@
-//! What is measured, as its clients see it: whoever publishes requests, and whoever receives.
+//! The client-side interface of a system under test, so that the same load runs on Sprawl and NATS.
 
 use std::time::{Duration, Instant};
 
 use super::load::Load;
 
-/// How long a reader waits for a message.
+/// A reader's maximum wait for a message.
 pub(crate) const RECEIVE_WAIT: Duration = Duration::from_secs(1);
 
 /// A system of one or more servers with a few topics.
 pub(crate) trait System: Clone + Send + Sync + 'static {
-    /// Its publishers.
+    /// A publisher connection.
     type Writer: Writer;
-    /// Its subscribers.
+    /// A subscriber connection.
     type Reader: Reader;
 
-    /// Connects the publisher of this number, through the next one of the servers.
+    /// Connects publisher `number`. Publishers go round-robin over the servers.
     fn writer(
         &self,
         load: Load,
         number: usize,
     ) -> impl Future<Output = anyhow::Result<Self::Writer>> + Send;
 
-    /// Subscribes to what comes to a topic from now on, through the server after the one that its
-    /// first publisher asks.
+    /// Subscribes to a topic's new messages, through the server after the one that the topic's
+    /// first publisher uses.
     fn reader(&self, topic: usize) -> impl Future<Output = anyhow::Result<Self::Reader>> + Send;
 }
 
-/// A connection that publishes, one request after the other.
+/// A connection that publishes one request at a time.
 pub(crate) trait Writer: Send + 'static {
-    /// Writes the next request into memory, so that writing it costs no latency when it is due.
+    /// Encodes the next request in advance, so that encoding does not count as latency.
     fn prepare(&mut self);
 
-    /// Sends the request that is prepared, and returns when all its messages are acknowledged.
+    /// Sends the prepared request, and waits until all its messages are acknowledged.
     fn exchange(&mut self) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
 /// A connection that receives.
 pub(crate) trait Reader: Send + 'static {
-    /// Waits for messages, but no longer than [`RECEIVE_WAIT`]; none when nothing came.
+    /// Waits up to [`RECEIVE_WAIT`] for messages. The result is empty on timeout.
     fn receive(&mut self) -> impl Future<Output = anyhow::Result<Received>> + Send;
 
-    /// Acknowledges what was received last.
+    /// Acknowledges the messages received last.
     fn acknowledge(&mut self) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
-/// Messages that came together.
+/// A batch of received messages.
 pub(crate) struct Received {
     pub(crate) at: Instant,
-    /// Of each, the numbers of its writer and request and its place there, joined by `-`.
+    /// Message IDs, each of the form `writer-request-position`.
     pub(crate) ids: Vec<String>,
 }

@@ -1,5 +1,5 @@
-//! Few topics and many: the rate of publishes spread over them, the memory of the node, and how
-//! long it takes to be ready again after it was killed.
+//! Benchmarks scaling with the number of topics: publish rate, memory use, and restart time after a
+//! kill.
 
 use std::path::Path;
 use std::time::Instant;
@@ -11,11 +11,11 @@ use super::load::{Form, Load, PAYLOAD_BYTES, Topics};
 use super::node::Node;
 use super::{SPAN, append, runtime};
 
-/// Messages in a request.
+/// Messages per request.
 const BATCH: usize = 1_000;
-/// How many connections publish.
+/// Number of connections that publish.
 const CONNECTIONS: usize = 4;
-/// How many times the making of a topic is asked for.
+/// Maximum number of attempts to create a batch of topics.
 const TRIES_MAX: usize = 100;
 
 /// Prints the table.
@@ -62,7 +62,7 @@ fn megabytes(node: &Node) -> anyhow::Result<u64> {
     Ok(node.resident()? / 1_000_000)
 }
 
-/// Makes the topics by a first message to each.
+/// Creates the topics by publishing one message to each.
 async fn make(address: &str, topics: usize) -> anyhow::Result<()> {
     let mut connection = Connection::open(address).await?;
     let all: Vec<usize> = (0..topics).collect();
@@ -72,7 +72,7 @@ async fn make(address: &str, topics: usize) -> anyhow::Result<()> {
         };
         let request = post("/publish/batch", some.iter().map(line).collect::<String>().as_bytes());
         let mut tries = 0;
-        // What was refused, and may be taken yet, is asked for again, under the same ids.
+        // Retry rejected messages with the same IDs.
         while connection.converse(&request).await?.status != 200 {
             tries += 1;
             if tries == TRIES_MAX {

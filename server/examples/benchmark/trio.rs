@@ -1,5 +1,5 @@
-//! Three nodes with three copies of everything beside three servers of NATS JetStream that do the
-//! same, on the same disk in the same run; and how long a publish takes at half of what they take.
+//! Compares three nodes with three NATS JetStream servers, both at replication factor 3, on the
+//! same disk in the same run: throughput, and latency at half of peak.
 
 use std::path::Path;
 
@@ -14,12 +14,12 @@ use super::nodes::Nodes;
 use super::streams::Streams;
 use super::{SPAN, append, latency, nats, runtime};
 
-/// How many nodes, servers, and copies.
+/// The cluster size and replication factor.
 const COPIES: usize = 3;
-/// When the nodes acknowledge.
+/// The durability levels to measure.
 const LEVELS: [&str; 2] = ["fsync", "replicated"];
 
-/// Prints a row for each of these batches.
+/// Prints one row per batch size.
 pub(crate) fn rates(
     folder: &Path,
     program: Option<&Path>,
@@ -54,7 +54,7 @@ pub(crate) fn rates(
     Ok(())
 }
 
-/// Prints how long a publish takes at half of what they take.
+/// Prints latency at half of peak throughput.
 pub(crate) fn latencies(folder: &Path, program: Option<&Path>) -> anyhow::Result<()> {
     for level in LEVELS {
         println!("\nThree nodes, {level}, at half of what they take:\n");
@@ -82,7 +82,7 @@ fn ratio(rate: f64, of: f64) -> String {
     format!("{:.2}", rate / of)
 }
 
-/// Three nodes with topics that acknowledge at this level, and where they answer.
+/// Starts three nodes with topics at durability `level`. Also returns their addresses.
 async fn started(folder: &Path, level: &str) -> anyhow::Result<(Vec<Node>, Vec<String>)> {
     let nodes = Node::cluster(folder, COPIES).await?;
     let addresses: Vec<String> = nodes.iter().map(|node| node.address.clone()).collect();
@@ -94,7 +94,7 @@ async fn started(folder: &Path, level: &str) -> anyhow::Result<(Vec<Node>, Vec<S
     Ok((nodes, addresses))
 }
 
-/// Messages a second published through three nodes, and read from one of them.
+/// Measures messages per second published through three nodes, and read from one.
 fn nodes(folder: &Path, batch: usize, level: &str) -> anyhow::Result<(f64, f64)> {
     runtime()?.block_on(async {
         let (_running, addresses) = started(folder, level).await?;
@@ -104,7 +104,7 @@ fn nodes(folder: &Path, batch: usize, level: &str) -> anyhow::Result<(f64, f64)>
     })
 }
 
-/// The same of three servers.
+/// Like `measure_nodes`, for three JetStream servers.
 fn jetstream(program: &Path, folder: &Path, batch: usize) -> anyhow::Result<(f64, f64)> {
     runtime()?.block_on(async {
         let (_running, addresses) = servers(program, folder).await?;
@@ -116,7 +116,7 @@ fn jetstream(program: &Path, folder: &Path, batch: usize) -> anyhow::Result<(f64
     })
 }
 
-/// Three servers of one cluster, and where they answer.
+/// Starts a cluster of three JetStream servers. Also returns their addresses.
 async fn servers(program: &Path, folder: &Path) -> anyhow::Result<(Vec<Server>, Vec<String>)> {
     let peers = (0..COPIES).map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
     let routes: Vec<String> =

@@ -1,6 +1,6 @@
-//! Answers in fewer bytes, for clients that say that they take them so.
+//! Response compression (zstd or gzip), negotiated through `Accept-Encoding`.
 //!
-//! Only an answer that is whole is compressed: what is streamed says itself when its bytes leave.
+//! Only responses of known length are compressed. Streaming responses control their own flushing.
 
 use std::io::Write as _;
 
@@ -18,11 +18,11 @@ use hyper::body::Body as _;
 use zstd_safe::zstd_sys::ZSTD_EndDirective;
 use zstd_safe::{CCtx, CParameter, InBuffer, OutBuffer};
 
-/// What is shorter is sent as it is: it fits into a packet anyway.
+/// Smaller responses are sent uncompressed, because they fit in one packet anyway.
 const BYTES_MIN: u64 = 1 << 10;
-/// How many bytes are compressed before others get a turn on the thread.
+/// Bytes compressed before the task yields to other tasks on the thread.
 const TURN_BYTES_MAX: usize = 64 << 10;
-/// Zstandard's level: the one at which it is about as fast as memory is copied.
+/// Zstandard level 1, which is about as fast as a memory copy.
 const ZSTD_LEVEL: i32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ enum Coding {
     Gzip,
 }
 
-/// Compresses the answer to a request whose `Accept-Encoding` asks for it.
+/// Middleware that compresses the response if the request's `Accept-Encoding` allows it.
 pub(crate) async fn compress(request: Request, next: Next) -> Response {
     let accepted = request.headers().get_all(ACCEPT_ENCODING).iter();
     let accepted: Vec<&str> = accepted.filter_map(|value| value.to_str().ok()).collect();
@@ -43,7 +43,7 @@ pub(crate) async fn compress(request: Request, next: Next) -> Response {
     if encoded || !long {
         return response;
     }
-    // Caches learn that another client may get other bytes.
+    // Tell caches that the body depends on `Accept-Encoding`.
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
     match coding {
         Some(coding) => smaller(response, coding).await,
@@ -55,7 +55,7 @@ async fn smaller(response: Response, coding: Coding) -> Response {
     let (mut head, body) = response.into_parts();
     let bytes = match body.collect().await {
         Ok(body) => body.to_bytes(),
-        // The body breaks off for the client as it did here.
+        // Pass the body error on to the client.
         Err(error) => {
             let broken = futures_util::stream::once(async { Err::<Bytes, _>(error) });
             return Response::from_parts(head, Body::from_stream(broken));
@@ -73,7 +73,7 @@ async fn smaller(response: Response, coding: Coding) -> Response {
     Response::from_parts(head, Body::from(compressed))
 }
 
-/// The coding that the client likes best; of two that it likes alike, the faster one.
+/// Returns the coding with the highest client weight. Ties go to zstd, which is faster.
 fn choose(accepted: &str) -> Option<Coding> {
     let weight = |name: &str| {
         let mut any = None;
@@ -99,7 +99,7 @@ fn choose(accepted: &str) -> Option<Coding> {
     }
 }
 
-/// `None` when the library has no memory.
+/// Returns `None` if zstd cannot allocate memory.
 async fn zstd(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut context = CCtx::try_create()?;
     context.set_parameter(CParameter::CompressionLevel(ZSTD_LEVEL)).ok()?;

@@ -20,7 +20,8 @@ const EXPOSED_HEADERS: &str = "retry-after, allow, accept-encoding, *";
 /// Seconds for which a browser may reuse a preflight response.
 const PREFLIGHT_MAX_AGE: &str = "600";
 
-/// Rejects requests from foreign pages, and lets pages of allowed origins read their responses.
+/// Middleware that rejects cross-origin requests from other origins, and adds CORS headers for the
+/// allowed ones.
 pub(super) async fn apply(
     State(origins): State<AllowedOrigins>,
     request: Request,
@@ -40,7 +41,7 @@ pub(super) async fn apply(
         headers.append(VARY, HeaderValue::from_static("origin"));
     }
     if let Some(origin) = allowed {
-        // Cookies for an authenticating proxy in front of the node; never for `*`.
+        // Allow cookies, for an authenticating proxy in front of the node, but never for `*`.
         if origin.to_str().is_ok_and(|origin| origins.lists(origin)) {
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         }

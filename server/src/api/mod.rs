@@ -1,4 +1,4 @@
-//! The endpoints, one room each, and what they share.
+//! The HTTP API: the router, and the state that handlers share. Endpoints live in submodules.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
     extensions.get().expect("every request carries the permit of its connection")
 }
 
-/// All endpoints. `openapi::Api` lists the same ones.
+/// Builds the router for the full API. `openapi::Api` must list the same endpoints.
 pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     let router = health_pages()
         .route("/", get(openapi::index::index))
@@ -122,13 +122,13 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
         .route("/metrics", get(monitoring::metrics::metrics))
         .route("/openapi.json", get(openapi::openapi))
         .fallback(no_endpoint);
-    // No simulated client asks for it.
+    // Simulated clients never request compression.
     #[cfg(not(madsim))]
     let router = router.layer(middleware::from_fn(compress::compress));
     answering(router, state, origins)
 }
 
-/// The health pages alone, for a port of their own.
+/// Builds the router for the separate health port.
 pub(crate) fn health_router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     answering(health_pages().fallback(no_health_page), state, origins)
 }
@@ -169,14 +169,14 @@ async fn no_method(request: HttpRequest) -> Problem {
     Problem::new(Kind::Method, detail)
 }
 
-/// HEAD would lease messages, and give none of them.
+/// Rejects HEAD on a pull, which would lease messages without delivering them.
 async fn no_head(request: HttpRequest) -> Response {
     let mut response = no_method(request).await.into_response();
     response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     response
 }
 
-/// Counts, times and logs each answer; never what it says.
+/// Middleware that counts, times and logs each response. Never logs a body.
 async fn count(
     State(state): State<Arc<ApiState>>,
     route: Option<MatchedPath>,
@@ -193,7 +193,7 @@ async fn count(
     response
 }
 
-/// An answer in JSON.
+/// Builds a JSON response.
 fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
     match serde_json::to_vec(value) {
         Ok(body) => {
@@ -210,7 +210,7 @@ fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
 mod tests {
     use super::openapi;
 
-    /// The paths that the router above has, read out of its text.
+    /// Extracts the router's paths from the source of this file.
     fn routed() -> Vec<&'static str> {
         let text = include_str!("mod.rs");
         let routes = text.split(".route(").skip(1).map(str::trim_start);

@@ -1,5 +1,5 @@
-//! What a browser sends for a page of another site is refused: such a page reaches every node that
-//! the browser reaches, those on its own machine among them.
+//! Rejects cross-site browser requests. Without this check, any web page could use every node that
+//! the browser can reach, including nodes on localhost.
 //!
 //! Browsers send Fetch Metadata (`Sec-Fetch-*`) only to HTTPS and loopback addresses. Elsewhere,
 //! `Origin` identifies the page, or `Referer` for plain GETs such as that of an image. Other
@@ -11,7 +11,7 @@ use axum::http::Method;
 use crate::origins::AllowedOrigins;
 use crate::problem::{Kind, Problem};
 
-/// Checks that a request does not come from a foreign page.
+/// Checks that a request does not come from a page of another origin.
 ///
 /// # Errors
 ///

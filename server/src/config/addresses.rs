@@ -1,4 +1,4 @@
-//! IP addresses, host names and seeds in options. An IPv6 address may stand in brackets.
+//! Parses IP addresses, host names and seeds in options. An IPv6 address may be in brackets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,4 +1,4 @@
-//! Where old messages go, and when: the options of the object store.
+//! The storage type and the object store options.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,24 +10,24 @@ use super::options::Key;
 use super::{ConfigError, Given, Source, path, rate};
 use crate::duration;
 
-/// What makes an object at least and at most.
+/// Minimum and maximum of `--segment-size`.
 const SEGMENT_BYTES: (u64, u64) = (64 << 10, 256 << 20);
 
-/// Where and when a node archives.
+/// The archive settings of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Archive {
-    /// Where to.
+    /// The object store.
     pub place: Place,
-    /// What, and when.
+    /// Thresholds for upload and eviction.
     pub options: ArchiveOptions,
 }
 
-/// What the object store is.
+/// The kind and location of an object store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// A folder that all nodes of the cluster share.
+    /// A directory that all nodes of the cluster share.
     Folder(PathBuf),
-    /// A bucket.
+    /// An S3 bucket.
     S3(S3Options),
 }
 
@@ -50,7 +50,7 @@ impl Type {
         }
     }
 
-    /// The options that mean something with another type only.
+    /// Returns the options that do not apply to this storage type.
     fn foreign(self) -> &'static [Key] {
         const FOLDER: Key = Key::ArchiveFolder;
         const S3: [Key; 5] =
@@ -76,7 +76,7 @@ impl Type {
 }
 
 impl Given {
-    /// Whether what the node keeps is to be gone when it ends.
+    /// Returns whether the storage type is `memory`, and rejects the options that conflict with it.
     pub(super) fn in_memory(&self) -> Result<bool, ConfigError> {
         let is_it = self.take(Key::StorageType, Type::parse)? == Some(Type::Memory);
         let others = [Key::Seeds, Key::Secret, Key::DataDir].iter().find_map(|key| self.0.get(key));
@@ -89,10 +89,10 @@ impl Given {
         }
     }
 
-    /// The object store, if there is to be one.
+    /// Returns the archive settings, if the storage type has an object store.
     pub(super) fn archive(&self) -> Result<Option<Archive>, ConfigError> {
         let kind = self.take(Key::StorageType, Type::parse)?.unwrap_or(Type::Disk);
-        // MINIO_ENDPOINT and its like are there for other programs too.
+        // `MINIO_*` variables may be set for other programs, so they are not an error.
         let is_said = |source: &Source| match source {
             Source::Variable(name) => !name.starts_with("MINIO_"),
             Source::Flag(_) | Source::Key(_) => true,
@@ -134,7 +134,7 @@ impl Given {
         Ok(Some(Archive { place, options }))
     }
 
-    /// Who the node is to the object store, if anybody said so; then both must be said.
+    /// Returns the S3 credentials, if set. The access key and the secret key must be set together.
     fn keys(&self) -> Result<Option<S3Keys>, ConfigError> {
         if ![Key::S3User, Key::S3Secret].iter().any(|key| self.0.contains_key(key)) {
             return Ok(None);
@@ -145,7 +145,7 @@ impl Given {
         }))
     }
 
-    /// A value without which the storage type means nothing.
+    /// Parses an option that the storage type requires.
     fn need<T, E: std::fmt::Display>(
         &self,
         key: Key,
@@ -160,7 +160,7 @@ fn text(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
 }
 
-/// Where a service is reached; MinIO's users leave out `http://`.
+/// Parses an endpoint URL. The scheme defaults to `http://`, which MinIO users often omit.
 fn endpoint(text: &str) -> Result<String, &'static str> {
     let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
     let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));

@@ -7,7 +7,7 @@ use super::options::{Choice, Key, OPTIONS};
 use super::{ConfigError, Given, Source};
 
 const PREFIX: &str = "SPRAWL_";
-/// The least similarity, from 0 to 1, at which an option is suggested for an unknown name.
+/// Minimum similarity, from 0 to 1, at which an option is suggested for an unknown name.
 const SIMILARITY_MIN: f64 = 0.4;
 
 /// Looks up an environment variable. Empty variables count as unset.
@@ -54,7 +54,7 @@ impl Given {
         }
     }
 
-    /// Warns about `MINIO_*` variables; for a node that does not use S3.
+    /// Warns about `MINIO_*` variables. Called only if the node does not use S3.
     pub(super) fn unused_minio_variables(&self) -> Option<String> {
         let names = self.0.values().filter_map(|(source, _)| match source {
             Source::Variable(name) if name.starts_with("MINIO_") => Some(*name),
@@ -66,7 +66,7 @@ impl Given {
         })
     }
 
-    /// Warns about white space around values that are used as they are.
+    /// Warns about white space around values that are not trimmed.
     pub(super) fn padded_values(&self) -> impl Iterator<Item = String> {
         let padded =
             self.0.iter().filter(|(key, (_, text))| key.is_verbatim() && text.trim() != text);

@@ -71,7 +71,7 @@ fn as_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => Some(value.to_string()),
-        // A list, as of seeds, is text with commas.
+        // A list, such as the seeds, becomes a comma-separated string.
         Value::Array(items) => {
             Some(items.iter().map(Value::as_str).collect::<Option<Vec<_>>>()?.join(","))
         }

@@ -1,4 +1,5 @@
-//! The command line: clap's flags, and Go's spellings rewritten into them.
+//! Parses the command line with clap. Go-style flags (`-bindAddr=x`) are first rewritten to their
+//! long form.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,15 @@ use super::ConfigError;
 use super::options::{Choice, OPTIONS};
 use crate::VERSION;
 
-/// What a command line says.
+/// A parsed command line.
 pub(super) enum Parsed {
-    /// The values of flags, by the name of the flag.
+    /// Flag values by flag name.
     Flags(BTreeMap<&'static str, String>),
-    /// Print this and stop.
+    /// Text to print before exiting: the help or the version.
     Print(String),
 }
 
-/// Reads arguments, the program's name not among them.
+/// Parses the arguments, which must not include the program name.
 pub(super) fn parse(arguments: Vec<String>) -> Result<Parsed, ConfigError> {
     let arguments = arguments.into_iter().map(|argument| modern(&argument).unwrap_or(argument));
     let arguments: Vec<String> = ["sprawl".to_owned()].into_iter().chain(arguments).collect();
@@ -94,7 +95,7 @@ fn argument(option: &'static Choice) -> Arg {
         let argument = argument.value_name("BOOL").num_args(0..=1).require_equals(true);
         return argument.default_missing_value("true");
     }
-    // A value may begin with a dash: then it is refused for what it is, by its own reader.
+    // Allow values that begin with a dash, so that the option's own parser reports a precise error.
     argument
         .value_name(option.value)
         .value_parser(ValueParser::string())
@@ -102,7 +103,7 @@ fn argument(option: &'static Choice) -> Arg {
         .allow_hyphen_values(true)
 }
 
-/// The flag that an argument in Go's spelling, `-bindAddr=x` or `-bindAddr`, stands for.
+/// Rewrites a Go-style flag (`-bindAddr=x` or `-bindAddr`) to its long form.
 fn modern(argument: &str) -> Option<String> {
     let named = argument.strip_prefix('-')?;
     let named = named.strip_prefix('-').unwrap_or(named);
@@ -119,7 +120,7 @@ fn modern(argument: &str) -> Option<String> {
     })
 }
 
-/// `bind-addr` as Go spells it: `bindAddr`.
+/// Converts `bind-addr` to `bindAddr`.
 fn camel(flag: &str) -> String {
     let mut parts = flag.split('-');
     let mut name = parts.next().unwrap_or("").to_owned();
@@ -131,7 +132,7 @@ fn camel(flag: &str) -> String {
     name
 }
 
-/// What clap says, without its usage and in one line.
+/// Reduces a clap error to one line, without the usage text.
 fn one_line(said: &str) -> String {
     let said = said.strip_prefix("error: ").unwrap_or(said);
     let lines = said.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));

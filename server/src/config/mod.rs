@@ -1,7 +1,7 @@
-//! What a node is told at its start: flags before variables before the file before defaults.
+//! Node configuration. Flags override environment variables, which override the configuration file,
+//! which overrides the defaults.
 //!
-//! Every option stands once, in [`options`]; a flag, a variable and a key of the file are three
-//! spellings of it.
+//! Each option is defined once, in [`options`], with its flag, its variable and its file key.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -33,69 +33,69 @@ use addresses::{host, seeds};
 pub use archive::{Archive, Place};
 use options::{Key, OPTIONS};
 
-/// The least that the database's bound may be: below it, its own files find no room.
+/// Minimum of `--disk-max-size`. Below it, the database's own files do not fit.
 const DISK_BYTES_MIN: u64 = 64 << 20;
-/// The most that it may be.
+/// Maximum of `--disk-max-size`.
 const DISK_BYTES_MAX: u64 = 1 << 50;
-/// The least memory for readers.
+/// Minimum of `--memory-max-size`.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
-/// The most memory for readers.
+/// Maximum of `--memory-max-size`.
 const MEMORY_BYTES_MAX: u64 = 1 << 40;
-/// The least bound of what new copies take a second.
+/// Minimum non-zero value of `--copy-rate` and `--archive-rate`, in bytes per second.
 const RATE_MIN: NonZeroU64 = NonZeroU64::new(64 << 10).expect("not zero");
-/// The least that the limit of a body may be.
+/// Minimum of `--body-max-size`.
 const BODY_BYTES_MIN: u64 = 1 << 10;
-/// The most that it may be: a body holds little more than one payload.
+/// Maximum of `--body-max-size`. A body needs to hold little more than one payload.
 const BODY_BYTES_MAX: u64 = PAYLOAD_BYTES_MAX as u64;
 
-/// A node's configuration, checked.
+/// The validated configuration of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Where other nodes are to reach this one; its port names the default data directory.
+    /// Listen address for other nodes. Its port is part of the default data directory's name.
     pub bind: SocketAddr,
-    /// The address that the node tells others, `host:port`; port 0 until one is chosen.
+    /// Host and port advertised to other nodes. The port is 0 until one is assigned.
     pub advertise: (String, u16),
-    /// Where the HTTP API listens; port 0 takes a free one.
+    /// Listen address of the HTTP API. Port 0 picks a free port.
     pub http: SocketAddr,
-    /// Where the health pages are apart; none for the API's port alone.
+    /// Listen address of the separate health port, if any.
     pub health: Option<SocketAddr>,
-    /// The data directory; none for `./data/node-<bind port>`.
+    /// Data directory; `None` means `./data/node-<bind port>`.
     pub data_dir: Option<PathBuf>,
-    /// The node's name; none for the advertised address of its first start.
+    /// Node name; `None` means the advertised address at the first start.
     pub name: Option<String>,
-    /// Where it looks for its cluster, `host:port` each.
+    /// Host and port of each seed node.
     pub seeds: Vec<(String, u16)>,
-    /// Whether it founds a cluster though seeds are silent.
+    /// Whether to bootstrap a cluster even if the seeds do not respond.
     pub founds: bool,
-    /// The secret that the nodes of its cluster share.
+    /// Shared secret of the cluster.
     pub cluster_key: Option<Secret>,
-    /// Whether it compresses what it sends to other nodes.
+    /// Whether to compress traffic to other nodes.
     pub compresses: bool,
-    /// What it shares a fate with; empty where nobody said.
+    /// Failure domain of the node; empty if not set.
     pub zone: String,
-    /// How much it is to hold beside others.
+    /// Placement weight, relative to other nodes.
     pub capacity: u32,
-    /// Where old messages go; none where they stay on the disk.
+    /// Object store settings; `None` keeps all messages on disk.
     pub archive: Option<Archive>,
-    /// Bytes that the database may take; none for the whole disk.
+    /// Size limit of the database in bytes; `None` allows the whole disk.
     pub disk_max_bytes: Option<u64>,
-    /// How old messages leave memory, though there is room.
+    /// Age at which messages are evicted from the read cache even if it has space.
     pub memory_max_age: Option<Duration>,
-    /// Whether what the node keeps is gone when it ends.
+    /// Whether the node stores data only in memory, and loses it on exit.
     pub in_memory: bool,
-    /// Bytes of messages kept in memory for readers.
+    /// Size of the read cache in bytes.
     pub memory_max_bytes: usize,
-    /// Bytes a second of what is old that new copies are filled with; none for as many as come.
+    /// Rate limit for backfilling new replicas, in bytes per second; `None` means no limit.
     pub copy_rate: Option<NonZeroU64>,
-    /// Bytes of a request's body.
+    /// Maximum size of a request body in bytes.
     pub body_max_bytes: usize,
     /// The limits on creating topics and subscriptions.
     pub creation: CreationPolicy,
-    /// How many shards the node has.
+    /// Number of shards.
     pub shards: u16,
-    /// What is logged, as a filter of tracing.
+    /// Log filter, in the syntax of `tracing`.
     pub log_level: String,
-    /// In which form it is logged.
+    /// Log format.
     pub log_format: LogFormat,
     /// The web origins whose pages may use the API.
     pub cors_origins: AllowedOrigins,
@@ -103,7 +103,7 @@ pub struct Config {
     pub warnings: Vec<String>,
 }
 
-/// A secret that is not printed.
+/// A secret whose `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub String);
 
@@ -113,62 +113,62 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// In which form the log is written.
+/// The format of log output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
     /// Start a node.
     Start(Box<Config>),
-    /// Print this, and nothing else: the help or the version.
+    /// Print this text (the help or the version) and exit.
     Print(String),
 }
 
-/// Why there is no configuration. One line; nothing was started.
+/// A configuration error. It prints as one line, and the node is not started.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The command line is not understood.
+    /// The command line is invalid.
     #[error("{0}; try --help")]
     CommandLine(String),
     /// The file cannot be read.
     #[error("the configuration file {0}: {1}")]
     File(PathBuf, std::io::Error),
-    /// The file is not TOML.
+    /// The file is not valid TOML, or has an invalid structure.
     #[error("the configuration file {0}: {1}")]
     Toml(PathBuf, String),
-    /// The file has a key that there is not.
+    /// The file has an unknown key.
     #[error("the configuration file {file}: unknown key '{key}'; there are: {known}")]
     UnknownKey {
-        /// The file.
+        /// Path of the file.
         file: PathBuf,
-        /// The key.
+        /// The unknown key.
         key: String,
-        /// All keys that there are.
+        /// All valid keys, the most similar first.
         known: String,
     },
-    /// The storage type needs this flag, or its variable or key.
+    /// The storage type requires this flag, or its variable or key.
     #[error("the storage type needs {0}")]
     Missing(&'static str),
-    /// A value that the option cannot have.
+    /// An option has an invalid value.
     #[error("{0}: {1}")]
     Value(Source, String),
 }
 
-/// Where a value comes from, as the user spelt it.
+/// The origin of an option's value, for error messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A flag.
+    /// A command-line flag.
     Flag(&'static str),
     /// An environment variable.
     Variable(&'static str),
-    /// A key of the file.
+    /// A key in the configuration file.
     Key(&'static str),
 }
 
@@ -182,11 +182,11 @@ impl std::fmt::Display for Source {
     }
 }
 
-/// Reads the configuration of this process: its arguments, its environment, the file they name.
+/// Reads the configuration from this process's arguments, environment and configuration file.
 ///
 /// # Errors
 ///
-/// [`ConfigError`] in one line.
+/// Fails if the command line, the file or a value is invalid.
 pub fn from_process() -> Result<Asked, ConfigError> {
     let mut arguments = Vec::new();
     for (position, argument) in std::env::args_os().enumerate().skip(1) {
@@ -208,11 +208,11 @@ pub fn from_process() -> Result<Asked, ConfigError> {
     Ok(asked)
 }
 
-/// Reads a configuration from arguments and an environment.
+/// Reads a configuration from the given arguments and environment.
 ///
 /// # Errors
 ///
-/// [`ConfigError`] in one line.
+/// Fails if the command line, the file or a value is invalid.
 pub fn read(
     arguments: Vec<String>,
     variable: &dyn Fn(&str) -> Option<String>,
@@ -254,7 +254,7 @@ fn printable(value: &str) -> String {
     value.replace(char::is_control, "\u{fffd}")
 }
 
-/// What was given, by whoever gave it first.
+/// Unparsed option values with their sources. The first source that sets an option wins.
 #[derive(Default)]
 struct Given(BTreeMap<Key, (Source, String)>);
 
@@ -263,7 +263,7 @@ impl Given {
         self.0.entry(key).or_insert((source, value));
     }
 
-    /// The value of an option, read by `parse`; none when nobody gave it.
+    /// Parses the value of an option. Returns `None` if it is not set.
     fn take<T, E: std::fmt::Display>(
         &self,
         key: Key,
@@ -384,7 +384,7 @@ fn shards(text: &str) -> Result<u16, String> {
     number.ok_or_else(|| format!("a node has 1 to {SHARDS_MAX} shards"))
 }
 
-/// One for each processor.
+/// Returns one shard per CPU, up to `SHARDS_MAX`.
 fn shards_default() -> u16 {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     u16::try_from(processors).map_or(SHARDS_MAX, |processors| processors.min(SHARDS_MAX))

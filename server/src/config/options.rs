@@ -1,6 +1,7 @@
-//! Every option, once: its flag, its variable, its key, and what it is for.
+//! The table of all node options, with the flag, environment variable, file key and help text of
+//! each.
 
-/// Which option.
+/// Identifies an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     BindAddr,
@@ -57,23 +58,23 @@ impl Key {
     }
 }
 
-/// An option and its spellings.
+/// The names and help text of an option.
 #[derive(Debug)]
 pub(super) struct Choice {
     pub(super) key: Key,
-    /// The flag, without its dashes. Go's spelling of it, `bindAddr`, is taken too.
+    /// The long flag, without dashes. The Go-style form (`bindAddr`) is also accepted.
     pub(super) flag: &'static str,
-    /// Another flag that means the same, if there is one.
+    /// An alternative flag name.
     pub(super) alias: Option<&'static str>,
     /// The environment variable.
     pub(super) variable: &'static str,
-    /// The key in the file.
+    /// The key in the configuration file.
     pub(super) key_name: &'static str,
-    /// What the value is, in the help.
+    /// The value placeholder in `--help`.
     pub(super) value: &'static str,
-    /// What it is for, in the help.
+    /// The description in `--help`.
     pub(super) help: &'static str,
-    /// Whether it stands alone, without a value.
+    /// Whether the flag is a boolean switch that needs no value.
     pub(super) bare: bool,
 }
 
@@ -88,7 +89,7 @@ const fn choice(
     Choice { key, flag, alias: None, variable, key_name, value, help, bare: false }
 }
 
-/// What there is.
+/// All options, in the order of `--help`.
 pub(super) const OPTIONS: &[Choice] = &[
     choice(
         Key::BindAddr,

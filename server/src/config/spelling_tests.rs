@@ -1,4 +1,4 @@
-//! Tests of options as people write them, and of warnings about those without effect.
+//! Tests of the accepted option syntax, and of warnings about options that have no effect.
 
 use super::environment::unknown_variable;
 use super::{Asked, Config, LogFormat, Place, read};

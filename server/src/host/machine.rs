@@ -1,4 +1,4 @@
-//! The host's figures, as sysinfo reads them.
+//! Reads host statistics through sysinfo.
 
 use std::fs;
 use std::num::NonZero;
@@ -12,18 +12,18 @@ use sysinfo::{Networks, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use super::{Host, Reading};
 
-/// How deep the data directory is walked.
+/// Maximum depth to which the data directory is walked.
 const FOLDERS_DEEP_MAX: usize = 4;
-/// A block of `st_blocks`, in bytes, on every file system.
+/// The unit of `st_blocks` in bytes, which is the same on every file system.
 const BLOCK_BYTES: u64 = 512;
 
-/// The default of `--memory-max-size`, within the memory limit of the control group.
+/// Returns the default of `--memory-max-size`, scaled to the cgroup memory limit.
 #[must_use]
 pub fn default_cache_bytes() -> usize {
     cgroup::scaled(ShardOptions::default().cache_bytes)
 }
 
-/// The machine that this process runs on.
+/// Statistics of the host that this process runs on.
 #[derive(Debug)]
 pub struct Machine {
     system: Mutex<System>,
@@ -32,11 +32,11 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The machine, with a data directory and the bound that is configured for it.
+    /// Creates a reader for the given data directory and its configured size limit.
     #[must_use]
     pub fn new(data: &Path, data_bytes_max: Option<u64>) -> Self {
         let mut system = System::new();
-        // Processor use is measured between two readings; this is the first.
+        // CPU usage is measured between two readings, so take the first one now.
         system.refresh_cpu_usage();
         let data = fs::canonicalize(data).unwrap_or_else(|_| data.to_owned());
         Self { system: Mutex::new(system), data, data_bytes_max }
@@ -75,7 +75,8 @@ impl Host for Machine {
     }
 }
 
-/// Bytes that the files below a folder take of the disk. What vanishes meanwhile counts nothing.
+/// Returns the disk space used by the files under `folder`. Files deleted during the walk count as
+/// zero.
 fn size_of(folder: &Path, deep: usize) -> u64 {
     let Ok(entries) = fs::read_dir(folder) else { return 0 };
     let mut bytes = 0;

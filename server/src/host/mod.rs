@@ -1,4 +1,4 @@
-//! What the host says about itself: read by sysinfo in production, by nobody in simulation.
+//! Host statistics (CPU, memory, disk, network). Read through sysinfo; absent in simulation.
 
 use std::fmt;
 
@@ -10,46 +10,46 @@ mod machine;
 #[cfg(not(madsim))]
 pub use machine::{Machine, default_cache_bytes};
 
-/// Reads the host's figures.
+/// A source of host statistics.
 pub trait Host: fmt::Debug + Send + Sync + 'static {
-    /// The figures as they are now.
+    /// Returns the current statistics.
     fn read(&self) -> Reading;
 }
 
-/// The host's figures at one moment.
+/// Host statistics at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
 pub struct Reading {
-    /// How much of all processors is in use, in percent, since the reading before.
+    /// Usage of all CPUs since the previous reading, in percent.
     pub cpu_percent: f64,
-    /// How many processors the node may use, within the CPU quota of its control group.
+    /// Number of CPUs available to the node, within its cgroup CPU quota.
     pub cpu_count: u64,
-    /// The mean number of runnable processes over the last minute.
+    /// One-minute load average.
     pub load_one_minute: f64,
-    /// Bytes of memory: the control group's limit, or the machine's memory if that is less.
+    /// Total memory in bytes: the cgroup limit or the physical memory, whichever is less.
     pub memory_total_bytes: u64,
-    /// Bytes of memory in use.
+    /// Used memory in bytes.
     pub memory_used_bytes: u64,
-    /// Bytes of memory that this process has resident.
+    /// Resident memory of this process in bytes.
     pub process_resident_bytes: u64,
-    /// How much of one processor this process uses, in percent, since the reading before.
+    /// CPU usage of this process since the previous reading, in percent of one CPU.
     pub process_cpu_percent: f64,
     /// Bytes received on all interfaces since the host started.
     pub network_received_bytes: u64,
     /// Bytes sent on all interfaces since the host started.
     pub network_sent_bytes: u64,
-    /// Bytes of the file system that holds the data directory.
+    /// Size of the file system that holds the data directory, in bytes.
     pub disk_total_bytes: u64,
-    /// Bytes of it that are free.
+    /// Free space on that file system, in bytes.
     pub disk_available_bytes: u64,
-    /// Bytes that the files of the data directory take.
+    /// Disk space used by the data directory, in bytes.
     pub data_bytes: u64,
-    /// Bytes that they may take, where a bound is configured.
+    /// Size limit of the data directory in bytes (`--disk-max-size`), or `null` if there is none.
     pub data_bytes_max: Option<u64>,
 }
 
 impl Reading {
-    /// How full the disk is, from 0 to 1: the file system or the configured bound, whichever is
-    /// nearer to its end.
+    /// Returns disk usage from 0 to 1, relative to the file system size or to the configured limit,
+    /// whichever gives the higher value.
     #[must_use]
     pub fn disk_fullness(&self) -> f64 {
         let share = |used: u64, of: u64| if of == 0 { 0.0 } else { used as f64 / of as f64 };

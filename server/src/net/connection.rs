@@ -1,4 +1,4 @@
-//! One connection, from its first byte to its end.
+//! Serves one client connection over HTTP/1 or HTTP/2, including graceful shutdown.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -21,13 +21,13 @@ use super::lazy_flush::Quiet;
 use super::write_timeout::Stalling;
 use crate::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
 
-/// How many requests one connection of HTTP/2 may have under way.
+/// Maximum number of concurrent requests on one HTTP/2 connection.
 #[cfg(not(madsim))]
 const STREAMS_MAX: u32 = 256;
-/// How long such a connection may be silent before it is asked whether it is there.
+/// Idle time after which an HTTP/2 connection is pinged.
 #[cfg(not(madsim))]
 const PING_PAUSE: Duration = Duration::from_secs(20);
-/// How long its answer may take.
+/// Time allowed for the response to a ping.
 #[cfg(not(madsim))]
 const PING_WAIT_MAX: Duration = Duration::from_secs(20);
 
@@ -36,7 +36,7 @@ pub(crate) trait Extension: Clone + Send + Sync + 'static {}
 
 impl<T: Clone + Send + Sync + 'static> Extension for T {}
 
-/// What a connection is served with.
+/// State shared by all connections of one listener.
 #[derive(Clone, Debug)]
 pub(crate) struct Terms {
     pub(crate) router: Router,
@@ -44,7 +44,7 @@ pub(crate) struct Terms {
     pub(crate) stopping: CancellationToken,
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 pub(crate) async fn converse(stream: TcpStream, place: impl Extension, terms: Terms) {
     let stream = Quiet::new(Stalling::new(stream, terms.limits.write_wait_max));
     if let Err(error) = speak(stream, place, &terms).await {
@@ -125,7 +125,7 @@ async fn http2(
     until_stopped(connection, &terms.stopping, |connection| connection.graceful_shutdown()).await
 }
 
-/// Serves a connection to its end, which it is asked to come to when the node stops.
+/// Drives a connection until it closes, and starts its graceful shutdown when the node shuts down.
 async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<&mut C>,
     stopping: &CancellationToken,
@@ -149,7 +149,7 @@ async fn answer(
     router.oneshot(request.map(Body::new)).await
 }
 
-/// Hyper's timer over the runtime's clock, simulated or not.
+/// A hyper timer backed by the runtime's clock, which may be simulated.
 #[derive(Clone, Copy, Debug)]
 struct ClockTimer;
 

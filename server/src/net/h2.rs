@@ -1,9 +1,8 @@
-//! The streams of an HTTP/2 connection: each runs as a task, and one whose reader takes nothing is
-//! reset.
+//! Runs each HTTP/2 stream as a task, and resets streams that the client does not read.
 //!
-//! On a connection of HTTP/1 a write that stalls shows such a reader. Here the connection may be
-//! as lively as can be while one of its streams has no room; so each answer is handed out in
-//! pieces, and it is noted since when a piece waits to be taken.
+//! On HTTP/1, a blocked socket write reveals such a client. On HTTP/2, one stream can run out of
+//! flow-control window while the connection stays active. Each response is therefore sent in
+//! chunks, and the time that a chunk has been waiting is tracked.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -18,18 +17,18 @@ use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use tokio::time::Instant;
 
-/// How many bytes of an answer are handed out at once.
+/// Maximum size of one response chunk.
 const PIECE_BYTES_MAX: usize = 64 << 10;
 
 tokio::task_local! {
-    /// The stream that runs.
+    /// The stall tracker of the stream that the current task runs.
     static STREAM: Reader;
 }
 
-/// Runs the streams of connections.
+/// A hyper executor that runs HTTP/2 streams with a write timeout.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Streams {
-    /// How long a reader may take nothing.
+    /// Time after which a stream that the client does not read is reset.
     pub(crate) wait_max: Duration,
 }
 
@@ -52,7 +51,7 @@ where
     }
 }
 
-/// Has an answer handed out in pieces, if it is a stream's.
+/// Splits the response body into tracked chunks, if the current task runs an HTTP/2 stream.
 pub(crate) fn in_pieces(response: Response) -> Result<Response, Infallible> {
     let reader = STREAM.try_with(Clone::clone);
     Ok(match reader {
@@ -61,7 +60,7 @@ pub(crate) fn in_pieces(response: Response) -> Result<Response, Infallible> {
     })
 }
 
-/// Since when the reader of a stream has a piece to take, if it has.
+/// The time since which a stream's current chunk has been waiting for the client, if any.
 #[derive(Clone, Debug, Default)]
 struct Reader(Arc<Mutex<Option<Instant>>>);
 
@@ -70,7 +69,7 @@ impl Reader {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = since;
     }
 
-    /// Returns when a piece has waited for so long.
+    /// Completes when a chunk has been waiting for `wait_max`.
     async fn stalled(&self, wait_max: Duration) {
         loop {
             let since = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -97,7 +96,7 @@ impl hyper::body::Body for Pieces {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        // Being asked for the next piece is how it shows that the last one was taken.
+        // A poll for the next chunk shows that the previous one was consumed.
         self.reader.note(None);
         if self.rest.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {

@@ -1,8 +1,8 @@
-//! A stream that flushes only what was written.
+//! A stream wrapper that skips flushes if nothing was written.
 //!
-//! HTTP's machinery flushes whenever it has nothing else to do. To the operating system that costs
-//! nothing; the simulated network would carry an empty packet each time, and the packets of a long
-//! connection would queue up before the next request.
+//! Hyper flushes whenever it is idle. That is free on a real socket, but the simulated network
+//! would send an empty packet each time, and on a long-lived connection those packets would delay
+//! the next request.
 
 use std::io;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream, and whether something was written to it since it was last flushed.
+/// A stream that forwards a flush only if something was written since the previous one.
 #[derive(Debug)]
 pub struct Quiet<T> {
     stream: T,
@@ -18,7 +18,7 @@ pub struct Quiet<T> {
 }
 
 impl<T> Quiet<T> {
-    /// A stream to which nothing was written yet.
+    /// Wraps a stream that has no unflushed writes.
     pub fn new(stream: T) -> Self {
         Self { stream, written: false }
     }

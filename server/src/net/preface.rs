@@ -1,5 +1,5 @@
-//! Which HTTP a new connection speaks: HTTP/2 begins with a preface of its own, and all else is
-//! HTTP/1.
+//! HTTP version detection: a connection that starts with the HTTP/2 preface is HTTP/2, and any
+//! other is HTTP/1.
 
 use std::io;
 use std::pin::Pin;
@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-/// What a client that speaks HTTP/2 without being asked sends first (RFC 9113, 3.4).
+/// The first bytes from a client that uses HTTP/2 with prior knowledge (RFC 9113, 3.4).
 const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What a connection speaks.
+/// The HTTP version of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spoken {
     /// HTTP/1.0 or 1.1.
@@ -20,7 +20,7 @@ pub(crate) enum Spoken {
     Http2,
 }
 
-/// A stream whose first bytes were looked at; it gives them again.
+/// A stream that replays the bytes consumed by version detection.
 #[derive(Debug)]
 pub(crate) struct Opened<S> {
     first: [u8; PREFACE.len()],
@@ -29,11 +29,11 @@ pub(crate) struct Opened<S> {
     stream: S,
 }
 
-/// Reads until it is plain what the client speaks.
+/// Reads just enough bytes to detect the HTTP version.
 ///
 /// # Errors
 ///
-/// The stream's own, and `TimedOut` when that is not plain in time. The stream is dropped.
+/// Returns the stream's error, or `TimedOut` after `wait_max`. The stream is then dropped.
 pub(crate) async fn open<S>(mut stream: S, wait_max: Duration) -> io::Result<(Spoken, Opened<S>)>
 where
     S: AsyncRead + Unpin,
@@ -107,7 +107,7 @@ mod tests {
 
     const WAIT: Duration = Duration::from_millis(20);
 
-    /// What is found out about a client that sends this and then waits, or ends.
+    /// Runs detection on a client that sends `sent` and then either closes or waits.
     async fn heard(sent: &[u8], ends: bool) -> Option<(Spoken, Vec<u8>)> {
         let (near, mut far) = tokio::io::duplex(1_024);
         far.write_all(sent).await.expect("there is room");

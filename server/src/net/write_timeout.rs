@@ -1,4 +1,4 @@
-//! A stream whose peer must take what is written to it, or lose it.
+//! A stream wrapper that fails writes when the peer stops reading.
 
 use std::future::Future as _;
 use std::io;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// A stream that fails when a write makes no progress for too long: a client that does not read
-/// would hold its answer and its place for ever.
+/// A stream that fails if a write makes no progress for too long. Otherwise a client that does not
+/// read would hold its response and its connection slot forever.
 #[derive(Debug)]
 pub(crate) struct Stalling<S> {
     stream: S,
     wait_max: Duration,
-    /// When to give the peer up; set while it takes nothing.
+    /// Set while a write is blocked.
     patience: Option<Pin<Box<Sleep>>>,
 }
 
@@ -24,7 +24,7 @@ impl<S> Stalling<S> {
         Self { stream, wait_max, patience: None }
     }
 
-    /// Passes progress on, and turns a wait that lasts too long into an error.
+    /// Returns `progress`, or `TimedOut` once writes have been blocked for `wait_max`.
     fn judge<T>(
         &mut self,
         progress: Poll<io::Result<T>>,

@@ -172,7 +172,7 @@ mod tests {
 
     #[tokio::test]
     async fn more_connections_do_not_increase_a_share() {
-        // Two requests at once, whatever time they take.
+        // Admits two requests at once, regardless of latency.
         let gate = AdmissionGate::new(REQUEST_COST + 2);
         let served: Arc<Mutex<[u64; 2]>> = Arc::default();
         let load = |source: usize| {

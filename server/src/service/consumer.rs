@@ -18,7 +18,7 @@ pub(crate) const PULL_WAIT_MAX: Duration = Duration::from_secs(5);
 const CREDIT_MAX: usize = 10_000;
 /// The delay before the pull that follows a failed one.
 const PULL_BACKOFF: Duration = Duration::from_secs(1);
-/// The interval between two reports of use; far below the shortest `expires`.
+/// Interval between two keepalives; far below the minimum `expires`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Leased messages. Each is redelivered unless it is acknowledged in time.

@@ -39,7 +39,8 @@ impl Service {
         if let FetchFrom::Time(at) = from
             && !wait.is_zero()
         {
-            // The read would wait for the next message, which is older than a future time.
+            // With a future time, the wait would return the next message, which is older than that
+            // time.
             self.await_cluster_time("at", at).await?;
         }
         let known = self.view().partition_number(&topic, partition).map(|known| known.id.0);

@@ -243,7 +243,7 @@ impl Service {
         (!seeds.is_empty()).then(|| warning("seeds", detail))
     }
 
-    /// Reports an object store that does not work, even if nothing waits to be archived.
+    /// Reports an unusable object store, even if nothing is waiting to be archived.
     async fn check_object_store(&self) -> Option<HealthFinding> {
         let error = self.0.node.archive()?.problem().await?;
         let detail =

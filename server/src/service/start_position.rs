@@ -16,9 +16,10 @@ use crate::duration;
 /// A hint for errors: Unix time is the usual cause of an offset beyond the end.
 pub(crate) const TIME_HINT: &str =
     "a time is written as RFC 3339, such as \"2026-01-01T00:00:00Z\"";
-/// A time this far ahead of cluster time is waited for: a client's "now" comes from its own clock.
+/// A start time up to this far ahead of cluster time is waited for, because a client's "now" comes
+/// from its own clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
-/// The number of times that an end offset is read while it is uncertain.
+/// Maximum number of reads of an end offset that may still be stale.
 const END_READS_MAX: u32 = 5;
 /// The interval between these reads.
 const END_READ_INTERVAL: Duration = Duration::from_millis(100);
@@ -72,7 +73,8 @@ impl Service {
             let Some(partition) = unchecked.first() else { return Ok(()) };
             reads += 1;
             let name = format!("partition {} of topic '{}'", partition.number, partition.topic);
-            // Below `fsync`, a publish is acknowledged before it moves the end.
+            // With durability below `fsync`, a publish is acknowledged before the end offset
+            // advances.
             let is_final =
                 reads == END_READS_MAX || partition.config.durability == Durability::Fsync;
             match stats.get(&partition.id).filter(|stats| stats.serving) {

@@ -267,8 +267,8 @@ fn check_dead_letter_route(
     Ok(())
 }
 
-/// Describes the settings that the present cluster limits. They are stored all the same, because
-/// nodes may be added or restarted with other options.
+/// Describes the settings that cannot take full effect in the current cluster. They are still
+/// saved, because nodes may be added or restarted with other options.
 fn warnings(view: &View, config: &TopicConfig, body_bytes_max: usize) -> Vec<String> {
     let mut warnings = Vec::new();
     let in_effect = view.min_in_sync_wanted(config);

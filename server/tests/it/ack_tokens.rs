@@ -28,7 +28,7 @@ fn pull(node: &Node, id: &str) -> String {
     })
 }
 
-/// Returns whether the token was taken.
+/// Returns whether the node accepted the token.
 fn settle(node: &Node, id: &str, verb: &str, token: &str) -> bool {
     let answer = post(node, &format!("/subscriptions/{id}/{verb}"), &json!({"tokens": [token]}));
     let is_taken = answer["acked"] == 1;

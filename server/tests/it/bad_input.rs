@@ -1,5 +1,5 @@
-//! Whatever is sent, what comes back is a problem document that says what is wrong; nothing that
-//! was stored is lost, and no memory is kept.
+//! Invalid requests get a problem document that names the cause. They lose no stored data and leak
+//! no memory.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -15,11 +15,11 @@ mod slow;
 
 use rows::{BODY_BYTES_MAX, Row};
 
-/// How often all rows are sent while memory is watched.
+/// The number of times that all cases are sent while memory is measured.
 const ROUNDS: usize = 10;
-/// How much more memory a node may have after bad input than before it: docs/operations.md.
+/// The allowed growth of a node's resident memory after bad input; see `docs/operations.md`.
 pub(crate) const GROWTH_BYTES_MAX: u64 = 32 << 20;
-/// How many good messages are there.
+/// The number of valid messages stored beforehand.
 const MESSAGES: usize = 100;
 
 #[track_caller]
@@ -37,7 +37,7 @@ pub(crate) fn is_problem(reply: &Reply, status: u16, detail: &str, what: &str) -
     document
 }
 
-/// A node with messages in `t`, and a subscription `s`.
+/// Starts a node with messages in topic `t` and a subscription `s`.
 #[track_caller]
 fn filled(folder: &tempfile::TempDir) -> (Node, Vec<Value>) {
     let limit = format!("{BODY_BYTES_MAX}");
@@ -53,7 +53,7 @@ fn filled(folder: &tempfile::TempDir) -> (Node, Vec<Value>) {
     (node, messages)
 }
 
-/// The memory that the node has, in bytes.
+/// Returns the node's resident memory, in bytes.
 #[track_caller]
 pub(crate) fn resident(node: &Node) -> u64 {
     let metrics = get(&node.address, "/metrics?format=json").json();

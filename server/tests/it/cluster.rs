@@ -1,4 +1,4 @@
-//! Several nodes, each a process, that become one cluster and stay one.
+//! Cluster formation and membership changes, with one process per node.
 
 use std::time::Instant;
 
@@ -30,7 +30,7 @@ fn nodes_become_one_cluster_in_any_order() {
     }
 }
 
-/// The lines of the README, on free ports, one of them in Go's spelling.
+/// Runs the commands in the README on free ports, one of them with Go-style flags.
 #[test]
 fn the_lines_of_the_readme_make_a_cluster() {
     let readme = include_str!("../../../README.md");
@@ -47,7 +47,7 @@ fn the_lines_of_the_readme_make_a_cluster() {
         let (_, arguments) = line.split_once(' ').expect("arguments");
         let go = arguments.replace("--bind-port ", "-bindPort=").replace("--seeds ", "-seeds=");
         let arguments = if at == 1 { go } else { arguments.to_owned() };
-        // No port of the README's own is free for sure.
+        // The HTTP ports in the README may be in use.
         let arguments = arguments.split(' ').map(|word| match word {
             "9070" | "9071" | "9072" => "0",
             word => word,
@@ -61,7 +61,7 @@ fn the_lines_of_the_readme_make_a_cluster() {
     assert!((0..3).all(|at| nodes.data(at).is_dir()), "each has its data under ./data");
 }
 
-/// How much a node has to do, the others show too.
+/// Every node reports the load of the other nodes.
 #[test]
 fn load_is_known_everywhere() {
     let mut nodes = Nodes::new(2);
@@ -110,7 +110,7 @@ fn a_killed_leader_is_replaced_and_comes_back() {
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains(&format!("node {leader} is down")), "{said}");
 
-    // It belongs to a cluster: it needs no seeds any more.
+    // A cluster member restarts without seeds.
     let began = Instant::now();
     assert!(nodes.data(at).join("contacts").is_file(), "it has kept where the others are");
     nodes.start_bare(at, &[]);
@@ -128,7 +128,7 @@ fn a_wiped_node_replaces_its_old_self() {
         nodes.start_with(at, &["--node-id", &format!("node-{at}")]);
     };
     (0..3).for_each(|at| named(&mut nodes, at));
-    // As long as only one votes, it is the one that must not be killed.
+    // Wait for three voters: killing a sole voter would lose the quorum.
     let voting = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
     let before = nodes.settled("one cluster whose nodes all vote", voting);
     nodes.kill(2);
@@ -165,7 +165,7 @@ fn a_voter_that_moves_is_found_where_it_is() {
     println!("a voter that has moved votes again after {:?}", began.elapsed());
     assert_eq!(moved["cluster_id"], before["cluster_id"]);
 
-    // It counts: without another one, it and the third agree.
+    // The moved node counts towards the quorum: two nodes still commit after another is killed.
     let other = (0..2).find(|at| nodes.name(*at) != moved["leader"]).expect("one does not lead");
     nodes.kill(other);
     nodes.settled("a verdict by the two that are left", |shown| {

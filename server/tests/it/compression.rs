@@ -1,4 +1,4 @@
-//! Answers are compressed for those who ask for it, and are the same when they are unpacked.
+//! HTTP compression: responses are compressed on request, and compressed requests are rejected.
 
 use std::io::Read as _;
 use std::process::Command;
@@ -20,7 +20,7 @@ fn a_compressed_answer_is_the_same_answer() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
-    // Some of it repeats and some does not, and all of it is more than is compressed in one turn.
+    // The payload is partly repetitive, and larger than one compression step.
     let mixed: String = (0..40_000_u64).map(|n| format!("{:x} ", n * n * 0x9e37_79b9)).collect();
     let body = json!({"topic": "t", "payload": mixed}).to_string();
     assert_eq!(request(at, "POST", "/publish", &body).status, 200);
@@ -54,7 +54,7 @@ fn a_compressed_answer_is_the_same_answer() {
     let output = curl.arg(format!("http://{at}{path}")).output().expect("curl runs");
     let read: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(read["messages"][0]["payload"], mixed);
-    // What is short is left alone.
+    // Short responses are not compressed.
     let short = asked(at, "/topics/t", "gzip, zstd");
     assert_eq!((short.status, short.header("content-encoding")), (200, None));
     assert_eq!(short.header("vary"), None);

@@ -1,4 +1,4 @@
-//! Starting with what the configuration says, and refusing to start in one line.
+//! Startup with flags, variables and files, and one-line errors for an invalid configuration.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use crate::http::{Reply, get, request};
 use crate::process::{Node, SPRAWL, command, eventually, free_port, run, signal};
 
-/// Runs a node that must refuse to start, and gives the line that it says why.
+/// Runs a node that must fail to start, and returns its one-line error.
 #[track_caller]
 fn refuses(arguments: &[&str], variables: &[(&str, &str)]) -> String {
     let folder = tempfile::tempdir().expect("a folder");
@@ -92,7 +92,7 @@ fn health_has_a_port_of_its_own_that_answers_while_the_node_stops() {
     let detail = |reply: &Reply| reply.json()["detail"].to_string();
     let other = get(&health, "/topics");
     assert!(other.status == 404 && detail(&other).contains("port for health"), "{other:?}");
-    // Who has begun to send is awaited, and is told so before it goes on.
+    // Shutdown waits for a started request. The `100 Continue` shows that this one has started.
     let mut client = TcpStream::connect(&node.address).expect("it listens");
     let body = br#"{"topic":"t","payload":"x"}"#;
     let head = "POST /publish HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: ";
@@ -129,7 +129,7 @@ fn a_node_without_a_disk_leaves_nothing() {
     node.kill();
     let node = start();
     assert_eq!(get(&node.address, "/topics").json()["count"], 0, "what was killed is cleared up");
-    // Nobody depends on it: whoever wants to join is told that they do not belong together.
+    // No node may depend on an in-memory node, so a joining node gets a cluster key mismatch.
     let mut joiner = command(SPRAWL);
     joiner.args(["--http-port", "0", "--seeds", &format!("127.0.0.1:{port}")]);
     joiner.arg("--data-dir").arg(folder.path().join("joiner"));

@@ -1,5 +1,5 @@
-//! Directories that are copied, rolled back or retired: started beside or after the node that they
-//! were taken from, they end with one line, and that node and its clients notice nothing.
+//! A node that starts from a cloned, rolled-back or decommissioned data directory exits with a
+//! one-line error, without affecting the original node or its clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +14,10 @@ use crate::process::{Node, SPRAWLCTL, command, eventually, run};
 
 const COPIED: &str = "sprawl: a node with this data directory's identity is running at ";
 const RETIRED: &str = "retired from the cluster";
-/// How often a client publishes.
+/// The pause between a client's publishes.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(10);
 
-/// Three nodes that all vote.
+/// Starts a cluster of three voters.
 fn three() -> (Nodes, Value) {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
@@ -31,7 +31,7 @@ fn publish(address: &str, topic: &str) -> u16 {
     request(address, "POST", "/publish", &body).status
 }
 
-/// A client of a node that publishes on and on, to a topic that this node leads.
+/// A client that publishes continuously to a topic that its node leads.
 struct Client {
     over: Arc<AtomicBool>,
     publishing: JoinHandle<usize>,
@@ -67,7 +67,7 @@ impl Client {
         Self { over, publishing }
     }
 
-    /// Ends it; every publish succeeded, at once.
+    /// Stops the client, and asserts that every publish succeeded on its first attempt.
     #[track_caller]
     fn end(self) {
         self.over.store(true, Ordering::Relaxed);
@@ -77,15 +77,15 @@ impl Client {
     }
 }
 
-/// How the others see a node: nothing of this changes while copies of it are refused.
+/// Returns each node's view of node `at`, which must not change while its clones are refused.
 fn seen(nodes: &Nodes, at: usize) -> Vec<(Value, Value)> {
     let name = nodes.name(at);
     let looking = nodes.live().map(|other| {
         let shown = ask(nodes.node(other)).expect("it answers");
         let node = nodes_of(&shown).iter().find(|node| node["node_id"] == name.as_str()).cloned();
         let mut node = node.expect("it is known");
-        // Its role may move, because others may elect; and its client's topic comes meanwhile.
-        // `busy` is a live measurement of its load.
+        // Ignore the fields that may change anyway: an election changes the role, the client's
+        // topic adds a partition, and `busy` is a live load measurement.
         for moving in ["role", "leads", "partitions", "busy"] {
             node.as_object_mut().map(|node| node.remove(moving));
         }
@@ -94,7 +94,7 @@ fn seen(nodes: &Nodes, at: usize) -> Vec<(Value, Value)> {
         let member = members.iter().find(|member| member["node_id"] == name.as_str());
         let member = member.unwrap_or_else(|| panic!("a member {name} in {members:?}"));
         let who = ["node_id", "address", "state"].map(|field| member[field].clone());
-        // The part after the point rises when a busy machine has a node suspected for a moment.
+        // The part after the dot increases when a busy machine causes a brief suspicion.
         let run = member["incarnation"].as_str().and_then(|of| of.split('.').next());
         (node, Value::from([&who[..], &[run.into()]].concat()))
     });
@@ -131,7 +131,7 @@ fn a_copy_of_the_only_node_finds_its_original() {
     client.end();
 }
 
-/// Of one with the number of the run that lives, and of an older one.
+/// Covers a clone that starts with the running node's boot number, and an older clone.
 #[test]
 fn a_directory_of_a_number_that_is_past_is_refused_for_good() {
     let (mut nodes, shown) = three();
@@ -157,7 +157,7 @@ fn a_directory_of_a_number_that_is_past_is_refused_for_good() {
     again(&mut nodes, first + 2);
     let client = Client::of(nodes.node(at));
     let before = seen(&nodes, at);
-    // Its next start has the number of the run that lives.
+    // The twin's next boot number equals that of the running node.
     let line = nodes.refused(&twin);
     assert!(
         line.contains("was copied or rolled back")
@@ -166,7 +166,7 @@ fn a_directory_of_a_number_that_is_past_is_refused_for_good() {
     );
     let line = nodes.refused(&old);
     assert!(line.contains("copied or rolled back"), "{line}");
-    // Each start has a greater number than the one before. None of them is any better.
+    // Each start increments the boot number, but the directory stays refused.
     for _ in 0..3 {
         let again = nodes.refused(&old);
         assert!(again.ends_with(line.trim_start_matches("sprawl: ")), "{again}");
@@ -184,7 +184,7 @@ fn a_node_that_was_decommissioned_or_replaced_is_refused_for_good() {
     (0..4).for_each(|at| named(&mut nodes, at));
     let voting = |shown: &Value| all_healthy(shown, 4) && vote(shown, 3);
     nodes.settled("one cluster of which three vote", voting);
-    // One that nobody could tell that it is to go.
+    // A node that is decommissioned while it is down.
     nodes.kill(3);
     let other = format!("http://{}", nodes.node(0).address);
     let output = run(command(SPRAWLCTL).args(["-n", &other, "cluster", "decommission", "node-3"]));
@@ -194,7 +194,7 @@ fn a_node_that_was_decommissioned_or_replaced_is_refused_for_good() {
     assert!(line.contains(RETIRED) && line.contains("start"), "{line}");
     let again = nodes.refused(&nodes.data(3));
     assert!(again.contains(RETIRED) && again.contains("start"), "{again}");
-    // One whose place another has taken.
+    // A node that has been replaced by another with the same name.
     nodes.kill(2);
     let old = nodes.copy(2, "old");
     std::fs::remove_dir_all(nodes.data(2)).expect("its folder");

@@ -1,4 +1,4 @@
-//! A damaged log is said, never served as if it were whole.
+//! A node with a corrupt write-ahead log reports it and does not start.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,11 @@ use serde_json::json;
 use crate::http::Connection;
 use crate::process::{Node, SPRAWL, command, run};
 
-/// How many messages stand in the log before it is damaged.
+/// The number of messages in the log before it is corrupted.
 const MESSAGES: usize = 400;
 
-/// A node's directory after a kill, with messages in its write-ahead log alone.
+/// Publishes and kills the node, so that the messages are only in the write-ahead log. Returns the
+/// path of that log.
 fn killed(data: &Path) -> PathBuf {
     let node = Node::start(data);
     let mut connection = Connection::open(&node.address).expect("it listens");
@@ -35,13 +36,13 @@ fn killed(data: &Path) -> PathBuf {
     holds.next().expect("a log that holds the last message").0
 }
 
-/// The place of a message in a log.
+/// Returns the byte position of a message in a log.
 fn place(log: &[u8], number: usize) -> usize {
     let id = format!("m-{number}").into_bytes();
     log.windows(id.len()).position(|part| part == id).expect("the message is there")
 }
 
-/// Starts the node on a damaged directory: it must say so in one line and end.
+/// Asserts that a node on a corrupt directory exits with a one-line error.
 #[track_caller]
 fn refuses(data: &Path, what: &str) {
     let output = run(command(SPRAWL).args(["--http-port", "0", "--data-dir"]).arg(data));

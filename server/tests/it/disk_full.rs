@@ -1,4 +1,4 @@
-//! A disk that takes no more: publishes are refused and say so, reads go on, health is critical.
+//! On a full disk, publishes are rejected, reads continue and health is critical.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,12 +10,12 @@ use crate::http::{Connection, get, read_all, request};
 use crate::nodes::{Nodes, all_healthy, nodes_of, vote};
 use crate::process::{Node, eventually};
 
-/// How large the payloads are that fill a disk.
+/// The size of the payloads that fill the disk.
 const PAYLOAD_BYTES: usize = 1 << 20;
-/// How many of them fill any disk of these tests.
+/// Enough publishes to fill any disk in these tests.
 const PUBLISHES_MAX: usize = 1_000;
 
-/// A payload that no compression makes smaller by much.
+/// Returns a payload that compresses poorly.
 pub(crate) fn noise(seed: u64) -> String {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let letter = || {
@@ -27,7 +27,7 @@ pub(crate) fn noise(seed: u64) -> String {
     std::iter::repeat_with(letter).take(PAYLOAD_BYTES).collect()
 }
 
-/// Publishes until the node refuses; gives how many messages it acknowledged.
+/// Publishes until the node rejects a message. Returns the number of acknowledged messages.
 fn fill(address: &str) -> usize {
     let mut connection = Connection::open(address).expect("it listens");
     for number in 0..PUBLISHES_MAX {
@@ -39,8 +39,8 @@ fn fill(address: &str) -> usize {
             continue;
         }
         let problem = reply.json();
-        // The message that found the disk full waits, and its fate is not known; the next ones
-        // are refused.
+        // The publish that hits the full disk may time out with an unknown outcome. Later ones are
+        // rejected.
         if reply.status == 504 {
             assert_eq!(problem["stored"], "unknown", "{problem}");
         }
@@ -70,7 +70,7 @@ fn says_so_and_reads_on(address: &str, acked: usize) {
     }
 }
 
-/// Deleting what filled the disk makes room, without a restart.
+/// Asserts that deleting the topic frees space without a restart.
 fn takes_again_when_the_topic_is_deleted(address: &str) {
     let began = Instant::now();
     let deleted = eventually("a topic that is deleted", || {
@@ -117,7 +117,7 @@ fn room_comes_back_unasked_on_a_disk_that_is_not_full() {
     eventually("room that is given back", || used().filter(|used| *used < 32 << 20));
 }
 
-/// A small file system in memory, unmounted when it is dropped.
+/// A small tmpfs, unmounted on drop.
 struct Tmpfs(PathBuf);
 
 impl Tmpfs {
@@ -141,7 +141,7 @@ impl Tmpfs {
 
 impl Drop for Tmpfs {
     fn drop(&mut self) {
-        // Lazily: a node that a failed test left behind may still be ending.
+        // Unmount lazily: a node left by a failed test may still be exiting.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }

@@ -1,5 +1,5 @@
-//! Leaders that are killed or paused, and thirds of a cluster at once: each time whoever lives
-//! agrees again on who belongs to it, who is down and who leads.
+//! Kills or pauses leaders, or a third of the cluster at once. The survivors must agree again on
+//! the members, the failed nodes and the leader.
 
 use std::time::{Duration, Instant};
 
@@ -8,14 +8,14 @@ use serde_json::Value;
 use crate::nodes::{Nodes, all_healthy, boot, nodes_of, vote};
 use crate::process::asked;
 
-/// How many rounds are run of each kind where nobody asks for more: `SPRAWL_TEST_ROUNDS`.
+/// The default number of rounds per scenario. `SPRAWL_TEST_ROUNDS` overrides it.
 const ROUNDS: usize = if cfg!(debug_assertions) { 1 } else { 2 };
 
 pub(crate) fn rounds() -> usize {
     asked("SPRAWL_TEST_ROUNDS", ROUNDS)
 }
 
-/// How long something took, round by round.
+/// Collects durations over several rounds, and prints their percentiles on drop.
 pub(crate) struct Times(String, Vec<Duration>);
 
 impl Times {
@@ -50,14 +50,15 @@ pub(crate) fn started(count: usize) -> Nodes {
     nodes
 }
 
-/// Waits until all are there, and as many vote as are to.
+/// Waits until all nodes are healthy and the expected number of them are voters.
 pub(crate) fn whole(nodes: &Nodes) -> Value {
     let count = nodes.nodes.len();
     let fits = |shown: &Value| all_healthy(shown, count) && vote(shown, 2 * (count / 3) + 1);
     nodes.settled("a whole cluster", fits)
 }
 
-/// Whether these are down, agreed and in gossip, and nobody else is; and one that lives leads.
+/// Whether exactly the nodes in `gone` are down, both in the metadata and in gossip, and a live
+/// node is the leader.
 pub(crate) fn are_down(nodes: &Nodes, shown: &Value, gone: &[usize]) -> bool {
     let all = nodes_of(shown);
     let fits = |node: &Value| {
@@ -69,7 +70,7 @@ pub(crate) fn are_down(nodes: &Nodes, shown: &Value, gone: &[usize]) -> bool {
     leads && all.len() == nodes.nodes.len() && all.iter().all(fits)
 }
 
-/// Kills nodes at once, and starts them again when the others agree.
+/// Kills nodes simultaneously, and restarts them once the survivors agree that they are down.
 fn round(nodes: &mut Nodes, gone: &[usize], (agreed, back): (&mut Times, &mut Times)) {
     let began = Instant::now();
     nodes.kill_together(gone);
@@ -101,7 +102,7 @@ fn a_third_is_killed_again_and_again() {
         let mut nodes = started(count);
         let (mut agreed, mut back) = (Times::new(agreed), Times::new(back));
         for number in 0..rounds() {
-            // The leader, and the next ones: others each time.
+            // Kill the leader and some following nodes, varied by round.
             let first = nodes.at(&whole(&nodes)["leader"]);
             let step = 1 + number % 2;
             let gone: Vec<usize> = (0..count / 3).map(|at| (first + at * step) % count).collect();

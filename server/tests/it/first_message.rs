@@ -1,4 +1,4 @@
-//! Publishing, reading back, subscribing; and that light load is never refused.
+//! The basics on one node: publishing, reading, subscribing, and no rejections under light load.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -84,7 +84,7 @@ fn a_subscription_gives_a_message_until_it_is_acknowledged() {
     assert_eq!(differs.status, 409, "{:?}", differs.json());
 }
 
-/// Nor does it cost the message an attempt.
+/// The message does not lose a delivery attempt either.
 #[test]
 fn a_client_that_has_gone_takes_no_message() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -96,7 +96,7 @@ fn a_client_that_has_gone_takes_no_message() {
         let mut gone = TcpStream::connect(at).expect("a connection");
         let poll = b"GET /subscriptions/s/messages?wait=30s HTTP/1.1\r\nHost: node\r\n\r\n";
         gone.write_all(poll).expect("the node listens");
-        // The node has read the one before this.
+        // This round trip gives the node time to read the poll.
         assert_eq!(get(at, "/health/live").status, 200);
     }
     let left = || connections_to(port, &["01", "08"]);

@@ -1,4 +1,4 @@
-//! Three nodes, each a process: whatever a client asks, it may ask any of them.
+//! Request forwarding in a three-node cluster: any node accepts any client request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -10,7 +10,7 @@ use crate::nodes::{Nodes, all_healthy, copies, vote};
 use crate::process::eventually;
 
 const TOPICS: usize = 20;
-/// How many messages each topic gets.
+/// Messages per topic.
 const MESSAGES: usize = 3;
 
 fn three() -> Nodes {
@@ -32,7 +32,7 @@ pub(crate) fn good(reply: &Reply) -> Value {
     reply.json()
 }
 
-/// Receives what a subscription has, through a node, and acknowledges it through the next one.
+/// Receives `count` messages through node `at`, and acknowledges them through the next node.
 #[track_caller]
 pub(crate) fn receive(nodes: &Nodes, at: usize, id: &str, count: usize) -> Vec<String> {
     let mut got = Vec::new();
@@ -65,7 +65,7 @@ fn what_is_published_through_any_node_is_received_once_through_another() {
             "id": format!("s{number}"), "topics": [format!("t{number}")], "from": "latest",
         });
         good(&post(&nodes, number * 7, "/subscribe", &body));
-        // From here on, at once and through any node.
+        // The subscription must take effect immediately, on every node.
         for message in 0..MESSAGES {
             let payload = format!("{number}-{message}");
             let body = json!({ "topic": format!("t{number}"), "payload": payload });
@@ -95,12 +95,12 @@ fn a_subscription_whose_partitions_several_nodes_lead_is_served_by_each() {
     let nodes = three();
     let body = json!({ "id": "wide", "topics": ["wide.*"], "from": "earliest" });
     good(&post(&nodes, 0, "/subscribe", &body));
-    // It has no partition yet, and so nobody has waited for the others to know of it.
+    // The subscription matches no partition yet, so its creation did not wait for the other nodes.
     eventually("a subscription that every node knows", || {
         let knows = |at| get(&nodes.node(at).address, "/subscriptions/wide").status == 200;
         (0..3).all(knows).then_some(())
     });
-    // Somebody waits already when the topics come.
+    // A pull is already waiting when the topics are created.
     let waiting = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| receive(&nodes, 2, "wide", 1));
         let items: Vec<Value> = (0..TOPICS)

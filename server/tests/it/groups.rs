@@ -1,4 +1,5 @@
-//! Many nodes, and groups of them that are not to become one: one cluster of each, never another.
+//! Cluster bootstrap with many nodes: each group of seeds forms exactly one cluster, and separate
+//! clusters never merge.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -9,10 +10,10 @@ use crate::http::get;
 use crate::nodes::{Nodes, all_healthy, ask, nodes_of, vote};
 use crate::process::eventually;
 
-/// How many nodes the largest cluster of the tests has.
+/// The size of the largest test cluster.
 const MANY: usize = 10;
 
-/// Every node is one of the same cluster.
+/// Asserts that all live nodes belong to one cluster, and returns its id.
 fn one_cluster(nodes: &Nodes) -> Value {
     let ids: BTreeSet<String> =
         nodes.live().filter_map(|at| ask(nodes.node(at))).map(|own| text(&own)).collect();
@@ -24,14 +25,15 @@ fn text(shown: &Value) -> String {
     shown["cluster_id"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Why a node is not ready, as it says itself.
+/// Returns the reason that a node reports for not being ready.
 fn waits(nodes: &Nodes, at: usize) -> Option<String> {
     let reply = get(&nodes.node(at).address, "/health/ready");
     let detail = reply.json()["detail"].as_str().unwrap_or_default().to_owned();
     (reply.status == 503).then_some(detail)
 }
 
-/// That a node belongs to no cluster, and says why.
+/// Asserts that a node has not bootstrapped a cluster, and reports the seeds that it is waiting
+/// for.
 #[track_caller]
 fn founds_nothing(nodes: &Nodes, at: usize) {
     eventually("a node that says whom it waits for", || {
@@ -57,8 +59,8 @@ fn ten_nodes_become_one_cluster_in_any_order() {
     }
 }
 
-/// Nodes that are started with less than all that they are to wait for found nothing, whichever
-/// they are and however often they are wiped; when the rest comes, there is one cluster.
+/// No subset of the seeds bootstraps a cluster, however often its nodes are wiped. Once the rest
+/// start, exactly one cluster forms.
 #[test]
 fn a_part_of_the_seeds_founds_nothing() {
     let mut nodes = Nodes::new(5);
@@ -72,7 +74,7 @@ fn a_part_of_the_seeds_founds_nothing() {
     for at in [3, 1] {
         founds_nothing(&nodes, at);
     }
-    // One that had not founded is killed and comes back as it was.
+    // Kill a waiting node, and restart it with its data.
     nodes.kill(1);
     for at in [1, 4, 0] {
         nodes.start(at);
@@ -81,7 +83,7 @@ fn a_part_of_the_seeds_founds_nothing() {
     nodes.start(2);
     nodes.settled("one cluster", |shown| all_healthy(shown, 5));
     let cluster = one_cluster(&nodes);
-    // A seed that is wiped then, and hears of nobody but of those that it waits for, joins again.
+    // A seed that is wiped after bootstrap, and knows only its seed list, rejoins the same cluster.
     nodes.settled("three vote", |shown| vote(shown, 3));
     nodes.kill(4);
     std::fs::remove_dir_all(nodes.data(4)).expect("its folder");
@@ -100,13 +102,13 @@ fn two_groups_stay_two_clusters() {
     }
     let (one, other) = (one_cluster(&ones), one_cluster(&others));
     assert_ne!(one, other);
-    // A member that is started again with the other group's seeds stays what it is.
+    // A member that restarts with the other cluster's seeds stays in its own cluster.
     ones.kill(1);
     ones.start_bare(1, &["--seeds", &others.seeds]);
     ones.settled("the first group as it was", |shown| all_healthy(shown, 3));
     others.settled("the second group as it was", |shown| all_healthy(shown, 3));
     assert_eq!((one_cluster(&ones), one_cluster(&others)), (one, other.clone()));
-    // A newcomer whose seeds are of both joins one of them, and that one only.
+    // A new node with seeds from both clusters joins exactly one of them.
     let mut both = Nodes::new(1);
     both.seeds = format!("{},{}", others.name(0), ones.name(0));
     both.start(0);
@@ -122,7 +124,8 @@ fn two_groups_stay_two_clusters() {
         wanted
     };
     assert_eq!(count(&ones) + count(&others), 7);
-    // The address of one group's dead node is taken by the other's: nobody takes it for a member.
+    // A node of the second cluster reuses a dead node's address. The first cluster must not treat
+    // it as a member.
     let (port, seeds) = (ones.ports[2].clone(), others.seeds.clone());
     ones.kill(2);
     let mut thief = Nodes::new(1);

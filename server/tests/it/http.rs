@@ -1,4 +1,4 @@
-//! A client of its own: HTTP/1.1 by hand, so that it shares no mistake with the server.
+//! A hand-written HTTP/1.1 client, which shares no code, and so no bugs, with the server.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// How long an answer may take.
+/// The read and write timeout.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// One answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
@@ -18,19 +18,19 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    /// The body as JSON; null when it is none.
+    /// Parses the body as JSON. Returns null if it is not JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
 
-    /// A header's value, by its name in lower case.
+    /// Returns the value of a header, ignoring the case of its name.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.head.lines().filter_map(|line| line.split_once(": "));
         headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 }
 
-/// A connection that is kept open.
+/// A keep-alive connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: TcpStream,
@@ -47,7 +47,8 @@ impl Connection {
         Ok(Self { stream, read: Vec::new() })
     }
 
-    /// Sends a request and reads its answer. An error leaves the fate of the request unknown.
+    /// Sends a request and reads the response. After an error, the outcome of the request is
+    /// unknown.
     pub(crate) fn send(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
         let length = body.len();
         let head =
@@ -58,25 +59,25 @@ impl Connection {
         self.receive()
     }
 
-    /// Sends bytes as they are and reads an answer.
+    /// Sends raw bytes and reads a response.
     pub(crate) fn send_raw(&mut self, bytes: &[u8]) -> io::Result<Reply> {
         self.stream.write_all(bytes)?;
         self.receive()
     }
 
-    /// An answer may take this long from now on.
+    /// Sets the timeout for responses.
     pub(crate) fn waits(&self, span: Duration) {
         self.stream.set_read_timeout(Some(span)).expect("a span that is not zero");
     }
 
-    /// A second handle to write by.
+    /// Returns a second handle to the socket, for writing.
     pub(crate) fn writer(&self) -> io::Result<TcpStream> {
         self.stream.try_clone()
     }
 
-    /// Ends the connection.
+    /// Closes the connection.
     pub(crate) fn shutdown(&self) {
-        // An error means that the other side has ended it already.
+        // An error means that the peer has already closed it.
         let _ = self.stream.shutdown(std::net::Shutdown::Both);
     }
 
@@ -110,7 +111,7 @@ impl Connection {
                     self.read.extend_from_slice(&part[..bytes]);
                     return Ok(());
                 }
-                // A read with a time limit is not taken up again by itself after a signal.
+                // A read with a timeout is not restarted automatically after a signal.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -118,7 +119,7 @@ impl Connection {
     }
 }
 
-/// One request on a connection of its own.
+/// Sends one request on a new connection.
 #[track_caller]
 pub(crate) fn request(address: &str, method: &str, path: &str, body: &str) -> Reply {
     let sent = Connection::open(address)
@@ -131,7 +132,7 @@ pub(crate) fn get(address: &str, path: &str) -> Reply {
     request(address, "GET", path, "")
 }
 
-/// Every message of a partition, in order, as the node gives them page by page.
+/// Reads all messages of a topic's first partition, in order, page by page.
 #[track_caller]
 pub(crate) fn read_all(address: &str, topic: &str) -> Vec<Value> {
     let mut connection = Connection::open(address).expect("the node listens");

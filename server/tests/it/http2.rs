@@ -1,5 +1,5 @@
-//! HTTP/2 without TLS, by prior knowledge: curl is a client, and hyper and raw sockets are where
-//! it is too well behaved.
+//! Cleartext HTTP/2 with prior knowledge. Uses curl as the client, and hyper or raw sockets where
+//! the client has to misbehave.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::http::{Connection, get, request};
 use crate::process::Node;
 
-/// What every client of HTTP/2 sends first.
+/// The HTTP/2 client connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 fn curl(arguments: &[&str]) -> Command {
@@ -24,7 +24,7 @@ fn curl(arguments: &[&str]) -> Command {
     curl
 }
 
-/// Runs curl, which itself gives up after a minute.
+/// Runs curl, which times out after a minute.
 #[track_caller]
 fn sent(curl: &mut Command) -> Output {
     curl.output().expect("curl runs")
@@ -48,17 +48,17 @@ fn curl_speaks_http2_to_the_same_port() {
     let data = format!("@{}", file.display());
     let publish = sent(curl(&version).args(["--data-binary", &data, &url("/publish")]));
     assert_eq!(said(&publish), "2 200\n");
-    // Larger than a stream's window, so that it goes out in pieces.
+    // The response exceeds the stream window, so it is sent in several parts.
     let read = sent(&mut curl(&[&url("/topics/t/messages")]));
     let read: Value = serde_json::from_str(&said(&read)).expect("JSON");
     assert_eq!(read["messages"][0]["payload"].as_str().map(str::len), Some(1 << 20));
     let absent = sent(curl(&version).arg(url("/nowhere")));
     assert_eq!(said(&absent), "2 404\n");
-    // HTTP/1 is served beside it.
+    // HTTP/1 still works on the same port.
     assert_eq!(get(&node.address, "/health").status, 200);
 }
 
-/// A connection of HTTP/2, driven in the background.
+/// Opens an HTTP/2 connection, which a background task drives.
 async fn connect(address: &str) -> SendRequest<Empty<Bytes>> {
     let stream = tokio::net::TcpStream::connect(address).await.expect("it listens");
     let (requests, connection) =
@@ -72,7 +72,7 @@ fn read(address: &str, path: &str) -> hyper::Request<Empty<Bytes>> {
     hyper::Request::get(uri).body(Empty::new()).expect("a request")
 }
 
-/// What the clock of a test allows.
+/// Awaits a future, and panics after a minute.
 async fn soon<T>(what: &str, comes: impl Future<Output = T>) -> T {
     let limit = Duration::from_secs(60);
     tokio::time::timeout(limit, comes).await.unwrap_or_else(|_| panic!("{what}: not in time"))
@@ -106,7 +106,7 @@ async fn a_stream_whose_reader_takes_nothing_is_reset_and_its_connection_lives()
     let asked = requests.send_request(read(&node.address, "/topics/t/messages")).await;
     let mut answer = asked.expect("an answer");
     let mut pause = tokio::time::interval(Duration::from_millis(50));
-    // Its window is never opened, because nothing of the body is asked for.
+    // The body is never polled, so the flow-control window never reopens.
     let reset = async {
         loop {
             let health = requests.send_request(read(&node.address, "/health")).await;
@@ -137,7 +137,7 @@ async fn a_poll_over_http2_does_not_hold_up_the_end() {
     request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
     let mut requests = connect(&node.address).await;
     let polled = requests.send_request(read(&node.address, "/topics/t/messages?offset=1&wait=30s"));
-    // Requests of a connection arrive in order, so when this one is answered the poll is there.
+    // Requests on one connection arrive in order, so this response shows that the poll has arrived.
     let health = requests.send_request(read(&node.address, "/health")).await;
     assert_eq!(health.expect("an answer").status(), 200);
     let began = Instant::now();
@@ -156,7 +156,7 @@ fn whoever_does_not_get_to_the_point_is_cut_off() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Node::start(&folder.path().join("data"));
     let starts = [&b""[..], b"P", b"PRI * HTTP/2.0\r\n", b"GET / HTTP/1.1\r\nhost: "];
-    // All at once: the node waits for each as long as it waits for a head.
+    // Open all connections first, because the node waits the full header timeout for each.
     let waiting = starts.map(|start| {
         let mut stream = TcpStream::connect(&node.address).expect("it listens");
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a limit");
@@ -166,7 +166,7 @@ fn whoever_does_not_get_to_the_point_is_cut_off() {
     for mut stream in waiting {
         stream.read_to_end(&mut Vec::new()).expect("the node ends it");
     }
-    // After the preface, what is no HTTP/2 ends the connection too.
+    // Invalid frames after a valid preface also close the connection.
     let mut stream = TcpStream::connect(&node.address).expect("it listens");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a limit");
     stream.write_all(PREFACE).expect("it takes it");

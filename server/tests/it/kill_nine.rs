@@ -1,4 +1,5 @@
-//! kill -9, twenty times, under load: an acknowledgement is a promise.
+//! Kills a node with SIGKILL twenty times under load. No acknowledged message may be lost,
+//! duplicated or moved.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,17 +11,16 @@ use serde_json::{Value, json};
 use crate::http::{Connection, read_all};
 use crate::process::{Node, eventually, free_port};
 
-/// How often the node is killed.
 const KILLS: u64 = 20;
-/// How many publishers there are, each with a topic of two.
+/// The number of publishers, spread over two topics.
 const WRITERS: u64 = 6;
-/// How many acknowledgements come between two kills.
+/// The minimum number of acknowledgements between two kills.
 const ACKED_BETWEEN: u64 = 60;
 
-/// What a publisher was told: the topic and the offset of each id, and what it had sent.
+/// The topic, offset and payload of each acknowledged message, by id.
 type Acked = BTreeMap<String, (String, u64, String)>;
 
-/// Publishes one message after the other, each until it is acknowledged, under the same id.
+/// Publishes messages sequentially, and retries each under the same id until it is acknowledged.
 fn write(
     writer: u64,
     address: &str,
@@ -117,7 +117,8 @@ fn nothing_acknowledged_is_lost_doubled_or_moved() {
     repeats_find_the_first(&address, &acked);
 }
 
-/// The last message of each publisher is still in the window, across all the kills.
+/// Asserts that each publisher's last message is still in the deduplication window after all the
+/// kills.
 fn repeats_find_the_first(address: &str, acked: &Acked) {
     let mut connection = Connection::open(address).expect("it listens");
     for writer in 0..WRITERS {

@@ -1,5 +1,5 @@
-//! What an acknowledgement waits for: whoever ends in order keeps all that it has acknowledged,
-//! whoever is killed is not relied on, and says so.
+//! Durability levels below `fsync`. A node that shuts down cleanly keeps everything it
+//! acknowledged. A killed node may not, and reports that.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,7 +9,8 @@ use crate::http::{Connection, get, read_all, request};
 use crate::nodes::{Nodes, all_healthy, copies, vote};
 use crate::process::{Node, eventually};
 
-/// How often a copy of the topic's partition was taken on trust, as soon as somebody serves it.
+/// Waits for the topic to have a leader, and returns its `trusted` count: how often a possibly
+/// incomplete replica was accepted.
 fn trusted(node: &Node) -> u64 {
     eventually("somebody serves the topic", || {
         let shown = get(&node.address, "/topics/t").json();
@@ -19,7 +20,8 @@ fn trusted(node: &Node) -> u64 {
     })
 }
 
-/// Publishes until it is told to stop answering; gives how many were acknowledged.
+/// Publishes from four threads, and calls `end` after `enough` acknowledgements. Returns the total
+/// acknowledged once the node stops responding.
 fn published(node: &Node, enough: u64, end: impl FnOnce()) -> u64 {
     let acked = AtomicU64::new(0);
     let address = node.address.clone();
@@ -44,8 +46,8 @@ fn published(node: &Node, enough: u64, end: impl FnOnce()) -> u64 {
     acked.into_inner()
 }
 
-/// Publishes another message as soon as somebody takes it, and says how many are read up to that
-/// one: it is read when it is synced, which is after it was acknowledged.
+/// Publishes a marker message, and returns the number of messages up to and including it. The
+/// marker becomes readable only once it is synced, which is after its acknowledgement.
 fn read_with_another(address: &str) -> u64 {
     eventually("somebody takes messages", || {
         let body = r#"{"topic":"t","id":"behind","payload":""}"#;
@@ -96,7 +98,7 @@ fn what_all_have_received_outlives_the_leader() {
     nodes.kill(at);
     let other = (at + 1) % 3;
     let address = nodes.node(other).address.clone();
-    // Before it takes messages it shows only what it knew to be committed.
+    // Until it accepts publishes, the new leader serves only what it knew to be committed.
     let found = read_with_another(&address) - 1;
     assert!((acked..=acked + 4).contains(&found), "{acked} acknowledged, {found} found");
     nodes.start(at);

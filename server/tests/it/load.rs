@@ -1,6 +1,6 @@
-//! Clients that publish while nodes come, go and die: each message is sent, under its id, to one
-//! node after the other until it is acknowledged. And one that subscribes to all of it, at one node
-//! after the other.
+//! Background load for tests in which nodes join, leave and fail. Publishers retry each message
+//! under its id on one node after another until it is acknowledged. One subscriber consumes all
+//! messages, and fails over in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,18 +14,18 @@ use crate::http::{Connection, get, read_all};
 use crate::nodes::Nodes;
 use crate::process::eventually;
 
-/// How long a client waits for an answer before it asks another node.
+/// The response timeout after which a client tries another node.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The pause after a try that did not succeed.
+/// The pause after a failed attempt.
 const BACK_OFF: Duration = Duration::from_millis(50);
-/// When a client that tries again says that it has failed.
+/// The time after which a client stops retrying and records a failure.
 const FAILED_AFTER: Duration = Duration::from_secs(30);
-/// How much a message carries.
+/// The payload size, in bytes.
 const PAYLOAD: usize = 1_000;
-/// What whoever subscribes is called.
+/// The subscription id.
 const SUBSCRIPTION: &str = "load";
 
-/// Where nodes listen now. A clone is the same one.
+/// The current HTTP addresses of the nodes, shared by all clones.
 #[derive(Clone, Default)]
 struct Addresses(Arc<Mutex<Vec<String>>>);
 
@@ -40,18 +40,18 @@ impl Addresses {
     }
 }
 
-/// What was acknowledged to one client.
+/// The acknowledgements and failures of one publisher.
 #[derive(Default)]
 struct Ledger {
     /// The offset of each message, by its id.
     stored: BTreeMap<String, u64>,
-    /// When each acknowledgement came.
+    /// The time of each acknowledgement.
     times: Vec<Instant>,
-    /// What went wrong for good.
+    /// The publishes that failed permanently.
     failed: Vec<String>,
 }
 
-/// Clients at work, each with a topic of its own. Dropping it ends them.
+/// Running publishers, each with its own topic, and their subscriber. Dropping it stops them.
 pub(crate) struct Load {
     addresses: Addresses,
     stop: Arc<AtomicBool>,
@@ -60,17 +60,17 @@ pub(crate) struct Load {
     subscriber: Subscriber,
 }
 
-/// Whoever subscribes to all of it. Dropping it ends it.
+/// A subscriber to all load topics. Dropping it stops it.
 struct Subscriber {
-    /// The messages that came.
+    /// The ids of the received messages.
     came: Arc<Mutex<BTreeSet<String>>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Load {
-    /// So many clients begin to publish, each until it is told to stop, with this pause after each
-    /// message.
+    /// Starts `clients` publishers, which pause for `pause` after each message and run until
+    /// stopped.
     pub(crate) fn begin(nodes: &Nodes, clients: usize, pause: Duration) -> Self {
         let (addresses, stop) = (Addresses::default(), Arc::new(AtomicBool::new(false)));
         let ledgers: Vec<Arc<Mutex<Ledger>>> = (0..clients).map(|_| Arc::default()).collect();
@@ -88,7 +88,7 @@ impl Load {
         load
     }
 
-    /// The nodes that run are other ones, or listen elsewhere.
+    /// Points the clients at the nodes that are running now.
     pub(crate) fn goes_to(&self, nodes: &Nodes) {
         *self.addresses.lock() = nodes.live().map(|at| nodes.node(at).address.clone()).collect();
     }
@@ -97,11 +97,11 @@ impl Load {
         self.ledgers.iter().map(|one| one.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Waits until every client has begun a message since, and it has been acknowledged and has
-    /// come to the subscription.
+    /// Waits until every client has started a publish after `moment`, and that message has been
+    /// acknowledged and delivered.
     #[track_caller]
     pub(crate) fn all_served_since(&self, moment: Instant) {
-        // The last one was begun after the last but one was acknowledged.
+        // The last publish started after the previous acknowledgement.
         let served = |ledger: &Ledger| ledger.times.iter().nth_back(1).is_some_and(|t| *t > moment);
         eventually("all clients are served", || {
             self.ledgers().all(|ledger| served(&ledger)).then_some(())
@@ -111,7 +111,7 @@ impl Load {
         self.subscriber.expect_all(&newest);
     }
 
-    /// The longest time between two acknowledgements since, of each client.
+    /// Returns each client's longest gap between acknowledgements since `moment`.
     pub(crate) fn gaps_since(&self, moment: Instant) -> Vec<Duration> {
         let gap = |ledger: &Ledger| {
             let mut from = moment;
@@ -122,8 +122,8 @@ impl Load {
         self.ledgers().map(|ledger| gap(&ledger)).collect()
     }
 
-    /// Ends the clients, and reads back through every node what was acknowledged to them, which is
-    /// all that they began; gives how much that was.
+    /// Stops the clients, and checks through every node that exactly the acknowledged messages are
+    /// stored. Every started publish must have been acknowledged. Returns the number of messages.
     #[track_caller]
     pub(crate) fn judge(mut self, nodes: &Nodes) -> usize {
         self.end();
@@ -168,7 +168,7 @@ impl Subscriber {
         let addresses = addresses.clone();
         let thread = std::thread::spawn(move || {
             for turn in 0.. {
-                // It begins anew at another node whenever something goes wrong.
+                // Reconnect to the next node after any failure.
                 if stop.load(Ordering::SeqCst) || listen(&addresses, turn, &came, &stop).is_some() {
                     return;
                 }
@@ -179,7 +179,7 @@ impl Subscriber {
         subscriber
     }
 
-    /// Waits until all of these have come.
+    /// Waits until all messages in `stored` have been received.
     #[track_caller]
     fn expect_all(&self, stored: &BTreeSet<String>) {
         let came = || self.came.lock().unwrap_or_else(PoisonError::into_inner);
@@ -192,13 +192,13 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
-        // What it found wrong would be said twice.
+        // Ignore a panic of the thread, which has already been reported.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-/// Takes what comes to the subscription through one node, until that fails (nothing is given then)
-/// or it is told to stop.
+/// Consumes from the subscription through one node. Returns `None` on a failure, and `Some` once it
+/// is told to stop.
 fn listen(
     addresses: &Addresses,
     turn: usize,
@@ -237,14 +237,14 @@ fn id(client: usize, number: usize) -> String {
     format!("{client}-{number}")
 }
 
-/// The id of a message, whose payload is the one that was published under it.
+/// Returns a message's id, after checking that its payload matches the id.
 fn id_of(message: &Value) -> String {
     let id = message["id"].as_str().expect("an id");
     assert_eq!(message["payload"], payload(id).as_str(), "{id}");
     id.to_owned()
 }
 
-/// The offset of each message, each of which is there once.
+/// Returns the offset of each message by id, and asserts that no id occurs twice.
 fn places(messages: &[Value]) -> BTreeMap<String, u64> {
     let mut places = BTreeMap::new();
     for message in messages {
@@ -255,7 +255,7 @@ fn places(messages: &[Value]) -> BTreeMap<String, u64> {
     places
 }
 
-/// Waits until each copy of a topic has so many messages, as the node that holds it shows.
+/// Waits until the node of every replica of `topic` reports `count` messages.
 #[track_caller]
 fn copies_have(nodes: &Nodes, topic: &str, count: usize) {
     let shown = |at: usize| {
@@ -292,7 +292,7 @@ fn publish(
         let id = id(client, number);
         let body = json!({"topic": topic(client), "id": id, "payload": payload(&id)}).to_string();
         let began = Instant::now();
-        // What was begun is tried to its end, also when it is told to stop.
+        // Finish a started publish even after being told to stop.
         loop {
             match attempt(&mut connection, addresses, turn, &body) {
                 Ok(answer) => {
@@ -320,7 +320,7 @@ fn publish(
     }
 }
 
-/// One try; an error leaves the fate of the message unknown.
+/// Makes one publish attempt. After an error, the outcome is unknown.
 fn attempt(
     connection: &mut Option<Connection>,
     addresses: &Addresses,

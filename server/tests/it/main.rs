@@ -1,4 +1,4 @@
-//! The real binaries, from outside: processes, sockets, signals, a disk.
+//! Black-box tests of the real binaries, with real processes, sockets, signals and disks.
 #![cfg(not(madsim))]
 
 mod ack_tokens;

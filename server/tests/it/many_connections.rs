@@ -1,11 +1,12 @@
-//! More clients than there is room for: the node lives, and whoever has a place is served.
+//! With more clients than the connection limit, the node stays healthy and serves the accepted
+//! connections.
 
 use crate::http::Connection;
 use crate::process::{Node, SPRAWL, command};
 
-/// How many descriptors the process may have; half of them are for connections.
+/// The file descriptor limit of the process. Half of it is for connections.
 const DESCRIPTORS: usize = 100;
-/// How many clients come. Those without a place fit into the kernel's queue.
+/// The number of clients. Those above the limit fit into the listen backlog.
 const CLIENTS: usize = 400;
 
 #[test]
@@ -24,7 +25,7 @@ fn too_many_connections_do_not_starve_the_database() {
         let reply = first.send("POST", "/publish", body.as_bytes()).expect("it has a place");
         assert_eq!(reply.status, 200, "{}", reply.json());
     }
-    // Those that wait are served when the others leave.
+    // Queued connections are served when the others close.
     let mut last = held.pop().expect("there are many");
     drop(held);
     let reply = last.send("GET", "/health", b"").expect("an answer");

@@ -1,4 +1,5 @@
-//! A proxy before a real node that may answer in its place: what a broken node would do.
+//! An HTTP proxy in front of a real node, which can alter or replace responses to imitate a faulty
+//! node.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -8,7 +9,7 @@ use serde_json::Value;
 
 use crate::http::Connection;
 
-/// What a client asked for.
+/// A client request that the proxy received.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     pub(crate) method: String,
@@ -17,18 +18,18 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    /// The body as JSON; null when it is none.
+    /// Parses the body as JSON. Returns null if it is not JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
 
-    /// Whether it publishes the message of this number, as `bench` and `test` name theirs.
+    /// Whether the request publishes message `number`, by the id scheme of `bench` and `test`.
     pub(crate) fn publishes(&self, number: u64) -> bool {
         let id = self.json()["id"].as_str().map(str::to_owned).unwrap_or_default();
         self.path == "/publish" && id.ends_with(&format!("-{number}"))
     }
 
-    /// Asks the node.
+    /// Forwards the request to the node.
     pub(crate) fn forward(&self, node: &str) -> Said {
         let asked = Connection::open(node)
             .and_then(|mut connection| connection.send(&self.method, &self.path, &self.body));
@@ -37,7 +38,7 @@ impl Asked {
     }
 }
 
-/// What it is answered.
+/// The response that the proxy sends to the client.
 #[derive(Clone, Debug)]
 pub(crate) struct Said {
     pub(crate) status: u16,
@@ -49,7 +50,7 @@ impl Said {
         Self { status, body: body.to_string().into_bytes() }
     }
 
-    /// The same with another text in the place of each `from`.
+    /// Replaces every occurrence of `from` in the body with `to`.
     #[track_caller]
     pub(crate) fn altered(self, from: &str, to: &str) -> Self {
         let body = String::from_utf8(self.body).expect("JSON is text");
@@ -57,7 +58,8 @@ impl Said {
     }
 }
 
-/// Listens on a port of its own; gives its address. `meddle` says what each request is answered.
+/// Starts a proxy on a free port, and returns its address. `handler` produces the response to each
+/// request.
 pub(crate) fn start<F>(meddle: F) -> String
 where
     F: Fn(&Asked) -> Said + Send + Sync + 'static,
@@ -90,7 +92,7 @@ fn serve(mut stream: TcpStream, meddle: &dyn Fn(&Asked) -> Said) -> io::Result<(
     Ok(())
 }
 
-/// The next request; none when the client has ended.
+/// Reads the next request. Returns `None` when the client has closed the connection.
 fn receive(stream: &mut TcpStream, read: &mut Vec<u8>) -> io::Result<Option<Asked>> {
     let end = loop {
         if let Some(at) = read.windows(4).position(|four| four == b"\r\n\r\n") {
@@ -115,7 +117,7 @@ fn receive(stream: &mut TcpStream, read: &mut Vec<u8>) -> io::Result<Option<Aske
     Ok(Some(Asked { method, path, body: read.drain(..length).collect() }))
 }
 
-/// Reads more; gives whether there is any.
+/// Reads more bytes. Returns `false` at the end of the stream.
 fn fill(stream: &mut TcpStream, read: &mut Vec<u8>) -> io::Result<bool> {
     let mut part = [0; 16 << 10];
     let bytes = stream.read(&mut part)?;

@@ -1,4 +1,4 @@
-//! Several nodes in one folder, each a process.
+//! Test harness for a cluster of node processes in one temporary directory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,19 +11,19 @@ use serde_json::Value;
 use crate::http::{Connection, get};
 use crate::process::{Node, SPRAWL, command, eventually, free_port, run};
 
-/// Nodes in one folder, each of which names the addresses of all as seeds.
+/// The nodes of a test cluster. By default, each uses all nodes as its seeds.
 pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Option<Node>>,
     pub(crate) ports: Vec<String>,
     pub(crate) seeds: String,
-    /// Removed when the nodes have ended: fields are dropped in their order.
+    /// Declared after `nodes`, so that it is removed after they have stopped.
     pub(crate) folder: tempfile::TempDir,
-    /// Held by one test at a time of those that have many nodes, which would take the processors
-    /// from one another and from the others.
+    /// Lock that lets only one large-cluster test run at a time, so that such tests do not starve
+    /// the others of CPU.
     _crowd: Option<MutexGuard<'static, ()>>,
 }
 
-/// From so many nodes on it is a crowd.
+/// The smallest cluster that takes the large-cluster lock.
 const CROWD: usize = 5;
 
 impl Nodes {
@@ -46,12 +46,12 @@ impl Nodes {
         self.folder.path().join("data").join(format!("node-{}", self.ports[at]))
     }
 
-    /// Starts a node in the folder, with no more than these flags and its ports.
+    /// Starts a node with only its ports and `flags`, without seeds.
     pub(crate) fn start_bare(&mut self, at: usize, flags: &[&str]) {
         self.start_together(&[at], flags);
     }
 
-    /// Starts nodes one after the other, without waiting for any of them to find the others.
+    /// Starts nodes concurrently, without waiting for them to form a cluster.
     pub(crate) fn start_together(&mut self, order: &[usize], flags: &[&str]) {
         let started: Vec<Node> = std::thread::scope(|scope| {
             let launched: Vec<_> = order
@@ -71,7 +71,7 @@ impl Nodes {
         }
     }
 
-    /// Starts all, in this order, each with the addresses of all as seeds.
+    /// Starts the nodes in `order`, each with all nodes as its seeds.
     pub(crate) fn start_all(&mut self, order: &[usize]) {
         let seeds = self.seeds.clone();
         self.start_together(order, &["--seeds", &seeds]);
@@ -86,8 +86,8 @@ impl Nodes {
         self.start_with(at, &[]);
     }
 
-    /// Copies the data directory of a node as it is at this moment. Nothing is to be written
-    /// meanwhile: the files would be of different moments, which the copy finds before all else.
+    /// Copies a node's data directory. The node must not write meanwhile, or the copy would be
+    /// inconsistent and fail for that reason first.
     pub(crate) fn copy(&self, at: usize, name: &str) -> PathBuf {
         let to = self.folder.path().join(name);
         let copied = Command::new("cp").arg("-a").arg(self.data(at)).arg(&to).status();
@@ -95,14 +95,14 @@ impl Nodes {
         to
     }
 
-    /// Starts a process from a directory, at a free address, that is to be refused; gives
-    /// the one line that it ends with.
+    /// Starts a node from `data` on a free port, expects it to be refused, and returns its one-line
+    /// error.
     #[track_caller]
     pub(crate) fn refused(&self, data: &Path) -> String {
         self.refused_at(data, "0")
     }
 
-    /// The same, at this port.
+    /// Like `expect_refusal`, on the given peer port.
     #[track_caller]
     pub(crate) fn refused_at(&self, data: &Path, port: &str) -> String {
         let mut command = command(SPRAWL);
@@ -129,13 +129,13 @@ impl Nodes {
         self.nodes[at].take().expect("it runs").kill();
     }
 
-    /// Ends nodes without warning, all at once.
+    /// Kills the nodes simultaneously with SIGKILL.
     pub(crate) fn kill_together(&mut self, gone: &[usize]) {
         self.signal(gone, "KILL");
         gone.iter().for_each(|at| self.kill(*at));
     }
 
-    /// Sends a signal to nodes, to all at once.
+    /// Sends a signal to several nodes simultaneously.
     pub(crate) fn signal(&self, to: &[usize], name: &str) {
         let pids = to.iter().map(|at| self.node(*at).pid().to_string());
         let sent = Command::new("kill").arg(format!("-{name}")).args(pids).status();
@@ -150,15 +150,15 @@ impl Nodes {
         format!("127.0.0.1:{}", self.ports[at])
     }
 
-    /// The node of this name.
+    /// Returns the index of the node with this name.
     #[track_caller]
     pub(crate) fn at(&self, name: &Value) -> usize {
         let found = (0..self.nodes.len()).find(|at| *name == self.name(*at).as_str());
         found.expect("one of them has this name")
     }
 
-    /// The node that leads each topic's first partition, by its name. Waits until every live node
-    /// shows the same table of the topics.
+    /// Returns the leader of each topic's first partition, by topic name. Waits until all live
+    /// nodes report the same topic map.
     #[track_caller]
     pub(crate) fn owners(&self) -> BTreeMap<String, String> {
         let table = |at| {
@@ -173,15 +173,15 @@ impl Nodes {
         })
     }
 
-    /// Waits until every live node shows a cluster that fits, all the same one, with the same
-    /// leader; gives what the first of them shows.
+    /// Waits until all live nodes report the same cluster and leader, and a status that satisfies
+    /// `condition`. Returns the first node's status.
     #[track_caller]
     pub(crate) fn settled(&self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
         self.settled_among(what, &self.live().collect::<Vec<_>>(), fits)
     }
 
-    /// Waits until a change to so many voters is over. All show the new voters from its first step
-    /// on, at which the old ones are needed still.
+    /// Waits until a membership change to `count` voters is complete. Nodes report the new voters
+    /// from the joint configuration on, while the old ones are still needed.
     #[track_caller]
     pub(crate) fn voters_changed(&self, count: usize) {
         let fits = |line: &str| {
@@ -192,7 +192,7 @@ impl Nodes {
         });
     }
 
-    /// The same as [`Self::settled`], of some of the nodes.
+    /// Like `wait_for`, for a subset of the nodes.
     #[track_caller]
     pub(crate) fn settled_among(
         &self,
@@ -212,7 +212,7 @@ impl Nodes {
     }
 }
 
-/// The cluster as a node shows it; nothing while it does not.
+/// Returns a node's `/cluster/status`, or `None` if it is unavailable.
 pub(crate) fn ask(node: &Node) -> Option<Value> {
     let mut connection = Connection::open(&node.address).ok()?;
     let reply = connection.send("GET", "/cluster/status", b"").ok()?;
@@ -229,7 +229,7 @@ pub(crate) fn all_healthy(shown: &Value, count: usize) -> bool {
         && nodes.iter().all(|node| node["state"] == "healthy" && node["down_since"].is_null())
 }
 
-/// Whether so many nodes vote: a node that joins learns first.
+/// Whether exactly `count` nodes are voters. A joining node starts as a learner.
 pub(crate) fn vote(shown: &Value, count: usize) -> bool {
     nodes_of(shown).iter().filter(|node| votes(node)).count() == count
 }
@@ -243,7 +243,7 @@ pub(crate) fn boot(shown: &Value, name: &str) -> u64 {
     node.and_then(|node| node["boot"].as_u64()).unwrap_or(0)
 }
 
-/// The node that leads each topic's first partition, by its name, as a node shows it.
+/// Returns the leader of each topic's first partition, by topic name, as one node reports it.
 pub(crate) fn owners(node: &Node) -> BTreeMap<String, String> {
     owners_in(&get(&node.address, "/dht").json())
 }
@@ -255,21 +255,22 @@ fn owners_in(shown: &Value) -> BTreeMap<String, String> {
     topics.map(owner).collect()
 }
 
-/// How many partitions each node holds and leads, as a cluster shows it.
+/// Returns the number of partitions that each node holds and leads.
 pub(crate) fn loads(shown: &Value) -> Vec<(u64, u64)> {
     let number = |value: &Value| value.as_u64().expect("a number");
     let load = |node: &Value| (number(&node["partitions"]), number(&node["leads"]));
     nodes_of(shown).iter().map(load).collect()
 }
 
-/// Whether no node has two more than another one.
+/// Whether the nodes' replica counts, and their leader counts, differ by at most one.
 pub(crate) fn even(shown: &Value) -> bool {
     let within = |all: Vec<u64>| all.iter().max() <= all.iter().min().map(|min| min + 1).as_ref();
     let (held, led): (Vec<u64>, Vec<u64>) = loads(shown).into_iter().unzip();
     within(held) && within(led)
 }
 
-/// How many copies of a topic count, as a node shows it; none where it does not know the topic.
+/// Returns a topic's `replication_in_effect` as node `at` reports it, or 0 if the node does not
+/// know the topic.
 pub(crate) fn copies(nodes: &Nodes, at: usize, topic: &str) -> u64 {
     let shown = get(&nodes.node(at).address, &format!("/topics/{topic}"));
     if shown.status != 200 {

@@ -1,4 +1,5 @@
-//! Input as people and their tools write it is accepted, and its shape does not cost memory.
+//! The node accepts input as people and common tools write it, and deeply structured input does not
+//! inflate its memory.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! The README and the guide, run as they are printed, against a real node: what is shown as an
-//! answer is compared with the answer.
+//! Runs the examples in the README and the guide against a real node, and compares their output
+//! with the documented output.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,12 +12,12 @@ use crate::websocket::python;
 
 const README: &str = include_str!("../../../README.md");
 const GUIDE: &str = include_str!("../../../docs/guide.md");
-/// Where the documents think that the node is.
+/// The node address that the documents use.
 const THERE: &str = "127.0.0.1:9070";
-/// What a document writes for anything at all.
+/// Matches any text in documented output.
 const ANYTHING: char = '…';
 
-/// A block of commands, and what they answer, as it is printed.
+/// A block of commands and its documented output.
 #[derive(Debug)]
 struct Example {
     commands: String,
@@ -26,12 +26,12 @@ struct Example {
 
 #[derive(Debug)]
 enum Answer {
-    /// Line breaks and indentation are the document's own.
+    /// Compared without regard to line breaks and indentation.
     Json(String),
     Text(String),
 }
 
-/// The `sh` blocks that need a node, each with the block behind it.
+/// Extracts each `sh` block, with the block that follows it as the expected output.
 fn examples(document: &str) -> Vec<Example> {
     let mut blocks = Vec::new();
     let mut rest = document;
@@ -54,7 +54,7 @@ fn examples(document: &str) -> Vec<Example> {
         .collect()
 }
 
-/// A text without what JSON does not need: white space between its parts.
+/// Removes insignificant white space from JSON.
 fn squeezed(json: &str) -> String {
     let (mut quoted, mut escaped) = (false, false);
     let kept = json.chars().filter(|&c| {
@@ -66,13 +66,13 @@ fn squeezed(json: &str) -> String {
     kept.collect()
 }
 
-/// A text without the white space at the end of its lines, and at its own.
+/// Removes trailing white space from each line and from the whole text.
 fn trimmed(text: &str) -> String {
     let lines: Vec<&str> = text.trim_end().lines().map(str::trim_end).collect();
     lines.join("\n")
 }
 
-/// Whether a text is as the pattern says.
+/// Whether `text` matches a pattern with wildcards.
 fn matches(pattern: &str, text: &str) -> bool {
     let (first, rest) = pattern.split_once(ANYTHING).unwrap_or((pattern, ""));
     let Some(mut text) = text.strip_prefix(first) else { return false };
@@ -96,16 +96,16 @@ impl Answer {
     }
 }
 
-/// The node of the examples.
+/// Starts the node that the examples run against.
 fn start(folder: &Path) -> Node {
     let objects = objects(folder);
     let store = ["--storage-type", "folder", "--archive-folder", &objects];
-    // It is to say of itself what is printed, whatever port it has.
+    // Advertise the documented port, whichever port is bound.
     let flags = [&["--advertise-port", "7946"], &store[..]].concat();
     Node::start_with(&folder.join("data"), &flags)
 }
 
-/// Runs a document, in order, in one folder, against one new node.
+/// Runs a document's examples in order, in one directory, against a new node.
 #[track_caller]
 fn play(document: &str, at_least: usize) {
     let folder = tempfile::tempdir().expect("a folder");
@@ -132,7 +132,7 @@ fn url(node: &Node) -> String {
     format!("http://{}", node.address)
 }
 
-/// Where a shell finds `sprawlctl` and this Python.
+/// Returns a `PATH` that includes `sprawlctl` and the given Python.
 fn path(python: Option<&Path>) -> OsString {
     let ours = [Some(Path::new(env!("CARGO_BIN_EXE_sprawlctl"))), python];
     let mut folders: Vec<PathBuf> =
@@ -153,7 +153,7 @@ fn the_guide_works_as_printed() {
     play(GUIDE, 50);
 }
 
-/// What the guide shows, its tests run; so it shows every command and every endpoint.
+/// The guide's examples run as tests, so they must cover every command and endpoint.
 #[test]
 fn the_guide_lacks_nothing() {
     let folder = tempfile::tempdir().expect("a folder");

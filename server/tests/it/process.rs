@@ -1,4 +1,4 @@
-//! A node as a process of its own.
+//! Test harness that runs a node or a command as a child process.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 
 use crate::http;
 
-/// How long a state may take to come.
+/// The timeout of `eventually`.
 const LIMIT: Duration = Duration::from_secs(60);
-/// How often it is looked for.
+/// The polling interval of `eventually`.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The binary under test.
 pub(crate) const SPRAWL: &str = env!("CARGO_BIN_EXE_sprawl");
-/// The command line beside it.
+/// The command-line client under test.
 pub(crate) const SPRAWLCTL: &str = env!("CARGO_BIN_EXE_sprawlctl");
 
-/// Asks again and again until there is an answer, for a minute at most.
+/// Polls until `poll` returns a value. Panics after a minute.
 #[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
@@ -33,15 +33,15 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
     }
 }
 
-/// How much of something a test does: as a variable says, or this.
+/// Reads a number from an environment variable, or returns `default` if it is unset.
 pub(crate) fn asked(variable: &str, otherwise: usize) -> usize {
     let Some(asked) = std::env::var_os(variable) else { return otherwise };
     let number = asked.to_str().and_then(|asked| asked.parse().ok());
     number.unwrap_or_else(|| panic!("{variable} is a number"))
 }
 
-/// A command that no variable of the one who runs the tests reaches. A node that it starts takes a
-/// free port for other nodes, unless it is told one.
+/// Creates a command without the caller's Sprawl, S3 and proxy variables. A node that it starts
+/// binds a free peer port, unless one is given.
 pub(crate) fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -56,7 +56,7 @@ pub(crate) fn command(program: &str) -> Command {
     command
 }
 
-/// Runs a command to its end, which must come within a minute.
+/// Runs a command to completion. Panics after a minute.
 #[track_caller]
 pub(crate) fn run(command: &mut Command) -> Output {
     let mut child = command
@@ -97,9 +97,9 @@ pub(crate) fn signal(pid: u32, name: &str) {
 #[derive(Debug)]
 pub(crate) struct Node {
     child: Child,
-    /// Where the HTTP API listens, `host:port`.
+    /// The HTTP address, as `host:port`.
     pub(crate) address: String,
-    /// The first line that it printed.
+    /// The startup line that the node printed.
     pub(crate) line: String,
     log: PathBuf,
 }
@@ -111,7 +111,7 @@ impl Node {
         Self::start_with(data, &[])
     }
 
-    /// Starts a node with further flags; its log goes into a file beside its data.
+    /// Starts a node with extra flags. Its log goes to a file next to the data directory.
     #[track_caller]
     pub(crate) fn start_with(data: &Path, flags: &[&str]) -> Self {
         let mut command = command(SPRAWL);
@@ -122,7 +122,7 @@ impl Node {
         Self::spawn(command, data.with_extension("log"))
     }
 
-    /// Starts a command that becomes a node, and waits until it is ready.
+    /// Runs a command that starts a node, and waits until the node is ready.
     #[track_caller]
     pub(crate) fn spawn(command: Command, log: PathBuf) -> Self {
         let node = Self::launch(command, log);
@@ -130,7 +130,8 @@ impl Node {
         node
     }
 
-    /// Starts a command that becomes a node; one that looks for others is not ready for long.
+    /// Runs a command that starts a node, without waiting for readiness, which may depend on other
+    /// nodes.
     #[track_caller]
     pub(crate) fn launch(mut command: Command, log: PathBuf) -> Self {
         let to = File::options().create(true).append(true).open(&log).expect("a log file");
@@ -147,7 +148,7 @@ impl Node {
         Self { child, address, line, log }
     }
 
-    /// Waits until it is ready.
+    /// Waits until the node is ready.
     #[track_caller]
     pub(crate) fn ready(&self) {
         eventually("a node that is ready", || {
@@ -155,31 +156,31 @@ impl Node {
         });
     }
 
-    /// The process.
+    /// Returns the process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What it has logged so far.
+    /// Returns the node's log so far.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(&self.log).expect("a log file")
     }
 
-    /// Ends it without warning.
+    /// Kills the node with SIGKILL.
     #[track_caller]
     pub(crate) fn kill(mut self) {
         self.child.kill().expect("it runs");
         self.child.wait().expect("it was killed");
     }
 
-    /// Tells it to stop, and gives how it ended.
+    /// Stops the node with SIGTERM, and returns its exit status.
     #[track_caller]
     pub(crate) fn stop(mut self) -> ExitStatus {
         signal(self.pid(), "TERM");
         end_of(&mut self.child)
     }
 
-    /// How it ended by itself.
+    /// Waits for the node to exit by itself.
     #[track_caller]
     pub(crate) fn ended(mut self) -> ExitStatus {
         end_of(&mut self.child)
@@ -188,14 +189,14 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Errors mean that it has ended already.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A port that nobody takes by chance: it lies below those that the kernel gives to connections,
-/// and is given once.
+/// Returns a free port below the ephemeral range, so that no outgoing connection takes it. No port
+/// is returned twice.
 pub(crate) fn free_port() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id().wrapping_mul(97);

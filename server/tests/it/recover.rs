@@ -1,5 +1,5 @@
-//! Two of three nodes are lost for good: the third goes on with what it has when an operator says
-//! so, and the lost ones are refused when they come back.
+//! Unsafe recovery after a permanent loss of the quorum: a survivor continues on the operator's
+//! command, and the lost nodes are refused if they return.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use crate::http::{get, request};
 use crate::nodes::{Nodes, all_healthy, ask, copies, nodes_of, vote};
 use crate::process::{SPRAWLCTL, command, eventually, run};
 
-/// Runs `sprawlctl cluster recover` on a node's directory; its code, and what it printed.
+/// Runs `sprawlctl cluster recover` on a node's directory. Returns the exit code and the output.
 fn recover(nodes: &Nodes, at: usize, flags: &[&str]) -> (Option<i32>, String) {
     let mut command = command(SPRAWLCTL);
     command.args(["cluster", "recover", "--data-dir"]).arg(nodes.data(at)).args(flags);
@@ -41,7 +41,7 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     assert!(code == Some(1) && said.contains("in use"), "a node that runs: {said}");
     nodes.kill(0);
     nodes.kill(1);
-    // Whoever led may be the last one: it has no majority.
+    // The survivor may have been the leader, but it no longer has a majority.
     eventually("a node that knows that nobody leads", || {
         let address = &nodes.node(2).address;
         let is_critical = get(address, "/health").status == 503;
@@ -59,7 +59,7 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     }
     assert!(said.matches("WARNING").count() >= 3, "{said}");
     assert!(said.contains("every partition is on a node that stays"), "{said}");
-    // Nobody agrees with it: it is as it was.
+    // The dry run changed nothing, so the node still has no quorum.
     nodes.start_bare(2, &[]);
     let own_view = eventually("a node that shows what it knows", || ask(nodes.node(2)));
     assert_eq!(own_view["registered"], false, "{own_view}");
@@ -80,7 +80,7 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     }
     eventually("a new topic", || (publish(&nodes, 2, "new") == 200).then_some(()));
 
-    // The lost ones come back together, with a majority of the votes that once were.
+    // The lost nodes return together, with a majority of the old voters.
     let (first, second) = std::thread::scope(|scope| {
         let both = [0, 1].map(|at| {
             let nodes = &nodes;
@@ -96,7 +96,7 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     assert_eq!(after["cluster_id"], before["cluster_id"]);
     eventually("a topic after all", || (publish(&nodes, 2, "new") == 200).then_some(()));
 
-    // Wiped, they are newcomers.
+    // Once wiped, they join as new nodes.
     for at in [0, 1] {
         std::fs::remove_dir_all(nodes.data(at)).expect("its folder");
     }

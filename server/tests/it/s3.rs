@@ -1,5 +1,5 @@
-//! An object store that speaks S3: the one that `MINIO_ENDPOINT` names, or one that is started
-//! here. Its laws, a node that archives there, and what it says of a bucket that is not there.
+//! Tests against an S3 service: the one at `MINIO_ENDPOINT`, or a local moto server. Covers
+//! conformance, archiving, credentials and a missing bucket.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -16,7 +16,7 @@ use crate::websocket::python_with;
 
 const BUCKET: &str = "sprawl-test";
 
-/// A service with a bucket.
+/// An S3 service with a test bucket.
 struct Service {
     endpoint: String,
     access_key: String,
@@ -27,7 +27,7 @@ struct Service {
 impl Drop for Service {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
-            // Errors mean that it has ended already.
+            // An error means that the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -35,7 +35,7 @@ impl Drop for Service {
 }
 
 impl Service {
-    /// Nothing, where there is none and none can be started.
+    /// Returns the configured service or starts one. Returns `None` if neither is possible.
     fn find() -> Option<Self> {
         let given = |name: &str| Some(std::env::var_os(name)?.into_string().expect("UTF-8"));
         if let Some(endpoint) = given("MINIO_ENDPOINT") {
@@ -71,24 +71,24 @@ impl Service {
         }
     }
 
-    /// Whether it takes a key that it does not know from now on, where it can be told.
+    /// Turns credential checks off or on. Returns `None` for an external service.
     fn takes_any_key(&self, takes: bool) -> Option<()> {
         let (_, address) = self.child.as_ref().and(self.endpoint.split_once("//"))?;
         let mut connection = Connection::open(address).expect("it listens");
-        // How many requests it does not look at the keys of.
+        // The number of requests that moto accepts without authentication.
         let count: &[u8] = if takes { b"inf" } else { b"0" };
         let reply = connection.send("POST", "/moto-api/reset-auth", count).expect("an answer");
         assert_eq!(reply.status, 200, "{}", reply.head);
         Some(())
     }
 
-    /// What a node is started with to archive there.
+    /// Returns the flags that make a node archive to `bucket`.
     fn flags<'a>(&'a self, bucket: &'a str) -> Vec<&'a str> {
         let keys = ["--s3-access-key", &self.access_key, "--s3-secret-key", &self.secret_key];
         [&self.place(bucket)[..], &keys].concat()
     }
 
-    /// The same without keys.
+    /// Like `flags`, without credentials.
     fn place<'a>(&'a self, bucket: &'a str) -> Vec<&'a str> {
         let place = ["--storage-type", "s3", "--s3-bucket", bucket, "--s3-endpoint"];
         [&place[..], &[&self.endpoint], &SOON].concat()
@@ -108,7 +108,7 @@ fn a_bucket_keeps_the_laws_and_brings_a_cluster_back() {
     runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
     let folder = tempfile::tempdir().expect("a folder");
     comes_back(folder.path(), &service.flags(BUCKET));
-    // It is said what is wrong, and nothing is lost.
+    // A missing bucket is reported, and publishes still succeed.
     let node = Node::start_with(&folder.path().join("third"), &service.flags("not-there"));
     publish(&node.address, 0..200);
     let said = eventually("a problem that is said", || {

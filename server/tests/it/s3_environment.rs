@@ -29,7 +29,7 @@ impl Mock {
                 recorded.lock().expect("no panic").push(head);
                 let error = format!("<Error><Code>{code}</Code></Error>");
                 let body = if status == 200 { "" } else { &error };
-                // An error means that the node has gone.
+                // An error means that the node has disconnected.
                 let _ = write!(
                     stream,
                     "HTTP/1.1 {status} Mock\r\nx-amz-bucket-region: eu-north-1\r\n\
@@ -56,7 +56,7 @@ fn read_request(stream: &TcpStream) -> String {
     let lines = reader.by_ref().lines().map_while(Result::ok);
     let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    // An error means that the node has gone.
+    // An error means that the node has disconnected.
     let _ = reader.read_exact(&mut vec![0; length.unwrap_or(0)]);
     head.join("\n")
 }

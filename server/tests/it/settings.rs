@@ -1,4 +1,4 @@
-//! Topic and subscription settings over HTTP: each takes effect, or is refused with its reason.
+//! Topic and subscription settings over HTTP: each takes effect, or is rejected with a reason.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! SIGTERM: what is in flight is finished, everything is there, and the exit code says so.
+//! Graceful shutdown: on SIGTERM a node finishes in-flight requests, loses nothing, and exits with
+//! 0.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -37,7 +38,7 @@ fn sigterm_under_load_loses_nothing() {
     let node = Node::start(&data);
     let found = read_all(&node.address, "t").len() as u64;
     let acked = acked.into_inner();
-    // Each of the four may have had one message stored whose answer it did not get.
+    // Each of the four writers may have one stored message whose response it did not get.
     assert!((acked..=acked + 4).contains(&found), "{acked} acknowledged, {found} found");
 }
 
@@ -54,8 +55,8 @@ fn a_long_poll_does_not_hold_up_the_end() {
             let at = &at;
             scope.spawn(move || get(at, path))
         });
-        // Both polls have arrived when the face has read their heads: it counts what it answers,
-        // so their connections are asked for by the kernel's table instead.
+        // The server counts only completed requests, so find the waiting polls in the kernel's
+        // connection table.
         let port = at.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()).expect("a port");
         let open = || connections_to(port, &["01"]);
         eventually("two open connections", || (open() >= 2).then_some(()));
@@ -69,8 +70,8 @@ fn a_long_poll_does_not_hold_up_the_end() {
     });
 }
 
-/// How many connections to this port the kernel knows that are in one of these states: 01 is
-/// established, 08 closed by the other side alone.
+/// Counts the connections to `port` that are in one of the given `/proc/net/tcp` states: 01 is
+/// ESTABLISHED and 08 is CLOSE_WAIT.
 pub(crate) fn connections_to(port: u16, states: &[&str]) -> usize {
     let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
     let here = format!("0100007F:{port:04X}");

@@ -53,7 +53,7 @@ fn delay_datagram(socket: &Arc<UdpSocket>, bytes: &[u8], to: SocketAddr) {
     });
 }
 
-/// Forwards each client's datagrams from a socket of its own, so that responses find their way.
+/// Forwards each client's datagrams from a separate socket, so that responses can be routed back.
 async fn proxy_datagrams(front: Arc<UdpSocket>, node: SocketAddr) {
     let (mut clients, mut buffer) = (BTreeMap::new(), [0; 2_048]);
     while let Ok((length, client)) = front.recv_from(&mut buffer).await {

@@ -1,4 +1,4 @@
-//! `sprawlctl` as scripts use it: what it prints, and with which code it ends.
+//! `sprawlctl` as scripts use it: its output and its exit codes.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Output, Stdio};

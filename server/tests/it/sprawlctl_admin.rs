@@ -1,4 +1,4 @@
-//! `sprawlctl` administers topics, subscriptions and dead letters, and keeps secrets to itself.
+//! `sprawlctl` administers topics, subscriptions and dead letters, and never prints credentials.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! `sprawlctl bench`: what it counts is what the node stored, and its latencies count from when a
-//! message was due.
+//! `sprawlctl bench`: its counts match what the node stored, and its latencies count from the
+//! scheduled send time.
 
 use std::process::Output;
 use std::sync::Mutex;
@@ -20,7 +20,7 @@ fn bench(address: &str, arguments: &[&str]) -> (Output, Value) {
     (output, report)
 }
 
-/// The percentiles, which never fall.
+/// Returns the percentiles, and asserts that they are in ascending order.
 #[track_caller]
 fn percentiles(latency: &Value) -> Vec<f64> {
     let names = ["p50", "p90", "p99", "p99_9", "max"];
@@ -52,7 +52,7 @@ fn it_reports_what_the_node_stored() {
     let delivery = &report["delivery"];
     assert_eq!((&delivery["received"], &delivery["missing"]), (&json!(200), &json!(0)), "{report}");
     percentiles(&delivery["latency_ms"]);
-    // One more for each topic, from before the schedule began.
+    // The total includes one warm-up message per topic.
     let metrics = String::from_utf8(get(&node.address, "/metrics").body).expect("text");
     assert!(metrics.lines().any(|line| line == "sprawl_published_total 203"), "{metrics}");
 
@@ -105,7 +105,7 @@ fn a_node_that_stands_still_stands_in_the_percentiles() {
     let arguments = ["--rate", "100", "--duration", "1s", "--connections", "1"];
     let (output, report) = bench(&proxy, &arguments);
     assert!(output.status.success(), "{}", said(&output));
-    // One request of a hundred was slow; four fifths of the messages were due while it was.
+    // Only one request in a hundred was slow, but four fifths of the messages were due during it.
     let found = percentiles(&report["latency_ms"]);
     assert!(found[0] > 100.0 && found[4] >= 800.0, "{report}");
     assert_eq!(report["stored"], 100);
@@ -116,7 +116,7 @@ fn a_batch_has_an_answer_for_each_message() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Node::start(&folder.path().join("data"));
     let address = node.address.clone();
-    // The batch as the API defines it, made of single publishes; the last but one is refused once.
+    // Emulate the batch endpoint with single publishes, and reject the second-to-last message once.
     let refused = Mutex::new(false);
     let proxy = meddler::start(move |asked| {
         if asked.path != "/publish/batch" {

@@ -1,5 +1,4 @@
-//! `sprawlctl test`: a healthy node passes, and nothing that goes wrong on the way of a message
-//! passes unnoticed.
+//! `sprawlctl test` passes on a healthy node, and detects each injected fault.
 
 use std::collections::BTreeSet;
 use std::process::Output;
@@ -12,7 +11,7 @@ use crate::meddler::{Asked, Said};
 use crate::process::{Node, run};
 use crate::sprawlctl::{ctl, lines, said};
 
-/// A fault: the request, the node, and what is answered.
+/// A fault: maps a request and the node's address to a response.
 type Fault = Box<dyn Fn(&Asked, &str) -> Said + Send + Sync>;
 
 fn test(address: &str) -> Output {
@@ -37,7 +36,7 @@ fn a_healthy_node_passes() {
     assert_eq!(report["steps"].as_array().map(Vec::len), Some(5), "{report}");
 }
 
-/// The publish of one message is acknowledged and forgotten.
+/// Acknowledges one publish without storing it.
 fn swallowed(offset: u64) -> Fault {
     Box::new(move |asked, node| {
         if asked.publishes(7) {
@@ -50,7 +49,7 @@ fn swallowed(offset: u64) -> Fault {
     })
 }
 
-/// A message that is published again is stored again.
+/// Stores a republished message again instead of deduplicating it.
 fn forgotten_id() -> Fault {
     let seen = Mutex::new(BTreeSet::new());
     Box::new(move |asked, node| {
@@ -65,8 +64,8 @@ fn forgotten_id() -> Fault {
     })
 }
 
-/// Answers of these paths have payloads that are not what was published: those of the messages
-/// whose numbers begin with a 3, whichever of them is seen first.
+/// Alters payloads in responses under `path`. It affects every message whose number starts with 3,
+/// so any of them may be reported first.
 fn altered(path: &'static str) -> Fault {
     Box::new(move |asked, node| {
         let said = asked.forward(node);
@@ -75,7 +74,7 @@ fn altered(path: &'static str) -> Fault {
     })
 }
 
-/// One message is never delivered.
+/// Never delivers one message.
 fn withheld() -> Fault {
     Box::new(|asked, node| {
         let said = asked.forward(node);
@@ -89,7 +88,7 @@ fn withheld() -> Fault {
     })
 }
 
-/// Acknowledgements are answered and forgotten.
+/// Confirms acknowledgements without forwarding them.
 fn deaf() -> Fault {
     Box::new(|asked, node| {
         if asked.path.ends_with("/ack") {

@@ -1,6 +1,5 @@
-//! Topics on five and on ten nodes, each a process: every node leads and holds as many as any
-//! other, all of them say the same about it, and what is published through any of them is received
-//! once through each.
+//! Placement on five and ten nodes: replicas and leaders are balanced, all nodes agree on them, and
+//! every message is received once through each node.
 
 use std::time::Instant;
 
@@ -12,7 +11,7 @@ use crate::http::get;
 use crate::nodes::{Nodes, all_healthy, even, loads};
 use crate::process::eventually;
 
-/// Subscribes through each node to all topics that come, and waits until every node knows of it.
+/// Creates a wildcard subscription through each node, and waits until all nodes know all of them.
 fn subscribe(nodes: &Nodes) {
     for at in nodes.live() {
         let body = json!({ "id": format!("s{at}"), "topics": ["spread.*"], "from": "earliest" });
@@ -26,7 +25,8 @@ fn subscribe(nodes: &Nodes) {
     });
 }
 
-/// Publishes to each topic through each node, and receives all of it through each node.
+/// Publishes to each topic through each node, checks the balance, and receives everything through
+/// each node.
 fn is_spread(count: usize, topics: usize) {
     let began = Instant::now();
     let nodes = started(count);

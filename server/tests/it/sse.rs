@@ -1,5 +1,5 @@
-//! Event streams, with curl as the client: coming back acknowledges, and the stream ends now and
-//! then so that a client that only listens comes back.
+//! Server-sent events, with curl as the client. Reconnecting acknowledges messages, and the node
+//! ends streams periodically so that listen-only clients reconnect.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -38,7 +38,7 @@ impl Stream {
         std::fs::read_to_string(&self.heard).expect("a file")
     }
 
-    /// The events that are there in whole.
+    /// Returns the events that have arrived completely.
     fn events(&self) -> Vec<Event> {
         let text = self.text();
         let whole = text.rsplit_once("\n\n").map_or("", |(whole, _)| whole);
@@ -69,7 +69,7 @@ impl Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        // Errors mean that it has ended already.
+        // An error means that curl has already exited.
         let _ = self.curl.kill();
         let _ = self.curl.wait();
     }
@@ -107,7 +107,7 @@ fn coming_back_acknowledges_and_the_rest_comes_again() {
     let head = first.text().to_lowercase();
     assert!(head.contains("content-type: text/event-stream\r\n"), "{head}");
     assert!(head.contains("\r\n\r\nretry: 100\n\n"), "{head}");
-    // Nobody acknowledges, so it ends by itself, and ends well.
+    // Without acknowledgements, the node ends the stream cleanly.
     assert!(first.ended().success());
 
     let second = Stream::open(&node, folder.path(), Some(&events[1].0), &[]);
@@ -154,18 +154,19 @@ fn acknowledging_beside_it_keeps_a_stream_open() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Node::start(&folder.path().join("data"));
     subscribe(&node, "30s");
-    // A session that nobody knows is no reason not to listen.
+    // An unknown session in `Last-Event-ID` does not prevent streaming.
     let mut stream = Stream::open(&node, folder.path(), Some("nobody-7"), &[]);
     publish(&node, "one");
     let events = stream.wait_for(1);
     let tokens = json!({"tokens": [events[0].1["ack_token"]]}).to_string();
     let acked = request(&node.address, "POST", "/subscriptions/s/ack", &tokens).json();
     assert_eq!(acked["acked"], 1);
-    // A third of 30 s after the first message the stream would have ended; it is silent instead.
+    // Without the ack, the stream would end a third of the 30 s ack wait after the first message.
+    // It stays open instead.
     eventually("a sign of life", || stream.text().ends_with("\n:\n\n").then_some(()));
     publish(&node, "two");
     assert_eq!(payloads(&stream.wait_for(2)), ["one", "two"]);
-    // The second one is not acknowledged.
+    // The second message is not acknowledged, so the stream ends.
     assert!(stream.ended().success());
 }
 

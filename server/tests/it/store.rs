@@ -1,4 +1,4 @@
-//! What a node says that it keeps where, and that the room of what was deleted comes back.
+//! `/store` reports storage use by tier, and compaction reclaims the space of deleted data.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::disk_full::noise;
 use crate::http::{get, request};
 use crate::process::{Node, SPRAWLCTL, command, run};
 
-/// How many messages of each topic, of 1 MiB.
+/// The number of 1 MiB messages per topic.
 const MESSAGES: usize = 10;
 
 fn numbers(tier: &Value) -> (u64, u64) {
@@ -17,7 +17,7 @@ fn numbers(tier: &Value) -> (u64, u64) {
 #[test]
 fn the_store_shows_what_there_is_and_is_compacted() {
     let folder = tempfile::tempdir().expect("a folder");
-    // Small buffers, so that the messages are in tables.
+    // A small disk limit gives small write buffers, so the messages are flushed to tables.
     let node = Node::start_with(&folder.path().join("data"), &["--disk-max-size", "64MiB"]);
     let address = &node.address;
     let empty = get(address, "/store").json();

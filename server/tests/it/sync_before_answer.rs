@@ -1,4 +1,5 @@
-//! The kernel's own record: no success leaves a socket before the sync that covers it returned.
+//! Checks with strace that a publish is acknowledged only after the sync that covers it has
+//! returned.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,21 +10,21 @@ use serde_json::json;
 use crate::http::Connection;
 use crate::process::{Node, SPRAWL, command, eventually, signal};
 
-/// How many messages are published one after the other.
+/// The number of messages published sequentially.
 const SERIAL: usize = 30;
-/// How many publishers then publish at once.
+/// The number of concurrent publishers after that.
 const WRITERS: usize = 8;
-/// How many messages each of them publishes.
+/// Messages per concurrent publisher.
 const EACH: usize = 25;
-/// System calls that write or sync; all that RocksDB and the sockets use.
+/// All write and sync system calls that RocksDB and the sockets use.
 const CALLS: &str =
     "trace=write,writev,pwrite64,pwritev,sendto,sendmsg,fdatasync,fsync,sync_file_range,msync";
 
-/// One system call, with the lines of the record at which it began and ended.
+/// One system call, with the trace lines on which it began and ended.
 #[derive(Debug)]
 struct Call {
     name: String,
-    /// What stands between its parentheses.
+    /// The text between the parentheses.
     arguments: String,
     result: i64,
     began: usize,
@@ -41,7 +42,7 @@ impl Call {
     }
 }
 
-/// Reads the record; a call that another thread's interrupted stands in two lines.
+/// Parses a trace. A call that another thread's call interrupted spans two lines.
 fn calls(record: &str) -> Vec<Call> {
     let mut all = Vec::new();
     let mut open: BTreeMap<&str, (String, String, usize)> = BTreeMap::new();
@@ -69,7 +70,7 @@ fn number(result: &str) -> i64 {
     result.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or(-1)
 }
 
-/// Starts a node under strace; `None` where that is not allowed.
+/// Starts a node under strace. Returns `None` if tracing is not permitted.
 fn start_traced(data: &Path, record: &Path) -> Option<(Node, u32)> {
     let allowed = Command::new("strace").args(["-o", "/dev/null", "true"]).output();
     if !allowed.is_ok_and(|output| output.status.success()) {
@@ -94,7 +95,7 @@ fn publish(address: &str, ids: impl Iterator<Item = String>) {
     }
 }
 
-/// Shows that a message was written to the log, synced there, and only then answered.
+/// Asserts that a message was written to the log, then synced, and only then acknowledged.
 #[track_caller]
 fn in_order(calls: &[Call], id: &str) {
     let answer = format!("\\\"id\\\":\\\"{id}\\\"");

@@ -1,4 +1,5 @@
-//! A new copy of a long log counts as soon as it has what is new; what is older comes at a rate.
+//! A new replica of a long log joins the ISR as soon as it has the recent entries, and backfills
+//! the older ones at a limited rate.
 
 use std::time::Instant;
 
@@ -8,14 +9,14 @@ use crate::http::{get, read_all, request};
 use crate::nodes::{Nodes, all_healthy, nodes_of, vote, votes};
 use crate::process::{SPRAWLCTL, command, eventually, run};
 
-/// How many messages of a mebibyte the log has before the first node dies.
+/// The number of 1 MiB messages in the log before the first node dies.
 const OLD: usize = 12;
 
 fn name(at: usize) -> String {
     format!("node-{at}")
 }
 
-/// The only partition of the topic, as a node shows it.
+/// Returns the topic's only partition, as node `at` reports it.
 fn partition(nodes: &Nodes, at: usize) -> Value {
     get(&nodes.node(at).address, "/topics/t").json()["partitions"][0].clone()
 }
@@ -26,7 +27,7 @@ fn publish(nodes: &Nodes, at: usize, id: usize) -> bool {
     request(&nodes.node(at).address, "POST", "/publish", &body).status == 200
 }
 
-/// A node with little to spend on what is old, unless that is to be over soon.
+/// Starts a node with the given backfill rate limit.
 fn start(nodes: &mut Nodes, at: usize, rate: &str) {
     nodes.start_with(at, &["--node-id", &name(at), "--shards", "1", "--copy-rate", rate]);
 }
@@ -50,7 +51,7 @@ fn a_copy_counts_before_it_has_what_is_old() {
     let free = (0..4).find(|at| !holds(at)).expect("one has no copy");
     let rest: Vec<usize> = (0..4).filter(|at| *at != leader && *at != free).collect();
 
-    // One dies for good, and its copy is placed where there is none yet.
+    // One node dies permanently, and its replica moves to the node that has none.
     let began = Instant::now();
     nodes.kill(rest[0]);
     let at = format!("http://{}", nodes.node(leader).address);
@@ -61,7 +62,7 @@ fn a_copy_counts_before_it_has_what_is_old() {
     eventually("a copy with what is new", || is_tail(&nodes).then_some(()));
     println!("a copy counts again {:?} after a node was killed", began.elapsed());
 
-    // Another one dies: without that copy, too few would be left.
+    // A second node dies. Without the backfilling replica, the ISR would be too small.
     let vote_three = |shown: &Value| {
         vote(shown, 3) && nodes_of(shown).iter().any(|one| one["node_id"] == gone && !votes(one))
     };
@@ -72,7 +73,7 @@ fn a_copy_counts_before_it_has_what_is_old() {
     println!("and {:?} after another one was, the topic is written to", began.elapsed());
     assert!(is_tail(&nodes), "{}", partition(&nodes, leader));
 
-    // Started anew it is a tail still, and now what is older may come as fast as it can.
+    // After a restart the replica is still backfilling, now without a rate limit.
     nodes.nodes[free].take().expect("it runs").stop();
     start(&mut nodes, free, "0");
     start(&mut nodes, rest[1], "64KiB");
@@ -82,7 +83,7 @@ fn a_copy_counts_before_it_has_what_is_old() {
         is_whole.then_some(())
     });
     nodes.settled("three nodes of which all vote", |shown| all_healthy(shown, 3) && vote(shown, 3));
-    // It has all that the first one had, which is not there any more.
+    // With the original leader gone, all of its messages must still be readable.
     nodes.kill(leader);
     let found = eventually("all of it", || {
         let served = partition(&nodes, free);

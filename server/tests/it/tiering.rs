@@ -1,4 +1,5 @@
-//! Old messages go to the object store and leave the disks, and whoever reads does not notice.
+//! Tiered storage: old messages move to the object store and are evicted from disk, transparently
+//! to readers.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,23 +12,23 @@ use crate::nodes::{Nodes, all_healthy, vote};
 use crate::process::{Node, SPRAWL, SPRAWLCTL, asked, command, eventually, run};
 
 pub(crate) const TOPIC: &str = "history";
-/// How many messages there are, in batches of a hundred, and about how many bytes each has. Through
-/// a cluster go as many as `SPRAWL_TEST_MESSAGES` says.
+/// The number of messages, published in batches of 100 with about `BYTES` each.
+/// `SPRAWL_TEST_MESSAGES` overrides it in cluster tests.
 const MESSAGES: usize = 4_000;
 const BYTES: usize = 2_000;
 
-/// Small segments that are archived soon and leave the disks as soon.
+/// Flags for small segments that are uploaded and evicted quickly.
 pub(crate) const SOON: [&str; 6] =
     ["--segment-size", "256KiB", "--segment-age", "1s", "--disk-to-cloud-age", "1s"];
 
-/// A folder for objects, which must exist when a node starts.
+/// Creates the object store directory, which must exist before a node starts.
 pub(crate) fn objects(folder: &Path) -> String {
     let path = folder.join("objects");
     std::fs::create_dir(&path).expect("there is none yet");
     path.into_os_string().into_string().expect("UTF-8")
 }
 
-/// What a node is started with to archive in a folder, soon.
+/// Returns the flags that make a node archive quickly to a directory.
 pub(crate) fn archive_in(store: &str) -> Vec<&str> {
     [&["--storage-type", "folder", "--archive-folder", store], &SOON[..]].concat()
 }
@@ -63,7 +64,7 @@ pub(crate) fn count(shown: &Value, tier: &str) -> u64 {
     shown[tier]["message_count"].as_u64().expect("a number")
 }
 
-/// The number of a message, which is as it was published.
+/// Returns a message's number, after checking its payload.
 #[track_caller]
 fn number(message: &Value) -> usize {
     let id = message["id"].as_str().expect("an id").trim_start_matches('m');
@@ -72,7 +73,7 @@ fn number(message: &Value) -> usize {
     number
 }
 
-/// That every message is read, once, as it was published.
+/// Asserts that every published message is read exactly once, unaltered.
 #[track_caller]
 pub(crate) fn is_whole(address: &str, published: usize) -> Vec<Value> {
     let messages = read_all(address, TOPIC);
@@ -82,7 +83,7 @@ pub(crate) fn is_whole(address: &str, published: usize) -> Vec<Value> {
     messages
 }
 
-/// That messages are found by when they were stored: some of them.
+/// Asserts that a sample of the messages can be looked up by timestamp.
 #[track_caller]
 fn are_found_by_time(address: &str, messages: &[Value]) {
     for message in messages.iter().step_by(messages.len().div_ceil(50)) {
@@ -94,7 +95,7 @@ fn are_found_by_time(address: &str, messages: &[Value]) {
     }
 }
 
-/// That every message comes to whoever subscribes, through one node after the other.
+/// Asserts that a subscription receives every message, pulling from each node in turn.
 #[track_caller]
 fn come_to_a_subscription(nodes: &Nodes, published: usize) {
     let body = json!({"topics": [TOPIC], "id": "all", "from": "earliest"}).to_string();
@@ -121,8 +122,8 @@ fn a_cluster_archives_through_kills_and_reads_from_both_sides_of_the_seam() {
     archives_through_kills(&flags);
 }
 
-/// Three nodes archive with these flags, and whoever leads is killed at it three times; all of it
-/// is read by offset, by time and by a subscription.
+/// Runs three archiving nodes and kills the partition leader three times. Then reads everything by
+/// offset, by time and through a subscription.
 #[track_caller]
 pub(crate) fn archives_through_kills(flags: &[&str]) {
     let published = asked("SPRAWL_TEST_MESSAGES", MESSAGES);
@@ -163,7 +164,7 @@ fn a_store_that_is_away_is_said_and_caught_up_with() {
     let store = objects(folder.path());
     let flags = archive_in(&store);
     let node = Node::start_with(&folder.path().join("data"), &flags);
-    // Its disk is not mounted any more.
+    // Imitate an unmounted archive disk.
     let aside = folder.path().join("aside");
     std::fs::rename(&store, &aside).expect("it was there");
     publish(&node.address, 0..500);
@@ -196,7 +197,7 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key() {
     let path = format!("/topics/{TOPIC}");
     let reply = connection.send("PUT", &path, br#"{"compaction":true}"#).expect("an answer");
     assert_eq!((reply.status, &reply.json()["compaction"]), (200, &json!(true)));
-    // A thousand updates of ten keys, and one that is deleted.
+    // A thousand updates to ten keys, the last of which is a tombstone.
     for round in 0..100 {
         let value = |key: usize| {
             let payload = if key == 9 && round == 99 { String::new() } else { payload(round) };
@@ -207,7 +208,7 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key() {
         let reply = connection.send("POST", "/publish/batch", body.as_bytes());
         assert_eq!(reply.expect("an answer").status, 200);
     }
-    // What came last is not compacted before there is more of it.
+    // The newest messages are not compacted until more accumulate.
     let left = eventually("a topic that is compacted", || {
         let shown = get(&node.address, &path).json();
         let left = read_all(&node.address, TOPIC);
@@ -231,8 +232,8 @@ fn a_lost_cluster_comes_back_from_the_object_store() {
     comes_back(folder.path(), &flags);
 }
 
-/// How many messages of the topic its cluster would have again from the object store alone: those
-/// of the newest state there, which follows the segments. None while there is none.
+/// Returns the number of messages that the object store alone could restore: those covered by the
+/// newest uploaded state, which lags the segments. `None` until a state is uploaded.
 fn restorable(address: &str) -> Option<u64> {
     let archives = get(address, "/store/archives").json();
     let own = archives["archives"].as_array()?.iter().find(|one| one["is_own"] == true)?;
@@ -240,7 +241,7 @@ fn restorable(address: &str) -> Option<u64> {
     request(address, "POST", "/store/archives/check", &body).json()["messages"].as_u64()
 }
 
-/// A node archives with these flags, and is lost with its disk; another one has all of it again.
+/// Archives on one node, loses that node with its disk, and restores everything on another.
 #[track_caller]
 pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
     let node = Node::start_with(&folder.join("data"), flags);
@@ -278,7 +279,7 @@ pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
         (shown["message_count"] == MESSAGES).then_some(())
     });
     is_whole(&node.address, MESSAGES);
-    // It goes on where it ended, and whoever subscribed has everything before him.
+    // The log continues at its old end, and the restored subscription starts from the beginning.
     publish(&node.address, MESSAGES..MESSAGES + 100);
     is_whole(&node.address, MESSAGES + 100);
     let pulled = get(&node.address, "/subscriptions/reader/messages?max=1").json();
@@ -289,7 +290,7 @@ pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
     let mut connection = Connection::open(&node.address).expect("it listens");
     let path = "/store/archives/restore";
     for (topic, status) in [(TOPIC, 200), ("unknown", 404)] {
-        // The same once more is the same; it was not made anew.
+        // Repeating the restore succeeds without recreating the topic.
         let body = json!({"cluster_id": lost["cluster_id"], "topic": topic}).to_string();
         let reply = connection.send("POST", path, body.as_bytes()).expect("an answer");
         assert_eq!(reply.status, status, "{topic}: {}", reply.json());
@@ -314,7 +315,7 @@ fn a_partition_that_no_disk_holds_any_more_comes_back() {
     let holder = nodes.at(&shown["partitions"][0]["leader"]);
     let others: Vec<usize> = (0..3).filter(|at| *at != holder).collect();
     for at in &others {
-        // Who has no copy says what the leader does.
+        // A node without a replica reports the leader's values.
         let shown = get(&nodes.node(*at).address, &path).json();
         assert_eq!(
             (&shown["message_count"], &shown["partitions"][0]["serving"]),
@@ -324,7 +325,7 @@ fn a_partition_that_no_disk_holds_any_more_comes_back() {
     eventually("an archive of all", || {
         (restorable(&nodes.node(holder).address) == Some(500)).then_some(())
     });
-    // Another disk has the name when an operator has said that the old one is lost.
+    // A new disk may take over the node's name only after an operator declares the old disk lost.
     nodes.kill(holder);
     std::fs::remove_dir_all(nodes.data(holder)).expect("its disk is gone");
     nodes.start_with(holder, &flags);

@@ -1,4 +1,4 @@
-//! What a message says is nobody's business but its reader's: no log holds a payload.
+//! Message payloads never appear in a log.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::http::{get, request};
 use crate::process::Node;
 
-/// Stands in every payload; in base64 it is the second.
+/// A marker in every payload. `ENCODED` is its base64 form.
 const SECRET: &str = "xyzzy-plugh-secret";
 const ENCODED: &str = "eHl6enktcGx1Z2gtc2VjcmV0";
 

@@ -1,4 +1,5 @@
-//! What the disks keep though it is archived: until it is there for everybody who would read it.
+//! Archived data is evicted from disk only once every node that may read it can find it in the
+//! object store.
 
 use crate::failover::whole;
 use crate::http::{get, request};
@@ -8,7 +9,7 @@ use crate::tiering::{TOPIC, archive_in, count, is_whole, objects, publish};
 
 const MESSAGES: usize = 500;
 
-/// The files of a folder and below.
+/// Lists the files under a directory, recursively.
 fn files(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
     let inside = std::fs::read_dir(folder).expect("a folder").map(|file| file.expect("it").path());
     inside.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
@@ -41,11 +42,11 @@ fn the_disks_keep_all_while_a_node_archives_elsewhere() {
         let shown = |at| get(&nodes.node(at).address, "/store").json()["archive"].to_string();
         nodes.live().any(|at| shown(at).contains("another object store")).then_some(())
     });
-    // Followers hear a moment later that the last of it is committed.
+    // Followers learn the latest commit offset slightly later.
     eventually("all of it on the disks", || {
         nodes.live().all(|at| kept(&nodes, at) == MESSAGES as u64).then_some(())
     });
-    // What it may have put elsewhere is put where it belongs.
+    // Anything uploaded to the wrong store is uploaded again to the right one.
     nodes.kill(2);
     nodes.start_with(2, &archive_in(&stores[0]));
     is_given_up(&nodes);
@@ -80,7 +81,7 @@ fn a_lone_node_archives_in_another_folder_when_it_is_told_so() {
     let node = Node::start_with(&data, &archive_in(&stores[0]));
     is_given_up(&node);
     is_whole(&node.address, 2 * MESSAGES);
-    // All of it is removed, and the node is told to go on.
+    // Empty the object store, and have the node adopt it.
     publish(&node.address, 2 * MESSAGES..2 * MESSAGES + 1);
     node.kill();
     std::fs::remove_dir_all(&stores[0]).expect("it was there");
@@ -116,7 +117,7 @@ fn an_object_that_is_gone_is_made_anew_before_the_disk_gives_it_up() {
         (count(&shown, "disk") == 0).then_some(())
     });
     is_whole(&node.address, MESSAGES);
-    // Nobody has it any more: whoever reads it learns that, and whoever looks after the node.
+    // With no copy left, reads fail and the health check reports the loss.
     node.kill();
     remove_logs(&store);
     let node = Node::start_with(&data, &flags);
@@ -129,7 +130,7 @@ fn an_object_that_is_gone_is_made_anew_before_the_disk_gives_it_up() {
     assert!(health.contains("gone or damaged"), "{health}");
 }
 
-/// Removes the objects that have messages.
+/// Removes the segment objects.
 fn remove_logs(store: &str) {
     let is_log = |path: &std::path::PathBuf| path.iter().any(|part| part == "log");
     let logs: Vec<_> = files(store.as_ref()).into_iter().filter(is_log).collect();

@@ -1,5 +1,5 @@
-//! Nodes that are stopped, killed, added and taken away while clients publish: no client that tries
-//! again sees a failure, and what was acknowledged is there, once.
+//! Stops, kills, adds and removes nodes while clients publish. Clients that retry see no failure,
+//! and every acknowledged message is stored exactly once.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,13 @@ use crate::load::{Load, topic};
 use crate::nodes::{Nodes, all_healthy, even, loads};
 use crate::process::{SPRAWLCTL, command, eventually, run};
 
-/// How many clients publish, each to a topic of its own.
+/// The number of publishers, each with its own topic.
 const CLIENTS: usize = 6;
 /// The pause of a client after each message.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Waits until each topic is led and has so many whole copies that count, as every node shows it.
+/// Waits until every node reports that each topic has a leader and `wanted` complete in-sync
+/// replicas.
 #[track_caller]
 fn replicated(nodes: &Nodes, wanted: usize) {
     let is_whole = |at: usize, client: usize| {
@@ -33,7 +34,7 @@ fn replicated(nodes: &Nodes, wanted: usize) {
     eventually("whole copies of every topic", || all().then_some(()));
 }
 
-/// Starts nodes again, and waits until all is as it was before.
+/// Restarts nodes, and waits until the cluster is healthy and fully replicated.
 #[track_caller]
 fn come_back(nodes: &mut Nodes, gone: &[usize], load: &Load) {
     nodes.start_together(gone, &[]);
@@ -66,7 +67,7 @@ fn a_rolling_restart_is_seen_by_no_client_that_tries_again() {
 #[test]
 fn nodes_that_come_and_go_share_the_work() {
     let mut nodes = started(5);
-    // Two of them come later.
+    // Remove two nodes now, so that they can join later.
     (3..5).for_each(|at| {
         let address = format!("http://{}", nodes.node(at).address);
         let left = run(command(SPRAWLCTL).args(["-n", &address, "cluster", "leave"]));
@@ -95,8 +96,8 @@ fn nodes_that_come_and_go_share_the_work() {
     println!("{} messages are there", load.judge(&nodes));
 }
 
-/// The node that leads the first topic goes for good, with all that it holds: another one is asked
-/// to decommission it, or it is asked to leave.
+/// Permanently removes the leader of the first topic. `subcommand` is `decommission`, sent to
+/// another node, or `leave`, sent to the node itself.
 fn goes(nodes: &mut Nodes, load: &Load, way: &str) {
     let led_by = nodes.owners()[&topic(0)].clone();
     let at = nodes.at(&led_by.as_str().into());
@@ -122,12 +123,12 @@ fn goes(nodes: &mut Nodes, load: &Load, way: &str) {
     println!("longest gap of a client meanwhile: {:?}", load.gaps_since(began).iter().max());
 }
 
-/// Who is struck in a round.
+/// The nodes to fail in a round.
 #[derive(Clone, Copy)]
 enum Victims {
     MetadataLeader,
     PartitionLeader,
-    /// Which one node may be.
+    /// The metadata leader and a partition leader, which may be the same node.
     BothLeaders,
     /// Two of six, one of which leads a partition.
     Third,
@@ -141,7 +142,7 @@ const VICTIMS: [(Victims, &str); 4] = [
 ];
 
 impl Victims {
-    /// The nodes that they are now; another partition in each round.
+    /// Returns the nodes that currently have these roles. Each round picks another partition.
     fn find(self, nodes: &Nodes, number: usize) -> Vec<usize> {
         let metadata = nodes.at(&whole(nodes)["leader"]);
         let partition = nodes.at(&nodes.owners()[&topic(number % CLIENTS)].as_str().into());
@@ -156,8 +157,9 @@ impl Victims {
     }
 }
 
-/// Strikes some of six nodes under load, round by round, each kind of victims: all clients are
-/// served before those come back, and what was acknowledged is on every node at the end.
+/// Fails some of six nodes under load, for several rounds of each kind of victim. All clients must
+/// make progress before the victims return, and every node must serve all acknowledged messages at
+/// the end.
 fn strike(how: &str, round: impl Fn(&mut Nodes, &[usize], &Load)) {
     let mut nodes = started(6);
     let load = Load::begin(&nodes, CLIENTS, PAUSE);
@@ -190,7 +192,7 @@ fn leaders_and_thirds_stand_still_and_go_on_and_nothing_acknowledged_is_lost() {
     strike("standing still", |nodes, struck, load| {
         let others: Vec<usize> = nodes.live().filter(|at| !struck.contains(at)).collect();
         nodes.signal(struck, "STOP");
-        // Their sessions have ended then.
+        // Once the nodes are marked down, their sessions have expired.
         let down = |shown: &Value| are_down(nodes, shown, struck);
         nodes.settled_among("the others agree that they are down", &others, down);
         load.all_served_since(Instant::now());

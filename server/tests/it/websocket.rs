@@ -1,5 +1,5 @@
-//! WebSockets, with a client of another making: Python's `websockets`, and sockets by hand for
-//! what it would not do. The scenarios stand in websocket.py.
+//! WebSocket tests with an independent client: Python's `websockets`, and raw sockets for invalid
+//! traffic. The scenarios are in `websocket.py`.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use crate::http::{Connection, get};
 use crate::process::{Node, end_of, eventually, run};
 
 const SCENARIOS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/websocket.py");
-/// What the handshake of a client is made of.
+/// The headers of a valid client handshake.
 const HANDSHAKE: [&str; 4] = [
     "connection: upgrade",
     "upgrade: websocket",
@@ -17,12 +17,12 @@ const HANDSHAKE: [&str; 4] = [
     "sec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==",
 ];
 
-/// A Python that has the package for WebSockets.
+/// Finds a Python that has the `websockets` package.
 pub(crate) fn python() -> Option<PathBuf> {
     python_with("websockets.sync.client")
 }
 
-/// A Python that has a module: the system's, or the one that `.ci/need` makes.
+/// Finds a Python that has `module`: the system's, or the one that `.ci/need` installs.
 pub(crate) fn python_with(module: &str) -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
@@ -36,7 +36,7 @@ pub(crate) fn python_with(module: &str) -> Option<PathBuf> {
     [Some("python3".into()), made].into_iter().flatten().find(has_it)
 }
 
-/// Plays a scenario against a node of its own.
+/// Runs a scenario against a new node.
 #[track_caller]
 fn play(scenario: &str) {
     let Some(python) = python() else {

@@ -1,4 +1,4 @@
-//! `corpus`: every plan that once failed, again.
+//! `corpus`: replays every plan that once failed.
 
 use std::path::{Path, PathBuf};
 
@@ -11,12 +11,12 @@ use super::sweep::side_by_side;
 use super::which::Bug;
 use crate::trace::Watch;
 
-/// Where the plans are.
+/// The directory of the corpus.
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
 
 #[derive(Args)]
 pub(super) struct Corpus {
-    /// How many at once [default: one a core]
+    /// Number of parallel runs [default: one per core]
     #[arg(long)]
     jobs: Option<usize>,
     #[command(flatten)]
@@ -56,7 +56,7 @@ impl Corpus {
     }
 }
 
-/// The files with plans, in their order.
+/// Returns the plan files, sorted by name.
 fn plans() -> std::io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for file in Path::new(FOLDER).read_dir()? {

@@ -1,4 +1,4 @@
-//! `coverage`: which faults have met which phases of the protocol, and which have not.
+//! `coverage`: reports which fault classes have hit which protocol phases.
 
 use clap::Args;
 
@@ -11,11 +11,11 @@ use super::which::Bug;
 pub(super) struct Coverage {
     #[command(flatten)]
     sweep: Sweep,
-    /// What each seed is expanded to
+    /// World in which each seed runs
     #[arg(long, value_enum, default_value = "both")]
     world: World,
-    /// How many nodes a cluster has at first: 5, or 3-9 for one after the other [default: as the
-    /// seed says]
+    /// Initial cluster size: a number such as 5, or a range such as 3-9 to cycle through [default:
+    /// chosen by the seed]
     #[arg(long, value_parser = nodes)]
     nodes: Option<Nodes>,
     #[command(flatten)]

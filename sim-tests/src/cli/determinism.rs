@@ -1,6 +1,7 @@
-//! `check-determinism`: the same seed twice, in processes of their own, gives the same events; a
-//! node's the second time after another seed, because `run` has many in one process. The first
-//! seeds give those that they are known to give.
+//! `check-determinism`: runs each seed twice in separate processes, and compares the chain hashes.
+//!
+//! The second run of a single-node seed follows another seed in the same process, as it would under
+//! `run`. The first seeds are also compared with their golden hashes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use super::exit;
 use super::golden::{Golden, SEEDS};
 use super::sweep::side_by_side;
 
-/// How many characters of a line are shown.
+/// Maximum number of characters shown of a differing line.
 const SHOWN_MAX: usize = 70;
 
 /// The chain hashes of one run in two processes.
@@ -21,19 +22,19 @@ type Hashes = (String, String);
 
 #[derive(Args)]
 pub(super) struct Determinism {
-    /// How many seeds
+    /// Number of seeds
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// The first seed
+    /// First seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// How many seeds at once [default: one a core]
+    /// Number of seeds to run in parallel [default: one per core]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Run each once with another build of this program, as of another profile
+    /// Use another build of the simulator, such as another profile, for one run of each pair
     #[arg(long, value_name = "PROGRAM")]
     with: Option<PathBuf>,
-    /// Keep what the first seeds give now in sim-tests/golden.txt, because it is meant to be new
+    /// Write the hashes of the first seeds to sim-tests/golden.txt, after an intended change
     #[arg(long, conflicts_with = "with")]
     bless: bool,
     /// Compare short plans, which have no golden hashes
@@ -84,7 +85,7 @@ impl Determinism {
         Ok(if different == 0 && noticed && known { 0 } else { exit::NONDETERMINISM })
     }
 
-    /// Runs a seed twice in each world, and shows where two runs part.
+    /// Runs a seed twice in each world, and prints the first difference if the runs diverge.
     fn compare(
         &self,
         seed: u64,
@@ -112,7 +113,8 @@ impl Determinism {
         Ok(runs)
     }
 
-    /// Whether the first seeds gave what they are known to give, or now are.
+    /// Returns whether the first seeds match their golden hashes. With `--bless`, writes the hashes
+    /// instead.
     fn conclude(&self, golden: &Golden) -> std::io::Result<bool> {
         if self.bless {
             if self.from > 0 || self.seeds < SEEDS {
@@ -136,12 +138,12 @@ impl Determinism {
     }
 }
 
-/// The chain hashes of a run in two processes, the first of another build if one is given, the
-/// second with more arguments.
+/// Returns the chain hashes of a run in two processes. The first uses the build `with`, if given.
+/// The second gets the extra arguments `more`.
 pub(super) fn pair(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<Hashes> {
     let hash = |output: Output| {
         let hash = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        // Two processes that died would agree on nothing.
+        // Two crashed processes would print equal, empty hashes.
         let ended = || std::io::Error::other(format!("a run ended with {}", output.status));
         output.status.success().then_some(hash).ok_or_else(ended)
     };
@@ -149,7 +151,7 @@ pub(super) fn pair(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io:
     Ok((hash(first)?, hash(second)?))
 }
 
-/// Runs such a pair again with all events printed, and says where the two part.
+/// Repeats both runs with full logs, and describes their first difference.
 fn parting(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<String> {
     let logs = twice(with, &[run, &["--log", "full"]].concat(), more)?;
     let [first, second] = logs.each_ref().map(|log| String::from_utf8_lossy(&log.stdout));
@@ -157,7 +159,8 @@ fn parting(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<
         .unwrap_or_else(|| "  run again, they are alike".to_owned()))
 }
 
-/// The first line that is not the same in two logs: how it begins, and how it goes on in each.
+/// Describes the first line that differs between two logs: its start, and the differing part of
+/// each.
 fn first_difference(first: &str, second: &str) -> Option<String> {
     let mut lines = (1..).zip(first.lines().zip(second.lines()));
     let (number, (one, other)) = lines.find(|(_, (one, other))| one != other)?;

@@ -1,4 +1,4 @@
-//! `diff`: where two runs part, by the first event that is not the same in both.
+//! `diff`: finds the first event that differs between two runs.
 
 use clap::Args;
 
@@ -9,20 +9,20 @@ use crate::trace::Watch;
 
 #[derive(Args)]
 pub(super) struct Diff {
-    /// A seed, or a file with a plan
+    /// First seed or plan file
     one: String,
-    /// Another one; or the same, where a planted bug makes the difference
+    /// Second seed or plan file. May equal the first, to see the effect of --bug
     other: String,
     #[command(flatten)]
     expansion: Expansion,
-    /// How many events are shown before the first difference
+    /// Number of events to show before the first difference
     #[arg(long, default_value_t = 12)]
     context: u64,
     #[command(flatten)]
     bug: Bug,
 }
 
-/// How many events are shown after the first difference.
+/// Number of events shown after the first difference.
 const AFTER: u64 = 3;
 
 impl Diff {
@@ -30,7 +30,7 @@ impl Diff {
         self.try_run().unwrap_or_else(|code| code)
     }
 
-    /// A bug is planted in the second run alone.
+    /// Compares the runs. The bug, if any, is planted only in the second.
     fn try_run(&self) -> Result<u8, u8> {
         let plant = self.bug.plant();
         let sides: [(&str, Case, bool); 2] = [

@@ -1,4 +1,4 @@
-//! `explain`: a run as a page that shows what happened, where, and what led to what.
+//! `explain`: writes an HTML timeline of a run's events and the messages between nodes.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use crate::trace::Watch;
 pub(super) struct Explain {
     #[command(flatten)]
     which: Which,
-    /// The file to write: one HTML page that needs nothing else
+    /// Output file: a self-contained HTML page
     #[arg(short, long, default_value = "report.html")]
     output: PathBuf,
 }

@@ -1,15 +1,16 @@
-//! A failure as it is printed and kept: the command that repeats it first.
+//! Reports failed runs, and saves their plans for replay.
 
 use std::path::{Path, PathBuf};
 
 use super::which::Bug;
 use crate::search::case::{Case, Ran};
 
-/// Where the plans of failures are kept.
+/// The directory for the plans of failed runs.
 const FOLDER: &str = "target/sim-failures";
 
-/// Prints what did not hold, if anything did not, first the command that repeats it: by what it
-/// came from, or, where it was made on the way, by the file in which its plan is kept.
+/// Saves the plan of a failed or vacuous run, and prints the command that replays it, followed by
+/// the violations. The command names the seed or file in `origin`, or the saved file for a mutated
+/// plan.
 pub(super) fn report(origin: Option<&str>, bug: &Bug, case: &Case, ran: &Ran) {
     if ran.violations().is_empty() && ran.vacuous().is_none() {
         return;
@@ -38,7 +39,7 @@ pub(super) fn report(origin: Option<&str>, bug: &Bug, case: &Case, ran: &Ran) {
     }
 }
 
-/// Keeps a plan; says where.
+/// Saves a plan, and returns its path.
 pub(super) fn keep(name: &str, case: &Case) -> std::io::Result<PathBuf> {
     let folder = Path::new(FOLDER);
     std::fs::create_dir_all(folder)?;
@@ -47,14 +48,14 @@ pub(super) fn keep(name: &str, case: &Case) -> std::io::Result<PathBuf> {
     Ok(path)
 }
 
-/// A plan that was kept.
+/// Loads a plan from a file.
 pub(super) fn kept(path: &str) -> Result<Case, String> {
     let text =
         std::fs::read(path).map_err(|error| format!("'{path}' is no seed and no file: {error}"))?;
     serde_json::from_slice(&text).map_err(|error| format!("'{path}' is no plan: {error}"))
 }
 
-/// The commit that this build's sources are at, as far as git knows.
+/// Returns the short hash of the checked-out git commit, or `unknown`.
 pub(super) fn commit() -> String {
     let git = std::process::Command::new("git").args(["rev-parse", "--short", "HEAD"]).output();
     let found = git.ok().filter(|output| output.status.success());

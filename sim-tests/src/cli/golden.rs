@@ -1,14 +1,14 @@
-//! The chain hashes that runs are known to have: another toolchain, another profile or another
-//! machine must give the same.
+//! Golden chain hashes of the first seeds. Every toolchain, build profile and machine must
+//! reproduce them.
 
 use std::path::Path;
 
-/// Where they are kept: of each run a line.
+/// The golden file, with one line per run.
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden.txt");
-/// The seeds of which they are, from 0 on.
+/// Number of seeds that have golden hashes, starting at 0.
 pub(super) const SEEDS: u64 = 8;
 
-/// The hashes of this build against those.
+/// Compares the hashes of this build with the golden file.
 pub(super) struct Golden {
     kept: String,
     lines: Vec<String>,
@@ -16,12 +16,12 @@ pub(super) struct Golden {
 }
 
 impl Golden {
-    /// Those that are kept, and none of this build yet.
+    /// Reads the golden file.
     pub(super) fn read() -> std::io::Result<Self> {
         Ok(Self { kept: std::fs::read_to_string(FILE)?, lines: Vec::new(), different: Vec::new() })
     }
 
-    /// A run has this hash.
+    /// Records the hash of a run, and compares it with the golden hash.
     pub(super) fn ran(&mut self, world: &str, seed: u64, hash: &str) {
         if seed >= SEEDS {
             return;
@@ -38,12 +38,12 @@ impl Golden {
         self.lines.push(line);
     }
 
-    /// What is not as it was.
+    /// Returns a description of each mismatch.
     pub(super) fn different(&self) -> &[String] {
         &self.different
     }
 
-    /// Keeps the hashes of this build.
+    /// Writes the hashes of this build to the golden file.
     pub(super) fn keep(&self) -> std::io::Result<&'static Path> {
         std::fs::write(FILE, self.lines.join("\n") + "\n")?;
         Ok(Path::new(FILE))

@@ -1,4 +1,5 @@
-//! `gossip`: the membership alone, with many nodes for long, or many short runs with faults.
+//! `gossip`: simulates only the membership protocol, in one long run or in many short runs with
+//! faults.
 
 use std::time::{Duration, Instant};
 
@@ -11,19 +12,20 @@ use super::{exit, span};
 use crate::worlds::apart;
 use crate::worlds::gossip::{Outcome, Profile, Settings, Spans, Tally, run};
 
-/// Within how long 99 of 100 changes are known to every live node, in runs without faults.
+/// Limit on the 99th percentile of the time until all live nodes know a change, in runs without
+/// faults.
 const KNOWN_P99: Duration = Duration::from_millis(50);
-/// Within how long half of the deaths are known to every live node.
+/// Limit on the median time until all live nodes detect a crash.
 const DETECTED_P50: Duration = Duration::from_secs(3);
-/// So many changes make a quantile that can be held against its bound.
+/// Minimum number of changes for the 99th percentile to be checked.
 const ENOUGH: usize = 200;
 
-/// What a short run draws from its seed.
+/// Options that a short run samples from its seed.
 const DRAWN: [&str; 4] = ["nodes", "hours", "profile", "pause_ms"];
-/// How long a run lasts at most.
+/// Maximum duration of a run.
 const HOURS_MAX: f64 = 100_000.0;
 
-/// Reads how long a run lasts.
+/// Parses the duration of a run in hours.
 fn hours(text: &str) -> Result<f64, String> {
     let hours = text.parse().ok().filter(|hours| *hours > 0.0 && *hours <= HOURS_MAX);
     hours.ok_or_else(|| format!("write a number above 0, {HOURS_MAX} at most"))
@@ -31,28 +33,28 @@ fn hours(text: &str) -> Result<f64, String> {
 
 #[derive(Args)]
 pub(super) struct Gossip {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..=2000))]
     nodes: u16,
-    /// How much time passes, in hours
+    /// Simulated duration in hours
     #[arg(long, default_value_t = 1.0, value_parser = hours)]
     hours: f64,
-    /// What happens
+    /// Fault profile
     #[arg(long, value_enum, default_value = "calm")]
     profile: Profile,
-    /// For how long a process stands still now and then, at most, in milliseconds
+    /// Maximum duration of occasional process pauses, in milliseconds
     #[arg(long, default_value_t = 0)]
     pause_ms: u64,
-    /// The seed [default: 0]
+    /// Seed [default: 0]
     #[arg(long)]
     seed: Option<u64>,
-    /// Many short runs instead, everything about them drawn from their seeds, from --seed on
+    /// Run this many short runs instead, starting at --seed, with settings chosen by each seed
     #[arg(long, conflicts_with_all = DRAWN)]
     seeds: Option<u64>,
-    /// Begin no short run after this long
+    /// Start no more short runs after this much real time
     #[arg(long, value_parser = span)]
     budget: Option<Duration>,
-    /// The short run of --seed alone
+    /// Run only the short run of --seed
     #[arg(long, requires = "seed", conflicts_with_all = DRAWN)]
     short: bool,
     #[command(flatten)]
@@ -110,13 +112,13 @@ impl Gossip {
     }
 }
 
-/// What runs came to together.
+/// Statistics summed over all runs.
 #[derive(Default)]
 struct Sum {
     runs: u64,
-    /// Of runs whose quantiles are held against their bounds.
+    /// Statistics of the runs whose percentiles are checked against limits.
     tally: Tally,
-    /// Of runs with faults, which say only that something happened.
+    /// Statistics of the churn runs, which are only checked for activity.
     churned: Tally,
     steps: u64,
     chain: u64,
@@ -149,7 +151,7 @@ impl Sum {
         }
     }
 
-    /// Holds the quantiles over all runs against their bounds.
+    /// Checks the percentiles over all runs against their limits.
     fn judge(&mut self) {
         let known = self.tally.all_known();
         let [p99] = known.at([99]);
@@ -220,7 +222,7 @@ impl Sum {
         }
     }
 
-    /// Whether many runs saw no join, no leave or no death.
+    /// Whether 20 or more runs together lack a join, a leave or a failure.
     fn known_nothing(&self) -> bool {
         let seen = |kind| {
             self.tally.known.contains_key(&kind) || self.tally.known_paused.contains_key(&kind)
@@ -230,7 +232,7 @@ impl Sum {
     }
 }
 
-/// How much memory the process has, as the kernel says.
+/// Returns the peak resident memory of this process.
 fn resident_kib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmHWM:"))?;

@@ -26,22 +26,22 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-/// How a command ended, apart from well.
+/// Exit codes other than success.
 pub(crate) mod exit {
     /// A safety invariant was violated.
     pub(crate) const SAFETY: u8 = 10;
-    /// Something did not happen in time after healing.
+    /// A liveness invariant was violated: progress was too slow after healing.
     pub(crate) const LIVENESS: u8 = 11;
-    /// Something panicked.
+    /// A run panicked.
     pub(crate) const PANIC: u8 = 12;
-    /// The same seed gave two runs.
+    /// Two runs of the same seed differed.
     pub(crate) const NONDETERMINISM: u8 = 13;
-    /// Runs said nothing, or there were too few of them.
+    /// Runs were vacuous, or there were too few of them.
     pub(crate) const COVERAGE: u8 = 14;
-    /// The command itself was wrong.
+    /// The command line was invalid.
     pub(crate) const USAGE: u8 = 2;
 
-    /// The code of the worst of some violations, by their invariants; 0 where there is none.
+    /// Returns the exit code of the most severe violated invariant, or 0 if there is none.
     pub(super) fn of_violations<'a>(invariants: impl Iterator<Item = &'a str> + Clone) -> u8 {
         let safety = |name: &str| name != "NoPanic" && !crate::invariants::is_liveness(name);
         if invariants.clone().any(safety) {
@@ -67,40 +67,40 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run many seeds, each once
+    /// Run a range of seeds
     Run(run::Run),
-    /// Run one seed, or a plan from a file, again
+    /// Replay one seed or plan file
     Replay(replay::Replay),
-    /// Print what a seed stands for
+    /// Print the plan of a seed as JSON
     Plan(plan::Plan),
-    /// Find the smallest plan that still breaks the same invariant
+    /// Find the smallest plan that still violates the same invariant
     Shrink(shrink::Shrink),
-    /// Draw a run: who did what when, and what led to what
+    /// Write an HTML timeline of a run's events and messages
     Explain(explain::Explain),
-    /// Find the first event that is not the same in two runs
+    /// Find the first event that differs between two runs
     Diff(diff::Diff),
-    /// Run every plan that once failed
+    /// Run the regression corpus: every plan that once failed
     Corpus(corpus::Corpus),
-    /// Run seeds that nobody has run, until time is over
+    /// Run new seeds and mutated plans for a given time
     Soak(soak::Soak),
-    /// Show which faults have met which phases of the protocol; fail where one never has
+    /// Show which fault classes hit which protocol phases, and fail if a pair is missing
     Coverage(coverage::Coverage),
-    /// Run each seed twice in processes of their own: the traces must be equal
+    /// Run each seed twice in separate processes, and check that the traces are equal
     CheckDeterminism(determinism::Determinism),
-    /// Run the membership alone: many nodes for long, or many short runs with faults
+    /// Simulate only the gossip protocol: one long run, or many short runs with faults
     Gossip(gossip::Gossip),
-    /// Plant each known bug, and see that the invariant that it breaks says so
+    /// Plant each known bug, and check that the expected invariant catches it
     #[cfg(zoo)]
     Zoo(zoo::Zoo),
-    /// See that the tables of docs/simulation.md are what the code says
+    /// Check that the generated tables in the documentation match the code
     #[cfg(zoo)]
     Tables(tables::Tables),
-    /// Say how to get the build that has the planted bugs
+    /// Explain how to build the simulator with planted bugs
     #[cfg(not(zoo))]
     Zoo,
 }
 
-/// Does what the command line says.
+/// Parses the command line and runs the command.
 pub(crate) fn main() -> ExitCode {
     quiet_panics();
     let code = match Cli::parse().command {
@@ -128,14 +128,15 @@ pub(crate) fn main() -> ExitCode {
     ExitCode::from(code)
 }
 
-/// A panic within a run is a finding, which is reported; it need not be printed where it happens.
+/// Silences the panic hook unless `SPRAWL_SIM_PANICS` is set. A panic in a run is reported as a
+/// violation instead.
 fn quiet_panics() {
     if std::env::var_os("SPRAWL_SIM_PANICS").is_none() {
         std::panic::set_hook(Box::new(|_| {}));
     }
 }
 
-/// Reads a span of time: `90s`, `10m`, `2h`.
+/// Parses a duration such as `90s`, `10m` or `2h`.
 fn span(text: &str) -> Result<Duration, String> {
     let wrong = || format!("'{text}' is no span of time: write 90s, 10m or 2h");
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;

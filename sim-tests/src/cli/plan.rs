@@ -1,4 +1,4 @@
-//! `plan`: what a seed stands for, as JSON: to look at, to change, to keep.
+//! `plan`: prints the plan of a seed as JSON, for inspection, editing or saving.
 
 use clap::Args;
 

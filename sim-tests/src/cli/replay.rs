@@ -1,4 +1,4 @@
-//! `replay`: one run again, byte for byte.
+//! `replay`: repeats one run exactly.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use crate::search::case::{Case, Kind, Origin};
 use crate::trace::Watch;
 use crate::until::Until;
 
-/// What is printed while a run goes on.
+/// The values of `--log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Shown {
     /// Nothing
     None,
-    /// A line for each fault, start, vote and election, and for each change of who leads a
-    /// partition and of whose copies count; in each a column for each machine
+    /// One line per fault, start, vote, election, and change of a partition's leader or ISR, with a
+    /// status column per machine
     Short,
-    /// Each input of each machine, and what comes of it
+    /// Every input and effect of every state machine
     Full,
 }
 
@@ -38,19 +38,19 @@ impl From<Shown> for Log {
 pub(super) struct Replay {
     #[command(flatten)]
     which: Which,
-    /// What to print
+    /// Events to print
     #[arg(long, value_enum, default_value = "short")]
     log: Shown,
-    /// Stop printing at this simulated time, as in 35s
+    /// Stop at this simulated time, such as 35s
     #[arg(long, value_parser = span, conflicts_with = "hash")]
     until: Option<Duration>,
-    /// Print nothing but the chain hash over all events
+    /// Print only the chain hash over all events
     #[arg(long)]
     hash: bool,
-    /// Run this seed of a node before, in the same process: it must change nothing
+    /// First run this single-node seed in the same process, which must not affect the result
     #[arg(long)]
     after: Option<u64>,
-    /// Change one byte of one payload on purpose, in a run of a node
+    /// Change one payload byte, to check that the chain hash changes; single-node runs only
     #[arg(long)]
     tamper: bool,
 }

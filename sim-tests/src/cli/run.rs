@@ -1,5 +1,4 @@
-//! `run`: many seeds, each as a node with its clients and as a cluster, or as one that loses a
-//! third.
+//! `run`: runs a range of seeds in the single-node, cluster or mass-failure world.
 
 use std::time::Duration;
 
@@ -15,30 +14,30 @@ use crate::search::condition;
 use crate::trace::Watch;
 use crate::worlds::cluster::Scenario;
 
-/// Which plans the seeds are expanded to.
+/// The fault profile of generated plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Profile {
     /// No faults
     Calm,
-    /// Each class of faults on or off, by seed
+    /// Each seed enables a random subset of the fault classes
     Swarm,
 }
 
-/// What a seed is expanded to.
+/// The worlds in which each seed runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum World {
-    /// One node, and clients of all kinds
+    /// A single node with all kinds of clients
     Node,
-    /// A cluster, and who changes its metadata
+    /// A cluster with clients that change its metadata, publish and subscribe
     Cluster,
-    /// First the one, then the other
+    /// A single node, then a cluster
     Both,
     /// A cluster that loses a third of its nodes
     Third,
 }
 
 impl World {
-    /// The plans that a seed is expanded to.
+    /// Returns the selected worlds.
     pub(super) fn kinds(self, scenario: Scenario) -> Vec<Kind> {
         match self {
             Self::Node => vec![Kind::Node],
@@ -49,10 +48,10 @@ impl World {
     }
 }
 
-/// The most nodes that a cluster of a sweep may have at first.
+/// Maximum initial cluster size.
 const NODES_MAX: u16 = 60;
 
-/// How many nodes clusters have at first: by their seeds one number after the other.
+/// A range of initial cluster sizes. Consecutive seeds cycle through it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Nodes {
     least: u16,
@@ -66,7 +65,7 @@ impl Nodes {
     }
 }
 
-/// Reads `5` or `3-9`.
+/// Parses `5` or `3-9`.
 pub(super) fn nodes(text: &str) -> Result<Nodes, String> {
     let (least, most) = text.split_once('-').unwrap_or((text, text));
     match (least.parse(), most.parse()) {
@@ -81,37 +80,37 @@ pub(super) fn nodes(text: &str) -> Result<Nodes, String> {
 pub(super) struct Run {
     #[command(flatten)]
     sweep: Sweep,
-    /// Which faults
+    /// Fault profile
     #[arg(long, value_enum, default_value = "swarm")]
     profile: Profile,
-    /// What each seed is expanded to
+    /// World in which each seed runs
     #[arg(long, value_enum, default_value = "both")]
     world: World,
-    /// Which third dies, and how; with --world third [default: at-random]
+    /// Mass-failure scenario; with --world third [default: at-random]
     #[arg(long, value_enum)]
     scenario: Option<Scenario>,
-    /// How many nodes a cluster has at first: 5, or 3-9 for one after the other [default: as the
-    /// seed says; 9 of which a third dies]
+    /// Initial cluster size: a number such as 5, or a range such as 3-9 to cycle through [default:
+    /// chosen by the seed, or 9 with --world third]
     #[arg(long, value_parser = nodes)]
     nodes: Option<Nodes>,
-    /// For how long faults befall a cluster, 40s at most; with --world cluster [default: 40s]
+    /// Duration of the fault phase, at most 40s; with --world cluster [default: 40s]
     #[arg(long, value_parser = span)]
     chaos: Option<Duration>,
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
     #[arg(long)]
     short: bool,
-    /// Leave out the seeds whose plans lack this, as in object-store or clock-jump
+    /// Run only seeds whose plans meet these conditions, such as object-store or clock-jump
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::named)]
     with: Vec<String>,
     #[command(flatten)]
     bug: Bug,
-    /// Whether the table of faults and phases is printed, and is to be full.
+    /// Whether to print the coverage matrix, and require it to be complete.
     #[arg(skip)]
     is_measured: bool,
 }
 
 impl Run {
-    /// The seeds of a sweep, as they are by default, to see what faults have met.
+    /// Returns the arguments for `coverage`: default plans, with full coverage required.
     pub(super) fn measured(sweep: Sweep, world: World, nodes: Option<Nodes>, bug: Bug) -> Self {
         let (profile, scenario) = (Profile::Swarm, None);
         let (with, chaos, short) = (Vec::new(), None, false);
@@ -146,7 +145,7 @@ impl Run {
             }
         });
         let code = sums.conclude();
-        // The worst has the lowest code.
+        // The lowest nonzero code is the most severe.
         Ok([code, sums.measure(self.is_measured)]
             .into_iter()
             .filter(|code| *code != 0)
@@ -154,18 +153,18 @@ impl Run {
             .unwrap_or(0))
     }
 
-    /// Whether the arguments go together; why not.
+    /// Checks that the arguments can be combined.
     fn check(&self) -> Result<(), String> {
         check_scenario(self.scenario, self.world == World::Third)?;
         self.origins(self.sweep.from).into_iter().try_for_each(|origin| origin.checked().map(drop))
     }
 
-    /// What a seed stands for.
+    /// Returns a seed's specification in each selected world.
     fn origins(&self, seed: u64) -> Vec<Origin> {
         let kinds = self.world.kinds(self.scenario.unwrap_or_default());
         let nodes = self.nodes.map(|nodes| nodes.of(seed));
         let (calm, chaos) = (self.profile == Profile::Calm, self.chaos);
-        // Of both worlds it is meant for the clusters.
+        // With `--world both`, `--nodes` applies only to the cluster.
         let nodes = |kind| nodes.filter(|_| kind != Kind::Node || self.world == World::Node);
         let origin =
             |kind| Origin { seed, kind, calm, nodes: nodes(kind), chaos, short: self.short };

@@ -1,4 +1,4 @@
-//! `shrink`: the smallest plan that still breaks the same invariant.
+//! `shrink`: finds the smallest plan that still violates the same invariant.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,17 +18,18 @@ use crate::trace::Watch;
 pub(super) struct Shrink {
     #[command(flatten)]
     which: Which,
-    /// The invariant that is to be broken still [default: that of the planted bug, else one of
-    /// safety before one of progress]
+    /// Invariant that must still be violated [default: the planted bug's, or else a violated one,
+    /// preferring safety over liveness]
     #[arg(long)]
     invariant: Option<String>,
-    /// Under how many seeds each smaller plan is tried: what is left out shifts all that is drawn
+    /// Number of seeds to try per candidate, because removing part of a plan shifts all random
+    /// choices
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     seeds: u64,
-    /// Try no more after this long
+    /// Stop shrinking after this much real time
     #[arg(long, value_parser = span, default_value = "10m")]
     budget: Duration,
-    /// Where to write the smallest plan [default: target/sim-failures/NAME-small.json]
+    /// Output file for the smallest plan [default: target/sim-failures/NAME-small.json]
     #[arg(short, long)]
     output: Option<PathBuf>,
 }
@@ -83,7 +84,7 @@ impl Shrink {
         Ok(0)
     }
 
-    /// The invariant to break again, if the run broke it.
+    /// Returns the invariant to reproduce, if the run violated it.
     fn sought(&self, ran: &Ran) -> Option<&'static str> {
         let wanted = self.invariant.as_deref().or(self.which.bug.invariant());
         let broken = ran.violations().keys().copied();
@@ -114,7 +115,7 @@ impl Shrink {
     }
 }
 
-/// Runs smaller plans, some at once.
+/// An `Oracle` that runs candidate plans in parallel.
 struct Trials<P> {
     invariant: &'static str,
     plant: P,
@@ -126,12 +127,12 @@ struct Trials<P> {
 }
 
 impl<P: Fn() + Sync + Copy> Trials<P> {
-    /// Whether the run of a plan breaks the invariant.
+    /// Whether a run of the plan violates the invariant.
     fn breaks(&self, case: &Case) -> bool {
         case.breaks(self.invariant, self.plant)
     }
 
-    /// The plan under other seeds, its own first.
+    /// Returns the plan with `seed` added to its own seed, or `None` if it is invalid.
     fn cases(&self, plan: &Value, seed: u64) -> Option<Case> {
         let mut case: Case = serde_json::from_value(plan.clone()).ok()?;
         case.tidy();

@@ -1,5 +1,4 @@
-//! `soak`: seeds that nobody has run, and plans bred from those that reached something new, until
-//! time is over.
+//! `soak`: runs new seeds, and mutations of the plans that reached new coverage, for a given time.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -19,26 +18,26 @@ use crate::worlds::cluster::Scenario;
 
 #[derive(Args)]
 pub(super) struct Soak {
-    /// Begin no seed after this long
+    /// Start no more seeds after this much real time
     #[arg(long = "for", value_parser = span)]
     lasts: Duration,
-    /// What each seed is expanded to
+    /// World in which each seed runs
     #[arg(long, value_enum, default_value = "both")]
     world: World,
-    /// The first seed [default: by the clock]
+    /// First seed [default: derived from the current time]
     #[arg(long)]
     from: Option<u64>,
     #[command(flatten)]
     bug: Bug,
 }
 
-/// How far seeds by the clock are apart: more than are run before the next second.
+/// Seeds reserved per second of the clock; more than can be run in a second.
 const STRIDE: u64 = 1_000_000;
 
-/// The plans of a world that reached something new, and who breeds others of them.
+/// A world, and the pool of its plans that reached new coverage.
 type Shared = (Kind, Mutex<Pool>);
 
-/// How many plans were run, and how many of them reached something new.
+/// The number of plans run, and of those that reached new coverage.
 #[derive(Clone, Copy, Default)]
 struct Tally {
     runs: u64,
@@ -80,8 +79,8 @@ impl Soak {
     }
 }
 
-/// What is run next: every other time a plan that was bred, where there is something to breed from,
-/// and else what the seed stands for.
+/// Returns the next plan: a mutation for odd seeds if the pool has a plan, and otherwise the seed's
+/// own plan.
 fn next((kind, pool): &Shared, seed: u64) -> (Option<Origin>, Case) {
     let bred = (seed % 2 == 1).then(|| lock(pool).bred(seed)).flatten();
     bred.map(|case| (None, case)).unwrap_or_else(|| {

@@ -1,4 +1,4 @@
-//! Many seeds, side by side.
+//! Runs many seeds in parallel.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,27 +11,28 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::span;
 use crate::worlds::apart;
 
-/// Which seeds, and how many of them at once.
+/// The seeds to run, and the parallelism.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Sweep {
-    /// How many seeds
+    /// Number of seeds
     #[arg(long, default_value_t = 100)]
     pub(super) seeds: u64,
-    /// The first seed
+    /// First seed
     #[arg(long, default_value_t = 0)]
     pub(super) from: u64,
-    /// How many at once [default: one a core]
+    /// Number of parallel runs [default: one per core]
     #[arg(long)]
     jobs: Option<usize>,
-    /// After those go on with others, from this one on, until the budget is used up
+    /// Afterwards, continue from this seed until the budget is used up
     #[arg(long, value_name = "SEED", requires = "budget")]
     then_from: Option<u64>,
-    /// Begin no seed after this long; before others, all that were asked for are run
+    /// Start no more seeds after this much real time. With --then-from, the first --seeds always
+    /// run
     #[arg(long, value_parser = span)]
     budget: Option<Duration>,
 }
 
-/// Which seeds, in the order in which they are begun.
+/// A sequence of seeds, in the order in which they start.
 pub(super) struct Seeds {
     first: Range<u64>,
     then_from: Option<u64>,
@@ -44,7 +45,7 @@ impl From<Range<u64>> for Seeds {
 }
 
 impl Seeds {
-    /// The one that is begun after so many others.
+    /// Returns the seed at position `number`.
     fn nth(&self, number: u64) -> Option<u64> {
         match number.checked_sub(self.first.end - self.first.start) {
             None => Some(self.first.start + number),
@@ -52,19 +53,20 @@ impl Seeds {
         }
     }
 
-    /// Whether the one after so many others is run however late it is: those before the rest are.
+    /// Whether the seed at position `number` runs even after the budget is used up. This holds for
+    /// the first range if `then_from` is set.
     fn is_owed(&self, number: u64) -> bool {
         self.then_from.is_some() && number < self.first.end - self.first.start
     }
 }
 
 impl Sweep {
-    /// From a seed on, for so long.
+    /// Returns a sweep that starts at `from` and runs until `budget` is used up.
     pub(super) fn endless(from: u64, budget: Duration) -> Self {
         Self { seeds: u64::MAX - from, from, jobs: None, then_from: None, budget: Some(budget) }
     }
 
-    /// Runs all of them with a bar that shows how far it is; `done` is told of each, and may print.
+    /// Runs all seeds with a progress bar. `done` receives each result, and may print.
     pub(super) fn run<T: Send>(
         &self,
         run: impl Fn(u64) -> T + Sync,
@@ -77,7 +79,7 @@ impl Sweep {
         let first = self.from..self.from.saturating_add(self.seeds);
         let seeds = Seeds { first, then_from: self.then_from };
         side_by_side(seeds, self.jobs, self.budget, run, |seed, outcome| {
-            // How many there will be of those that come then, nobody knows.
+            // The number of additional seeds is not known in advance.
             if bar.position() == self.seeds {
                 bar.inc_length(1);
             }
@@ -89,7 +91,7 @@ impl Sweep {
     }
 }
 
-/// Runs seeds, each on a thread of its own, until they end, time ends, or `done` says enough.
+/// Runs each seed on a new thread, until the seeds or the budget run out, or `done` returns false.
 pub(super) fn side_by_side<T: Send>(
     seeds: impl Into<Seeds>,
     jobs: Option<usize>,

@@ -1,5 +1,5 @@
-//! `tables`: those of faults, invariants and planted bugs in docs/simulation.md are made of the
-//! code and its comments.
+//! `tables`: generates the documentation's tables of faults, invariants and planted bugs from the
+//! code and its doc comments.
 
 use std::fmt::Debug;
 use std::io;
@@ -18,7 +18,7 @@ const DOCUMENT: &str = "docs/simulation.md";
 
 #[derive(Args)]
 pub(super) struct Tables {
-    /// Write them anew
+    /// Rewrite the tables instead of checking them
     #[arg(long)]
     bless: bool,
 }
@@ -64,14 +64,14 @@ fn read(file: &str) -> io::Result<String> {
     std::fs::read_to_string(path(file))
 }
 
-/// A document with another table between the marks of a name.
+/// Returns the document with the table between the named markers replaced.
 fn replaced(text: &str, name: &str, table: &str) -> Option<String> {
     let mark = format!("<!-- generated: {name} -->\n");
     let (head, rest) = text.split_once(&mark)?;
     Some(format!("{head}{mark}\n{table}\n{}", &rest[rest.find("<!-- end -->")?..]))
 }
 
-/// The comment on a value's variant in the source of its enum, in one line.
+/// Returns the doc comment of a value's enum variant in `source`, joined into one line.
 fn comment(source: &str, value: impl Debug) -> io::Result<String> {
     let word = |text: &str| text.trim().split([' ', ',']).next().map(str::to_owned);
     let (variant, mut lines) = (word(&format!("{value:?}")), Vec::new());
@@ -95,7 +95,8 @@ fn faults<T: Debug>(file: &str, classes: &[Class<T>], names: Vec<&str>) -> io::R
     Ok(table)
 }
 
-/// Their names are those in docs/ARCHITECTURE.md, which a test holds to those that are reported.
+/// Builds the table of invariants. The names come from the documentation, which a test compares
+/// with the names that the checkers report.
 fn invariants() -> io::Result<String> {
     let document = read("docs/ARCHITECTURE.md")?;
     let section = document.split("\n## ").filter(|section| section.starts_with("Invariants"));

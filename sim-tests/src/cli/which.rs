@@ -1,5 +1,4 @@
-//! Which run a command is about: a seed and what it is expanded to, or a plan from a file; and
-//! which bug is planted in it.
+//! Arguments that select one run: a seed with its options or a plan file, and a bug to plant.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,33 +10,33 @@ use super::{exit, span};
 use crate::search::case::{Case, Kind, Origin};
 use crate::worlds::cluster::Scenario;
 
-/// What a seed is expanded to.
+/// The world in which a seed runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum World {
-    /// One node, and clients of all kinds
+    /// A single node with all kinds of clients
     Node,
-    /// A cluster, and who changes its metadata
+    /// A cluster with clients that change its metadata, publish and subscribe
     Cluster,
     /// A cluster that loses a third of its nodes
     Third,
 }
 
-/// What a seed stands for.
+/// Options for expanding a seed to a plan.
 #[derive(Args)]
 pub(super) struct Expansion {
-    /// What a seed is expanded to
+    /// World in which the seed runs
     #[arg(long, value_enum, default_value = "node")]
     world: World,
-    /// Which faults a seed is given
+    /// Fault profile
     #[arg(long, value_enum, default_value = "swarm")]
     profile: Profile,
-    /// Which third dies, and how; with --world third [default: at-random]
+    /// Mass-failure scenario; with --world third [default: at-random]
     #[arg(long, value_enum)]
     scenario: Option<Scenario>,
-    /// How many nodes a seed's cluster has at first
+    /// Initial cluster size [default: chosen by the seed]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=60))]
     nodes: Option<u16>,
-    /// For how long faults befall a cluster, 40s at most [default: 40s]
+    /// Duration of a cluster's fault phase, at most 40s [default: 40s]
     #[arg(long, value_parser = span)]
     chaos: Option<Duration>,
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
@@ -46,8 +45,8 @@ pub(super) struct Expansion {
 }
 
 impl Expansion {
-    /// The plan of a seed, or that in a file; the exit code where there is none that this build
-    /// runs, and that was said.
+    /// Returns the plan of a seed or file. If there is no valid plan, prints the error and returns
+    /// the exit code.
     pub(super) fn case(&self, what: &str) -> Result<Case, u8> {
         self.find(what).map_err(|why| {
             eprintln!("{why}");
@@ -75,7 +74,7 @@ impl Expansion {
     }
 }
 
-/// Refuses a scenario where no third dies.
+/// Rejects `--scenario` outside the mass-failure world.
 pub(super) fn check_scenario(scenario: Option<Scenario>, is_third: bool) -> Result<(), String> {
     if scenario.is_some() && !is_third {
         return Err("--scenario is for --world third".to_owned());
@@ -83,10 +82,10 @@ pub(super) fn check_scenario(scenario: Option<Scenario>, is_third: bool) -> Resu
     Ok(())
 }
 
-/// One run.
+/// Arguments that select one run.
 #[derive(Args)]
 pub(super) struct Which {
-    /// A seed, or a file with a plan
+    /// Seed or plan file
     what: String,
     #[command(flatten)]
     expansion: Expansion,
@@ -95,7 +94,7 @@ pub(super) struct Which {
 }
 
 impl Which {
-    /// The plan; the exit code where there is none that this build runs, and that was said.
+    /// Returns the plan. If there is no valid plan, prints the error and returns the exit code.
     pub(super) fn case(&self) -> Result<Case, u8> {
         self.expansion.case(&self.what)
     }
@@ -116,17 +115,17 @@ impl fmt::Display for Which {
     }
 }
 
-/// Which bug is planted, if one is.
+/// The `--bug` option.
 #[derive(Args, Clone)]
 pub(super) struct Bug {
-    /// Plant this bug (docs/simulation.md lists them)
+    /// Plant this bug (listed in docs/invariants.md)
     #[cfg(zoo)]
     #[arg(long, value_parser = crate::search::zoo::named)]
     bug: Option<&'static crate::search::zoo::Planted>,
 }
 
 impl Bug {
-    /// What plants the bug, if there is one, on the thread of a run.
+    /// Returns a function that plants the bug, if any, on the calling thread.
     pub(super) fn plant(&self) -> impl Fn() + Sync + Copy + use<> {
         #[cfg(zoo)]
         let planted = self.bug.map(|planted| planted.bug);
@@ -136,7 +135,7 @@ impl Bug {
         }
     }
 
-    /// The invariant that it breaks.
+    /// Returns the invariant that the bug violates.
     pub(super) fn invariant(&self) -> Option<&'static str> {
         #[cfg(zoo)]
         return self.bug.map(|planted| planted.invariant);
@@ -144,12 +143,12 @@ impl Bug {
         None
     }
 
-    /// The command that builds and runs a simulator which has it.
+    /// Returns the cargo command for a build of the simulator that contains the bug.
     pub(super) fn tool(&self) -> &'static str {
         if self.argument().is_empty() { "cargo sim" } else { "cargo sim-zoo" }
     }
 
-    /// How the command line names it.
+    /// Returns the `--bug` argument with a leading space, or an empty string.
     pub(super) fn argument(&self) -> String {
         #[cfg(zoo)]
         return self.bug.map(|bug| format!(" --bug {}", bug.id())).unwrap_or_default();

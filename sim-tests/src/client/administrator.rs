@@ -1,5 +1,5 @@
-//! A client that configures topics, removes messages, sends dead letters back, and makes and
-//! deletes a topic and a subscription of its own.
+//! The admin client: configures topics, purges messages, redrives dead letters, and deletes and
+//! recreates a scratch topic and subscription.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::history;
 use crate::history::{Published, Terms, Try};
 use crate::plan::{Administrator, Draw, Keeping};
 
-/// How long a request may take.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long sending dead letters back may take: it must have ended before it is asked for again.
+/// Timeout of a redrive. It is long because a redrive must have finished before the next one is
+/// requested.
 const REDRIVE_PATIENCE: Duration = Duration::from_secs(60);
-/// How many dead letters are sent back at once at most.
+/// Maximum number of dead letters per redrive.
 const REDRIVE_MAX: u64 = 20;
-/// The topic, and the subscription, that are its own.
+/// The name of the scratch topic and subscription.
 const OWN: &str = "scratch";
 
-/// Has a topic kept as the plan says, as often as it takes.
+/// Applies a topic's retention and compaction settings, retrying until it succeeds or the run ends.
 pub(crate) async fn configure(shared: Shared, topic: u32, keeping: Keeping) {
     let mut http = Http::default();
     let retention = keeping.retention_ms.map(|span| format!("{span}ms"));
@@ -41,7 +41,7 @@ pub(crate) async fn configure(shared: Shared, topic: u32, keeping: Keeping) {
     }
 }
 
-/// Does one thing or another until the chaos is over.
+/// Performs random admin operations until the fault phase ends.
 pub(crate) async fn administrate(shared: Shared, plan: Administrator, topics: u32, mut dice: Draw) {
     let mut http = Http::default();
     let (mut gone, mut redrives) = (Vec::new(), plan.redrives);
@@ -61,13 +61,13 @@ pub(crate) async fn administrate(shared: Shared, plan: Administrator, topics: u3
     }
 }
 
-/// Removes some of a topic's oldest messages.
+/// Purges some of a topic's oldest messages.
 async fn purge(shared: &Shared, http: &mut Http, topic: u32, dice: &mut Draw) {
     let (answer, asked) = fetch(shared, http, topic, "max=1", PATIENCE).await;
     let Some(body) = answer.ok() else { return };
     let page = take_page(shared, (topic, None), body, asked);
     let before = page.start + dice.range(0, (page.end - page.start.min(page.end)) / 2);
-    // From now on they may be gone, whatever the answer is.
+    // From now on the messages may be gone, regardless of the response.
     let asked = Offset(before);
     shared.history().purged.entry(topic).and_modify(|at| *at = asked.max(*at)).or_insert(asked);
     let path = format!("/topics/{}/messages?partition=0&before={before}", topic_name(topic));
@@ -81,7 +81,7 @@ async fn purge(shared: &Shared, http: &mut Http, topic: u32, dice: &mut Draw) {
     shared.history().count(history::PURGED, before - page.start.min(before));
 }
 
-/// Sends the oldest dead letters of a topic back; says whether it may be asked for again.
+/// Redrives the oldest dead letters of a topic. Returns whether another redrive may be requested.
 async fn redrive(shared: &Shared, http: &mut Http, topic: u32, dice: &mut Draw) -> bool {
     let (_, letters) = read_letters(shared, http, topic, 0).await;
     let count = dice.range(1, REDRIVE_MAX).min(letters.len() as u64);
@@ -99,8 +99,8 @@ async fn redrive(shared: &Shared, http: &mut Http, topic: u32, dice: &mut Draw) 
     !matches!(answer, Answer::None)
 }
 
-/// Enters a dead letter into the history as the message that it may be when it is back. Its id
-/// follows from where it stands, which is the API's promise that it comes back once.
+/// Adds the message that redriving a dead letter would publish to the history. Its id is derived
+/// from the dead letter's position, which is how the API guarantees that it is redriven only once.
 fn expect_again(shared: &Shared, topic: u32, letter: &Value) {
     let (Some(offset), Some(stored)) = (letter["offset"].as_u64(), letter["timestamp"].as_str())
     else {
@@ -127,8 +127,8 @@ fn expect_again(shared: &Shared, topic: u32, letter: &Value) {
     shared.history().published.entry(id).or_insert(message);
 }
 
-/// Deletes a topic and a subscription, and makes and uses them anew: `gone`, what was stored there
-/// before, does not come.
+/// Deletes, recreates and uses the scratch topic and subscription. Checks that no message in
+/// `gone`, stored before a deletion, is delivered.
 async fn remake(shared: &Shared, http: &mut Http, turn: u64, gone: &mut Vec<String>) {
     let id = format!("{OWN}-{turn}");
     let subscribe = json!({ "id": OWN, "topics": [OWN], "from": "earliest" });

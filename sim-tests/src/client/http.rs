@@ -1,4 +1,4 @@
-//! A connection to the node, made anew when it breaks.
+//! An HTTP client for the simulated node that reconnects when its connection breaks.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use serde_json::Value;
 use sprawl_server::net::lazy_flush::Quiet;
 use tokio::net::TcpStream;
 
-/// Where the node listens.
+/// The address of the node's HTTP API.
 pub(crate) const NODE: &str = "10.0.0.1:9070";
 
-/// What came of a request.
+/// The result of a request.
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
-    /// An answer, whole.
+    /// A complete response: status and body.
     Came(u16, Value),
-    /// None came: the connection broke, or patience ended.
+    /// The connection broke, or the request timed out.
     None,
 }
 
 impl Answer {
-    /// The body of a success.
+    /// Returns the body of a 200 response.
     pub(crate) fn ok(&self) -> Option<&Value> {
         match self {
             Answer::Came(200, body) => Some(body),
@@ -31,16 +31,16 @@ impl Answer {
         }
     }
 
-    /// Whether nobody knows what became of the request.
+    /// Whether the request may or may not have taken effect.
     pub(crate) fn is_unclear(&self) -> bool {
         matches!(self, Answer::None | Answer::Came(504, _))
     }
 }
 
-/// A request's headers beside those that all have.
+/// Additional request headers.
 pub(crate) type Headers<'a> = &'a [(String, String)];
 
-/// A client's connection.
+/// An HTTP client with at most one connection.
 #[derive(Default)]
 pub(crate) struct Http {
     open: Option<SendRequest<Full<Bytes>>>,
@@ -55,7 +55,7 @@ impl Http {
         self.ask("POST", path, &[], body.to_string().into(), patience).await
     }
 
-    /// Sends a request. Without an answer in time the connection is dropped in the middle.
+    /// Sends a request. On a timeout, drops the connection mid-request.
     pub(crate) async fn ask(
         &mut self,
         method: &str,
@@ -68,8 +68,7 @@ impl Http {
         match tokio::time::timeout(patience, exchange).await {
             Ok(Some((status, body))) => Answer::Came(status, body),
             Ok(None) | Err(_) => {
-                // An answer to this request may still be on its way: it must not be taken for
-                // that of the next one.
+                // A late response must not be mistaken for the response to the next request.
                 self.open = None;
                 Answer::None
             }
@@ -93,7 +92,7 @@ impl Http {
             let stream = TcpStream::connect(NODE).await.ok()?;
             let (open, connection) = handshake(TokioIo::new(Quiet::new(stream))).await.ok()?;
             tokio::spawn(async move {
-                // How a connection ends is seen by whoever waits for an answer.
+                // A connection error surfaces in the pending request.
                 let _ = connection.await;
             });
             self.open = Some(open);

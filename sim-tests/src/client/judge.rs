@@ -1,5 +1,5 @@
-//! The world's own last look at everything: whether topics take messages again, what stands in
-//! them, what stands among the dead letters.
+//! The client for the final checks: probes that topics accept messages again, and reads back their
+//! messages and dead letters.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use super::{Answer, Http, Shared, dead_letters_name, topic_name};
 use crate::history::{DeadLetter, Published, Try};
 use crate::invariants::{ReadBack, check_letter};
 
-/// How long a request may take when all is healed.
+/// Timeout of a request after healing.
 const HEALED_PATIENCE: Duration = Duration::from_secs(15);
 
-/// Publishes to a topic until it takes the message; gives up when the limit is over.
+/// Publishes to a topic until it accepts the message or `limit` passes. Returns whether it was
+/// accepted.
 pub(crate) async fn probe(shared: &Shared, topic: u32, limit: Duration) -> bool {
     let began = tokio::time::Instant::now();
     let mut http = Http::default();
@@ -33,8 +34,8 @@ pub(crate) async fn probe(shared: &Shared, topic: u32, limit: Duration) -> bool 
     false
 }
 
-/// Reads a topic from its beginning to its end. A damaged one ends with a clear error; any other
-/// answer but messages is a request that does not resolve.
+/// Reads a topic from start to end. A corrupt topic ends with status 500, and a missing one
+/// with 404. Any other failure violates `EveryRequestResolves`.
 pub(crate) async fn read_back(shared: &Shared, topic: u32) -> ReadBack {
     let mut http = Http::default();
     let mut back = ReadBack::default();
@@ -68,7 +69,7 @@ pub(crate) async fn read_back(shared: &Shared, topic: u32) -> ReadBack {
     }
 }
 
-/// Asks where a topic begins by now.
+/// Records a topic's current start offset in the history.
 pub(crate) async fn look(shared: &Shared, topic: u32) {
     let mut http = Http::default();
     let (answer, asked) = fetch(shared, &mut http, topic, "max=1", HEALED_PATIENCE).await;
@@ -77,8 +78,8 @@ pub(crate) async fn look(shared: &Shared, topic: u32) {
     }
 }
 
-/// Reads a topic's dead letters from an offset on, each past the checkers; gives where to go on,
-/// and how many there were.
+/// Reads and checks a topic's dead letters, starting at `from`. Returns the next offset and the
+/// dead letters.
 pub(crate) async fn read_letters(
     shared: &Shared,
     http: &mut Http,
@@ -115,7 +116,6 @@ fn take_letter(shared: &Shared, message: &Value) {
     check_letter(&mut shared.history(), letter, &shared.findings);
 }
 
-/// Reads a dead letter.
 fn letter(message: &Value) -> Option<DeadLetter> {
     let header = |name: &str| message["headers"][format!("Sprawl-Dead-{name}")].as_str();
     Some(DeadLetter {

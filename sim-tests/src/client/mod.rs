@@ -1,4 +1,5 @@
-//! The clients of a run: they know the node by its HTTP API alone.
+//! The clients of a single-node run. They use only the node's HTTP API, and record everything in
+//! the `History`.
 
 mod administrator;
 mod http;
@@ -26,31 +27,32 @@ use crate::history::{Asked, History, Seen};
 use crate::invariants::{Findings, check_alive, check_seen};
 use crate::trace::SimTrace;
 
-/// What every client of a run shares.
+/// State shared by all clients of a run.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub(crate) history: Arc<Mutex<History>>,
     pub(crate) findings: Findings,
     pub(crate) trace: SimTrace,
-    /// How often the node has started.
+    /// Number of node starts.
     starts: Arc<AtomicU64>,
-    /// For how long it was down or will have been when it starts again, in milliseconds.
+    /// Total downtime of the node in milliseconds, including the rest of the current outage.
     down_ms: Arc<AtomicU64>,
     began: tokio::time::Instant,
-    /// The phase of the run.
     phase: Arc<Mutex<Phase>>,
-    /// Whoever waits for a message to be acknowledged, and for a repeat of one.
+    /// Notified on every acknowledged publish (index 0), and on every acknowledged duplicate (index
+    /// 1).
     acknowledged: Arc<[Notify; 2]>,
 }
 
-/// What clients are to do.
+/// The phase of a run, which determines what the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Work, and bear what comes.
+    /// Clients run their workload while faults are injected.
     Chaos,
-    /// All is healed: publish nothing new, forget nothing, receive the rest.
+    /// Faults are healed. Clients publish nothing new, and receive and settle the remaining
+    /// messages.
     Drain,
-    /// Stop.
+    /// Clients stop.
     Over,
 }
 
@@ -80,7 +82,7 @@ impl Shared {
         *self.phase.lock().unwrap_or_else(PoisonError::into_inner) = phase;
     }
 
-    /// A message was acknowledged, the first time or again.
+    /// Wakes the tasks that wait for an acknowledged publish.
     fn acknowledge(&self, repeat: bool) {
         self.acknowledged[0].notify_waiters();
         if repeat {
@@ -88,7 +90,7 @@ impl Shared {
         }
     }
 
-    /// Comes to an end when the next message is acknowledged, or the next repeat of one.
+    /// Waits for the next acknowledged publish, or for the next acknowledged duplicate.
     pub(crate) async fn acknowledged(&self, repeat: bool) {
         self.acknowledged[usize::from(repeat)].notified().await;
     }
@@ -98,35 +100,35 @@ impl Shared {
         self.began.elapsed().as_millis() as u64
     }
 
-    /// How often the node has started.
+    /// Returns the number of node starts.
     fn starts(&self) -> u64 {
         self.starts.load(Ordering::Relaxed)
     }
 
-    /// The node goes down for so long.
+    /// Records that the node goes down for `down`.
     pub(crate) fn goes_down(&self, down: Duration) {
         self.down_ms.fetch_add(down.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Simulated milliseconds in which the node was up. They go back when it goes down, and reach
-    /// what they were when it starts.
+    /// Returns the node's uptime in simulated milliseconds. The value drops by the whole outage
+    /// when the node goes down, and has caught up again when it restarts.
     fn up_ms(&self) -> u64 {
         self.now_ms().saturating_sub(self.down_ms.load(Ordering::Relaxed))
     }
 
-    /// A request begins.
+    /// Opens the window of a request.
     fn ask(&self) -> Asked {
         let (now_ms, starts) = (self.now_ms(), self.starts());
         let overlapped = false;
         Asked { from_ms: now_ms, to_ms: now_ms, starts, starts_after: starts, overlapped }
     }
 
-    /// A request's answer came.
+    /// Closes the window of a request when its response arrives.
     fn answered(&self, asked: Asked) -> Asked {
         Asked { to_ms: self.now_ms(), starts_after: self.starts(), ..asked }
     }
 
-    /// Takes a message that the node gave to a reader or subscriber past the checkers.
+    /// Parses, checks and records a message that the node returned to a reader or subscriber.
     fn saw(&self, message: &Value, asked: Asked) -> Option<Seen> {
         let Some(seen) = seen(message) else {
             let detail = format!("an answer holds what is no message: {message}");
@@ -146,26 +148,26 @@ impl Shared {
     }
 }
 
-/// The name of a topic of the plan.
+/// Returns the name of a plan's topic.
 pub(crate) fn topic_name(topic: u32) -> String {
     format!("topic.{topic}")
 }
 
-/// The name of the topic of its dead letters.
+/// Returns the name of a topic's dead-letter topic.
 pub(crate) fn dead_letters_name(topic: u32) -> String {
     format!("_dead.{}", topic_name(topic))
 }
 
-/// The number of a topic of the plan.
+/// Returns the number of a plan's topic from its name.
 fn topic_number(name: &str) -> Option<u32> {
     name.strip_prefix("topic.")?.parse().ok()
 }
 
-/// Reads a message of an answer.
+/// Parses a message in a response.
 fn seen(message: &Value) -> Option<Seen> {
     let payload = match message.get("payload") {
         Some(text) => text.as_str()?.as_bytes().to_vec(),
-        // Clients of the simulation publish text only: bytes that are none were never published.
+        // The clients publish only text, so a binary payload never matches a published one.
         None => message.get("payload_base64")?.as_str()?.as_bytes().to_vec(),
     };
     Some(Seen {
@@ -178,7 +180,7 @@ fn seen(message: &Value) -> Option<Seen> {
     })
 }
 
-/// How long a client waits after the `n`th failure in a row.
+/// Returns the backoff after the `n`th consecutive failure.
 fn back_off(n: u32) -> Duration {
     Duration::from_millis((20 << n.min(6)).min(1_000))
 }

@@ -1,4 +1,4 @@
-//! A client that reads without a subscription: by offset, by time, by id.
+//! The reading client: fetches messages without a subscription, by offset, time or id.
 
 use std::time::Duration;
 
@@ -13,10 +13,9 @@ use crate::history::{Asked, Sought};
 use crate::invariants::{Page, check_page};
 use crate::plan::Draw;
 
-/// How long a reader waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Reads here and there until the run is over.
+/// Performs random reads until the fault phase ends.
 pub(crate) async fn read(shared: Shared, topics: u32, mut dice: Draw) {
     let mut http = Http::default();
     while shared.phase() == Phase::Chaos {
@@ -41,7 +40,7 @@ async fn by_offset(shared: &Shared, http: &mut Http, topic: u32, dice: &mut Draw
     }
 }
 
-/// Looks for what was stored at some time of the run or later.
+/// Reads the messages stored at or after a random time in the run.
 async fn by_time(shared: &Shared, http: &mut Http, topic: u32, dice: &mut Draw) {
     let time_ms = dice.range(0, shared.now_ms());
     let at = rfc3339(clock::wall(time_ms));
@@ -55,7 +54,7 @@ async fn by_time(shared: &Shared, http: &mut Http, topic: u32, dice: &mut Draw) 
     history.count(history::FOUND_BY_TIME, u64::from(!page.messages.is_empty()));
 }
 
-/// Looks for a message that is known to be stored.
+/// Looks up a message that is known to be stored.
 async fn by_id(shared: &Shared, http: &mut Http, dice: &mut Draw) {
     let some = {
         let history = shared.history();
@@ -81,7 +80,7 @@ async fn by_id(shared: &Shared, http: &mut Http, dice: &mut Draw) {
     }
 }
 
-/// Asks for messages of a topic.
+/// Fetches messages of a topic.
 pub(super) async fn fetch(
     shared: &Shared,
     http: &mut Http,
@@ -95,8 +94,8 @@ pub(super) async fn fetch(
     (answer, shared.answered(asked))
 }
 
-/// Takes an answer past the checkers; without the offset that was asked for, it begins where its
-/// first message stands.
+/// Parses, checks and records a fetch response. If no offset was requested, the page starts at its
+/// first message.
 pub(super) fn take_page(
     shared: &Shared,
     (topic, from): (u32, Option<u64>),

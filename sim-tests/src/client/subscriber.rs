@@ -1,5 +1,5 @@
-//! A client that subscribes, pulls, works, and acknowledges, gives back, asks for more time, or
-//! forgets to.
+//! The subscribing client: pulls messages, and then acks them, nacks them, extends their leases or
+//! lets them expire.
 
 use std::time::Duration;
 
@@ -11,24 +11,23 @@ use crate::history::{Seen, Subscribed};
 use crate::invariants::{check_count, check_due, check_order, check_wanted};
 use crate::plan::{Draw, Filter, Subscriber};
 
-/// How long a pull waits for a message.
+/// Long-poll wait of a pull.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// How long a verdict may take.
+/// Timeout of an ack, nack or extend request.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How many messages a client takes at once when it catches up.
+/// Batch size of a pull after healing.
 const CATCH_UP: u64 = 1_000;
 
-/// A message in the client's hands.
+/// A delivered message that has not been settled.
 struct Held {
     seen: Seen,
     token: Value,
-    /// Whether the client cannot take it.
+    /// Whether the client always fails to process the message.
     poison: bool,
 }
 
-/// A subscriber at work.
 struct Working {
     shared: Shared,
     name: String,
@@ -37,7 +36,7 @@ struct Working {
     dice: Draw,
 }
 
-/// Receives until the run is over.
+/// Subscribes, and consumes messages until the run ends.
 pub(crate) async fn subscribe(shared: Shared, number: usize, plan: Subscriber, dice: Draw) {
     tokio::time::sleep(Duration::from_millis(plan.at_ms)).await;
     let (name, idle) = (format!("s{number}"), Duration::from_millis(plan.idle_ms));
@@ -61,7 +60,7 @@ pub(crate) async fn subscribe(shared: Shared, number: usize, plan: Subscriber, d
 }
 
 impl Working {
-    /// Subscribes, as often as it takes.
+    /// Creates the subscription, retrying until it succeeds or the run ends.
     async fn begin(&mut self) {
         let body = description(&self.name, &self.plan);
         for n in 0.. {
@@ -81,10 +80,10 @@ impl Working {
         }
     }
 
-    /// Takes what there is.
+    /// Pulls a batch of messages.
     async fn pull(&mut self) -> Vec<Held> {
         let chaos = self.shared.phase() == Phase::Chaos;
-        // A client that was slow on purpose catches up when all is healed, as fast as it may.
+        // After healing, even a slow client catches up as fast as it can.
         let max = if chaos { self.plan.max } else { CATCH_UP };
         let path =
             format!("/subscriptions/{}/messages?max={max}&wait={}ms", self.name, WAIT.as_millis());
@@ -112,7 +111,7 @@ impl Working {
         held
     }
 
-    /// Takes a message past the checkers of subscriptions.
+    /// Checks a delivery against the subscription invariants.
     fn received(&self, seen: &Seen, asked: history::Asked) {
         let findings = &self.shared.findings;
         let mut history = self.shared.history();
@@ -128,7 +127,7 @@ impl Working {
         history.count(history::REDELIVERED, u64::from(seen.attempt > 1));
     }
 
-    /// Does what it does with messages.
+    /// Simulates processing a batch, and settles its messages as the plan specifies.
     async fn work(&mut self, held: Vec<Held>) {
         let chaos = self.shared.phase() == Phase::Chaos;
         let work = Duration::from_millis(self.dice.range(0, self.plan.work_ms));
@@ -146,7 +145,7 @@ impl Working {
         for one in held {
             let (nacks, rejects) = (self.plan.nacks_percent, self.plan.rejects_percent);
             if one.poison {
-                // It is given back, or left until its deadline.
+                // Nack a poison message, or let its lease expire.
                 if !chaos || self.dice.percent(50) {
                     back.push(one);
                 }
@@ -206,7 +205,7 @@ impl Working {
         self.shared.history().count(history::EXTENDED, taken);
     }
 
-    /// Says what is to become of messages.
+    /// Sends an ack, nack or extend request for the deliveries.
     async fn judge(&mut self, verdict: &str, held: &[Held], mut body: Value) -> Answer {
         body["tokens"] = held.iter().map(|one| one.token.clone()).collect();
         let path = format!("/subscriptions/{}/{verdict}", self.name);
@@ -220,7 +219,7 @@ impl Working {
     }
 }
 
-/// The subscription as the API takes it.
+/// Returns the body of the subscribe request.
 fn description(name: &str, plan: &Subscriber) -> Value {
     let topics: Vec<String> = match &plan.pattern {
         Some(pattern) => vec![pattern.clone()],

@@ -1,8 +1,8 @@
-//! What is met so seldom that no sweep waits for it, each with the reason.
+//! Pairs of fault class and phase that are too rare for a sweep to require, each with the reason.
 
 use super::Phase;
 
-/// A class of faults, a phase, and why the one seldom meets the other.
+/// Fault class, phase, and the reason why the fault rarely hits the phase.
 const EXCUSES: [(&str, Phase, &str); 7] = [
     ("rolled back", Phase::Damage, NOT_BESIDE),
     ("wipe", Phase::Damage, NOT_BESIDE),
@@ -20,7 +20,7 @@ const EXCUSES: [(&str, Phase, &str); 7] = [
 const NOT_BESIDE: &str = "no disk is destroyed while the copy beside it is damaged, and what is \
                           read of a damaged one is mended at once";
 
-/// Why a fault of a class seldom meets a phase, if there is a reason.
+/// Returns the reason why a fault class is exempt from hitting a phase, if it is.
 pub(crate) fn excuse(class: &str, phase: Phase) -> Option<&'static str> {
     let about = |of: &&(&str, Phase, &'static str)| (of.0, of.1) == (class, phase);
     EXCUSES.iter().find(about).map(|(_, _, why)| *why)

@@ -1,7 +1,7 @@
-//! Which faults have met which phase of the protocol: what a sweep has tried, and what it has not.
+//! Fault coverage: which fault classes a sweep has injected during which protocol phases.
 //!
-//! A fault meets a phase where the one is within a second of the other, anywhere in the cluster:
-//! for so long an election, a change of the set or a state under way goes on.
+//! A fault hits a phase if the two occur within one second of each other, anywhere in the cluster.
+//! That is about the duration of an election, an ISR change or a snapshot transfer.
 
 mod excuses;
 mod phase;
@@ -12,10 +12,10 @@ use std::time::Duration;
 pub(crate) use excuses::excuse;
 pub(crate) use phase::Phase;
 
-/// How far apart a fault and a phase are at most that meet.
+/// Longest time between a fault and a phase that it hits.
 const NEAR: Duration = Duration::from_secs(1);
 
-/// What a run has met so far.
+/// Tracks the coverage of one run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Coverage {
     newest: [Option<Duration>; Phase::COUNT],
@@ -23,16 +23,16 @@ pub(crate) struct Coverage {
     reached: Reached,
 }
 
-/// A fault that a phase may still meet.
+/// A fault that may still hit a phase.
 #[derive(Clone, Copy, Debug)]
 struct Recent {
     at: Duration,
     class: &'static str,
-    /// A bit for each phase that it has met.
+    /// One bit for each phase that it has hit.
     met: u32,
 }
 
-/// What runs have met: how often each phase, and how many faults of a class each of them.
+/// Coverage counts: the occurrences of each phase, and the faults of each class that hit it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reached {
     pub(crate) phases: [u64; Phase::COUNT],
@@ -40,7 +40,7 @@ pub(crate) struct Reached {
 }
 
 impl Coverage {
-    /// A phase shows itself.
+    /// Records an occurrence of a phase.
     pub(crate) fn passes(&mut self, phase: Phase, now: Duration) {
         self.newest[phase as usize] = Some(now);
         self.reached.phases[phase as usize] += 1;
@@ -52,7 +52,7 @@ impl Coverage {
         }
     }
 
-    /// A fault strikes.
+    /// Records an injected fault.
     pub(crate) fn strikes(&mut self, class: &'static str, now: Duration) {
         let mut fault = Recent { at: now, class, met: 0 };
         for phase in Phase::ALL {
@@ -64,7 +64,7 @@ impl Coverage {
         self.recent.push_back(fault);
     }
 
-    /// What was met.
+    /// Returns the counts so far.
     pub(crate) fn reached(&self) -> Reached {
         self.reached.clone()
     }
@@ -79,7 +79,7 @@ impl Reached {
         }
     }
 
-    /// Adds what another run has met.
+    /// Adds the counts of another run.
     pub(crate) fn add(&mut self, other: &Self) {
         for (sum, count) in self.phases.iter_mut().zip(other.phases) {
             *sum += count;
@@ -89,8 +89,8 @@ impl Reached {
         }
     }
 
-    /// What the run was like: of each phase, and of each fault that met it, how often, by its order
-    /// of magnitude.
+    /// Returns the run's coverage signature: the binary order of magnitude of the count of each
+    /// phase, and of each pair of fault class and phase.
     pub(crate) fn marks(&self) -> impl Iterator<Item = (&'static str, &'static str, u32)> {
         let magnitude = |count: u64| u64::BITS - count.leading_zeros();
         let phases = Phase::ALL.into_iter().zip(self.phases);
@@ -100,7 +100,7 @@ impl Reached {
         met.map(move |(class, phase, count)| (class, phase, magnitude(count)))
     }
 
-    /// How many faults of a class have met a phase.
+    /// Returns the number of faults of a class that hit a phase.
     pub(crate) fn met(&self, class: &'static str, phase: Phase) -> u64 {
         self.cells.get(&(class, phase)).copied().unwrap_or(0)
     }

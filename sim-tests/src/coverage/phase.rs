@@ -1,4 +1,4 @@
-//! The phases of the protocol, and what of the nodes' doings shows them.
+//! The protocol phases, and the events of a node that indicate them.
 
 use std::sync::Arc;
 
@@ -12,68 +12,68 @@ use sprawl_core::cluster::metadata::{Partition, Standing, View};
 use sprawl_core::ids::EntryIndex;
 use sprawl_core::testing::raft_model::RaftEvent;
 
-/// Something that goes on in nodes for a moment, and that a fault may meet.
+/// A short-lived activity of the protocol that a fault may coincide with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
     /// A process starts.
     Start,
-    /// A member of the group is elected.
+    /// The metadata Raft group elects a leader.
     Election,
-    /// An entry changes who votes.
+    /// A Raft entry changes the set of voters.
     Voters,
-    /// A member removes the end of the group's log.
+    /// A member truncates its Raft log.
     GroupCut,
-    /// A member stores a snapshot of the metadata, its own or another one's.
+    /// A member stores a metadata snapshot, either built locally or received.
     Snapshot,
-    /// A node is declared down, or back.
+    /// A node is marked down or up again.
     Verdict,
-    /// A partition is made.
+    /// A partition is created.
     Made,
-    /// A partition is led by another one, or in another epoch.
+    /// A partition's leader or leader epoch changes.
     Lead,
-    /// The set that counts changes.
+    /// A partition's ISR changes.
     InSync,
-    /// A member comes to the set with a state and the tail of the log.
+    /// A replica joins the ISR while still backfilling.
     Tail,
-    /// A copy is wanted on a node that had none.
+    /// A replica is assigned to a node that had none.
     Placed,
-    /// A node is new.
+    /// A node joins the cluster.
     Join,
-    /// A node is to leave.
+    /// A node starts decommissioning.
     Leave,
-    /// A leader and a replica look for the last entry that both have.
+    /// A leader and a follower reconcile their logs.
     Match,
-    /// A replica that does not count yet is given entries.
+    /// A replica outside the ISR is sent entries.
     CatchUp,
-    /// A replica is given a state.
+    /// A replica is sent a snapshot.
     Install,
-    /// A replica is given what is older than its state.
+    /// A replica is sent backfill.
     Older,
-    /// A replica removes the end of its log.
+    /// A replica truncates its log.
     Cut,
-    /// A log loses its beginning.
+    /// The start of a log is trimmed.
     Trim,
-    /// The state of a partition is stored.
+    /// A partition checkpoint is stored.
     Checkpoint,
-    /// Damage is found in an entry that is read, or the controller is told of a damaged copy.
+    /// A read finds a corrupt entry, or a corrupt replica is reported to the controller.
     Damage,
-    /// A message comes under an id that is known.
+    /// A publish is recognised as a duplicate.
     Repeat,
-    /// A message is delivered again.
+    /// A message is redelivered.
     Redelivery,
-    /// Something was wanted of the object store and has its outcome.
+    /// An object store operation completes.
     Archive,
-    /// Something is read that is in the object store alone.
+    /// Evicted data is read from the object store.
     Recall,
-    /// A message is delivered whose delay is over.
+    /// A delayed message is delivered.
     Delay,
 }
 
 impl Phase {
     pub(crate) const COUNT: usize = 26;
 
-    /// All, in their order.
+    /// All phases, in declaration order.
     pub(crate) const ALL: [Self; Self::COUNT] = [
         Self::Start,
         Self::Election,
@@ -103,10 +103,10 @@ impl Phase {
         Self::Delay,
     ];
 
-    /// Those of a cluster: its messages have no delays.
+    /// The phases tracked for a cluster: all except `Delay`.
     pub(crate) const OF_A_CLUSTER: &[Self] = Self::ALL.split_last().expect("there are some").1;
 
-    /// Those of a node with its clients.
+    /// The phases tracked for a single node.
     pub(crate) const OF_A_NODE: [Self; 9] = [
         Self::Start,
         Self::Trim,
@@ -119,7 +119,7 @@ impl Phase {
         Self::Delay,
     ];
 
-    /// As tables and the list of excuses have it.
+    /// Returns the name used in coverage tables.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Start => "start",
@@ -151,7 +151,7 @@ impl Phase {
         }
     }
 
-    /// What a member of the group shows.
+    /// Returns the phase that a Raft event indicates, if any.
     pub(crate) fn of_raft(event: &RaftEvent) -> Option<Self> {
         match event {
             RaftEvent::Elected { .. } => Some(Self::Election),
@@ -173,7 +173,7 @@ impl Phase {
         }
     }
 
-    /// What metadata show that are newer than others.
+    /// Reports the phases indicated by the changes between two metadata views.
     pub(crate) fn of_views(before: &View, after: &View, mut tell: impl FnMut(Self)) {
         for (disk, node) in &after.nodes {
             match before.nodes.get(disk) {
@@ -220,7 +220,7 @@ impl Phase {
         }
     }
 
-    /// What a shard shows by what it takes.
+    /// Returns the phase that a shard's input indicates, if any.
     pub(crate) fn of_input(input: &ShardInput) -> Option<Self> {
         match input {
             ShardInput::ReadDone { result: Err(damage), .. } if damage.index > EntryIndex(0) => {
@@ -244,7 +244,7 @@ impl Phase {
         }
     }
 
-    /// What a shard shows by what it wants done, where the metadata are these.
+    /// Reports the phases that a shard's effect indicates, given the current view.
     pub(crate) fn of_effect(effect: &ShardEffect, view: &View, mut tell: impl FnMut(Self)) {
         match effect {
             ShardEffect::Store(store) => {

@@ -1,5 +1,5 @@
-//! The clocks of a simulated node: a monotone one that starts with the process, and a wall clock
-//! that faults may set wrong while it runs.
+//! The clocks of a simulated node: a monotonic clock that starts with the process, and a wall clock
+//! that faults can shift while it runs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -12,15 +12,15 @@ use tokio::time::Instant;
 /// True time at the start of every run: 2026-01-01.
 const EPOCH_MS: i64 = 1_767_225_600_000;
 
-/// What a right clock shows so many simulated milliseconds after the start of the run.
+/// Returns the true wall time `since_start_ms` after the start of the run.
 pub(crate) fn wall(since_start_ms: u64) -> WallTime {
     WallTime(EPOCH_MS as u64 + since_start_ms)
 }
 
-/// How wrong a node's wall clock is, in milliseconds; the node's faults set it.
+/// The error of a node's wall clock in milliseconds, set by clock faults.
 pub(crate) type WallError = Arc<AtomicI64>;
 
-/// A million, of which a drift is parts.
+/// Denominator of `drift_ppm`.
 const MILLION: i64 = 1_000_000;
 
 /// The clocks of one process.
@@ -29,22 +29,22 @@ pub(crate) struct SimClock {
     world: Instant,
     process: Instant,
     error: WallError,
-    /// By how many millionths both are too fast.
+    /// Parts per million by which both clocks run fast.
     drift_ppm: i64,
 }
 
 impl SimClock {
-    /// The clocks of a process that starts now, in a world that began at `world`.
+    /// Creates the clocks of a process that starts now, in a run that began at `run_start`.
     pub(crate) fn start(world: Instant, error: WallError) -> Self {
         Self { world, process: Instant::now(), error, drift_ppm: 0 }
     }
 
-    /// The same, too fast by so many millionths; too slow, where that is negative.
+    /// Makes both clocks run fast by `drift_ppm`, or slow if it is negative.
     pub(crate) fn drifting(self, drift_ppm: i64) -> Self {
         Self { drift_ppm, ..self }
     }
 
-    /// What they show to have passed, in microseconds, when so many have.
+    /// Converts true elapsed time to the microseconds that these clocks measure.
     fn shown(&self, passed: Duration) -> u64 {
         let pace = (MILLION + self.drift_ppm) as u64;
         passed.as_micros() as u64 * pace / MILLION as u64
@@ -61,7 +61,8 @@ impl Clock for SimClock {
     }
 
     fn moment(&self, time: Time) -> Instant {
-        // The first microsecond at which it shows this time: any earlier one would be too early.
+        // Round up to the first microsecond at which the clock shows `time`, so that timers never
+        // fire early.
         let pace = (MILLION + self.drift_ppm) as u128;
         let passed = (u128::from(time.0) * MILLION as u128).div_ceil(pace);
         self.process + Duration::from_micros(passed as u64)

@@ -1,5 +1,5 @@
-//! A simulated object store: slow, away for a while, and not to be believed when it says that
-//! something failed.
+//! A simulated object store with latency, outages, lost objects, and requests that report failure
+//! although they took effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -19,16 +19,16 @@ use tokio::time::Instant;
 use crate::invariants::{Findings, Object, Tiers};
 use crate::plan::{BucketPlan, Draw};
 
-/// How long a process finds the right store at most, if it is to find another one.
+/// Maximum time from the start of a process until it is switched to the wrong store.
 const ASTRAY_MS_MAX: u64 = 20_000;
 
-/// The store. A clone is the same one.
+/// A handle to the simulated object store. Clones share the same store.
 #[derive(Clone, Debug)]
 pub(crate) struct Bucket {
     plan: Arc<BucketPlan>,
     began: Instant,
     findings: Findings,
-    /// Since when this is the way to another store, until all heals.
+    /// Time from which this handle reaches the wrong store, until healing.
     astray_since: Option<Instant>,
     inner: Arc<Mutex<Inner>>,
 }
@@ -36,24 +36,25 @@ pub(crate) struct Bucket {
 #[derive(Debug)]
 struct Inner {
     objects: BTreeMap<String, Bytes>,
-    /// What was put into the other store.
+    /// Objects written to the wrong store.
     elsewhere: BTreeMap<String, Bytes>,
-    /// Segments that were removed by somebody, or might have been.
+    /// Segments that have had their one chance of being lost.
     seen: BTreeSet<String>,
-    /// What is put there once more, and when: a request that took another way.
+    /// Delayed duplicates of put requests, with the time at which each takes effect.
     late: Vec<(Instant, String, Bytes)>,
     dice: Draw,
     healed: bool,
 }
 
-/// What becomes of a request.
+/// The simulated outcome of a request.
 enum Fate {
     Good,
-    /// It is refused.
+    /// The request fails and has no effect.
     Refused,
-    /// It is done, and the answer is lost; perhaps it is done again later.
+    /// The request takes effect but its response is lost. A put may be applied again after the
+    /// given delay.
     Unanswered(Option<Duration>),
-    /// Of an answer only a part comes.
+    /// Only part of the response arrives.
     Partial,
 }
 
@@ -72,7 +73,7 @@ impl Bucket {
         Self { plan, began, findings, astray_since: None, inner }
     }
 
-    /// What a node is given to archive there when it starts.
+    /// Returns the archive configuration for a starting node.
     pub(crate) fn archive(&self) -> Archive {
         let ms = Duration::from_millis;
         let options = ArchiveOptions {
@@ -91,12 +92,12 @@ impl Bucket {
         Archive { objects: Arc::new(Self { astray_since, ..self.clone() }), options }
     }
 
-    /// It answers everything from now on.
+    /// Ends all faults.
     pub(crate) fn heal(&self) {
         self.lock().healed = true;
     }
 
-    /// An object of a partition that was deleted.
+    /// Returns the name of an object that belongs to a deleted partition, if there is one.
     pub(crate) fn left_behind(&self, view: &View) -> Option<String> {
         let cluster = view.cluster?;
         let folders = [Segment::folder(cluster), Origin::folder(cluster)];
@@ -113,8 +114,8 @@ impl Bucket {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Somebody removes a segment, perhaps, that is named in the next moment. What was compacted is
-    /// on no disk any more, and nobody removes that.
+    /// May delete a segment that has just been read back and is about to be added to the manifest.
+    /// Compacted segments are exempt, because no disk holds their data any more.
     fn loses(&self, name: &str) {
         let is_segment = name.contains("/log/") && name.matches('-').count() == 2;
         let mut inner = self.lock();
@@ -129,17 +130,17 @@ impl Bucket {
         }
     }
 
-    /// Something has become of an object in the cluster's own store.
+    /// Reports a change to an object in the cluster's own store to the tier checker.
     fn tell(&self, name: &str, fate: Object) {
         self.findings.tiers(|tiers| tiers.object(name, fate));
     }
 
-    /// Whether this is the way to another store now.
+    /// Whether this handle currently reaches the wrong store.
     fn is_astray(&self, inner: &Inner) -> bool {
         !inner.healed && self.astray_since.is_some_and(|since| since <= Instant::now())
     }
 
-    /// What is there, for whoever goes this way.
+    /// Returns the objects of the store that this handle currently reaches.
     fn objects<'a>(&self, inner: &'a mut Inner) -> &'a mut BTreeMap<String, Bytes> {
         match self.is_astray(inner) {
             true => &mut inner.elsewhere,
@@ -153,7 +154,7 @@ impl Bucket {
         !self.lock().healed && self.plan.away_ms.iter().any(is_then)
     }
 
-    /// Waits as long as a request takes, and says what becomes of it.
+    /// Waits for the request latency, then samples the outcome of the request.
     async fn fate(&self) -> Fate {
         let span = self.lock().dice.range(100, self.plan.answer_us_max);
         tokio::time::sleep(Duration::from_micros(span)).await;
@@ -192,7 +193,8 @@ impl Objects for Bucket {
         Box::pin(async move {
             let fate = self.fate().await;
             let mut inner = self.lock();
-            // Which one is the right one is for the first to say who marks it.
+            // The first store to get a store marker becomes the cluster's own, so the wrong store
+            // must reject markers.
             let marks_other = self.is_astray(&inner) && name.contains("/store/");
             if matches!(fate, Fate::Refused) || marks_other {
                 return refused();

@@ -1,26 +1,26 @@
-//! What each machine of a cluster is at a moment, as a letter in a column of its own.
+//! The status columns of a cluster's event log: one letter per machine.
 
 use std::fmt::{Display, Formatter, Result};
 
 use sprawl_core::ids::NodeId;
 use sprawl_core::testing::raft_model::RaftEvent;
 
-/// What a machine is.
+/// The status of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stand {
-    /// No process runs, though there is power.
+    /// The machine has power, but no process runs.
     Ended,
-    /// It has no power.
+    /// The machine has no power.
     Dark,
-    /// Its process does not take part yet.
+    /// The process is starting, and has not joined the metadata Raft group yet.
     Starts,
-    /// It follows in the group that agrees on the metadata.
+    /// A follower in the metadata Raft group.
     Follows,
-    /// It wants to lead the group.
+    /// A candidate in the metadata Raft group.
     Runs,
-    /// It leads the group.
+    /// The leader of the metadata Raft group.
     Leads,
-    /// Its process was told to end.
+    /// The process is in a controlled shutdown.
     Ends,
 }
 
@@ -35,7 +35,7 @@ impl Stand {
         (Self::Ends, 'e', "told to end"),
     ];
 
-    /// What a member of the group is by what it does, if that makes a difference.
+    /// Returns a node's status after a Raft event, or `None` if the event does not change it.
     pub(crate) fn after(node: NodeId, event: &RaftEvent) -> Option<Self> {
         match event {
             RaftEvent::Elected { .. } => Some(Self::Leads),
@@ -62,23 +62,23 @@ impl Stand {
     }
 }
 
-/// The letter of a machine that stands still, whatever it was and will be.
+/// The letter of a paused machine, regardless of its status.
 const STILL: char = 'z';
 
-/// The letters of all machines, by their numbers.
+/// The status of every machine, by machine number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Columns {
-    /// What each is, and whether it stands still.
+    /// Each machine's status, and whether it is paused.
     all: Vec<(Stand, bool)>,
 }
 
 impl Columns {
-    /// A machine is something else from now on.
+    /// Sets a machine's status, and clears its paused flag.
     pub(crate) fn set(&mut self, machine: usize, stand: Stand) {
         *self.of(machine) = (stand, false);
     }
 
-    /// A machine stands still, or goes on as what it was.
+    /// Pauses or resumes a machine, keeping its status.
     pub(crate) fn stands_still(&mut self, machine: usize, still: bool) {
         self.of(machine).1 = still;
     }
@@ -90,7 +90,7 @@ impl Columns {
         &mut self.all[machine]
     }
 
-    /// What the letters mean.
+    /// Returns a legend of the letters.
     pub(crate) fn legend() -> String {
         let letters = Stand::ALL.iter().map(|(_, letter, means)| format!("{letter} {means}"));
         let letters: Vec<_> = letters.chain([format!("{STILL} stands still")]).collect();

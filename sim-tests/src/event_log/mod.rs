@@ -1,4 +1,4 @@
-//! The events of a run in one chain hash, and what is printed of them while it goes on.
+//! The event log of a run: folds every event into a chain hash, and prints events as they happen.
 
 mod columns;
 
@@ -12,33 +12,33 @@ pub(crate) use columns::{Columns, Stand};
 use crate::time::elapsed;
 use crate::until::Until;
 
-/// How much of a run is printed while it happens.
+/// The events to print during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Log {
     /// Nothing.
     None,
-    /// Faults, starts, and what changes a state.
+    /// Faults, process starts and state changes.
     Short,
-    /// Each input and each effect.
+    /// Every input and effect.
     Full,
-    /// Each input and each effect from one event to another, by their numbers.
+    /// Every input and effect in an inclusive range of event numbers.
     Between(u64, u64),
 }
 
-/// The chain hash after each event, for whoever compares two runs. A clone is the same one.
+/// The chain hash after each event, for comparing two runs. Clones share the same list.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ticks {
     all: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Ticks {
-    /// The hashes, in the order of the events.
+    /// Removes and returns the hashes, in event order.
     pub(crate) fn take(&self) -> Vec<u64> {
         std::mem::take(&mut self.all.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// What is kept of the events of a run.
+/// The chain hash and print settings of a run.
 #[derive(Debug)]
 pub(crate) struct Chronicle {
     chain: Digest,
@@ -46,7 +46,7 @@ pub(crate) struct Chronicle {
     log: Log,
     until: Until,
     ticks: Option<Ticks>,
-    /// What each machine is, where there are more than one.
+    /// The status of each machine, in a cluster run.
     pub(crate) columns: Columns,
 }
 
@@ -55,12 +55,12 @@ impl Chronicle {
         Self { chain: Digest::default(), events: 0, log, until, ticks, columns: Columns::default() }
     }
 
-    /// One that prints as much, and keeps events of its own.
+    /// Returns an empty log with the same print settings.
     pub(crate) fn beside(&self) -> Self {
         Self::new(self.log, self.until, None)
     }
 
-    /// Something happens.
+    /// Adds an event to the chain hash.
     pub(crate) fn event(&mut self, event: impl Hash) {
         self.events += 1;
         event.hash(&mut self.chain);
@@ -70,17 +70,17 @@ impl Chronicle {
         }
     }
 
-    /// The chain hash so far, and over how many events.
+    /// Returns the chain hash so far, and the number of events.
     pub(crate) fn sum(&self) -> (u64, u64) {
         (self.chain.finish(), self.events)
     }
 
-    /// Whether what changes a state is printed.
+    /// Whether state changes are printed.
     pub(crate) fn is_short(&self) -> bool {
         self.log == Log::Short || self.is_full()
     }
 
-    /// Whether each input and each effect is.
+    /// Whether every input and effect is printed.
     pub(crate) fn is_full(&self) -> bool {
         match self.log {
             Log::None | Log::Short => false,
@@ -89,7 +89,8 @@ impl Chronicle {
         }
     }
 
-    /// Prints a line.
+    /// Prints a line with the simulated time and the machine columns, unless the time limit has
+    /// passed.
     pub(crate) fn print(&self, who: &str, what: &str) {
         if self.until.is_late() {
             return;

@@ -1,4 +1,4 @@
-//! What the machines of the core do, in words.
+//! Describes the inputs and effects of shards, and metadata changes, for the timeline.
 
 use sprawl_core::broker::event::{ArchiveDone, ShardEffect, ShardInput};
 use sprawl_core::broker::log::Store;
@@ -9,7 +9,7 @@ use sprawl_core::ids::{DiskId, PartitionId};
 
 use super::{Kind, Lane, Story, machine_at};
 
-/// A shard takes an input.
+/// Records a shard's input.
 pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
     match input {
         ShardInput::Requested { request: Request::Describe, .. } => {}
@@ -76,7 +76,7 @@ pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
     }
 }
 
-/// A shard wants something done.
+/// Records a shard's effects.
 pub(crate) fn shard_does(story: &Story, at: Lane, effects: &[ShardEffect]) {
     for effect in effects {
         match effect {
@@ -126,7 +126,7 @@ pub(crate) fn shard_does(story: &Story, at: Lane, effects: &[ShardEffect]) {
     }
 }
 
-/// What a replica says to another one, without what it carries.
+/// Describes a replication message, without its payload.
 fn said(message: &ReplicaMessage) -> String {
     match message {
         ReplicaMessage::Match { epoch, round, starts, .. } => {
@@ -171,11 +171,10 @@ fn said(message: &ReplicaMessage) -> String {
     }
 }
 
-/// What is told of a change of the metadata: where, of what kind, of which partition, in words.
+/// A metadata change for the timeline: lane, category, partition and text.
 type Change = (Lane, Kind, Option<PartitionId>, String);
 
-/// The metadata became what `after` says: who leads partitions now, whose copies count, and who is
-/// down.
+/// Describes the changes of partition leaders, ISRs and node liveness between two metadata views.
 pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
     let machine = |disk: DiskId| {
         let number = after.nodes.get(&disk)?.name.strip_prefix('n')?;
@@ -221,7 +220,8 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
     changes
 }
 
-/// What a disk is handed. Of its number the lower half is told: the rest tells partitions apart.
+/// Describes a disk write. Shows only the lower half of its number, because the upper half
+/// identifies the partition.
 fn written(store: &Store) -> String {
     let ends = store.records.first().zip(store.records.last());
     let ends = ends.map(|(first, last)| (first.header().index, last.header().index));

@@ -1,5 +1,5 @@
-//! What happened in a run, told for people: who did what when, and what went between nodes. Unless
-//! a run is to be explained nobody listens, and nothing is put into words.
+//! The timeline of a run for the `explain` command: the events on each machine, and the messages
+//! between machines. In other runs it is disabled, and no text is formatted.
 
 mod machines;
 mod page;
@@ -16,15 +16,15 @@ use sprawl_core::ids::{PartitionId, RequestId};
 pub(crate) use machines::{shard_does, shard_takes, view_changes};
 pub(crate) use page::{Heading, page};
 
-/// What is longer than this many characters is cut off.
+/// Maximum length of an event's text in characters. Longer texts are truncated.
 const TEXT_MAX: usize = 240;
 
-/// Where something happens.
+/// A row of the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
-    /// What befalls all: faults, healing, and what was found wrong.
+    /// Global events: faults, healing and violations.
     World,
-    /// Those who use the nodes.
+    /// The clients.
     Clients,
     /// A machine, by its number.
     Machine(usize),
@@ -48,33 +48,33 @@ impl Lane {
     }
 }
 
-/// What kind of thing it is; the page shows and hides them by it.
+/// The category of an event, by which the page filters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
-    /// An invariant was found violated.
+    /// An invariant violation.
     Violation,
     /// A fault, or its end.
     Fault,
-    /// A process starts or ends.
+    /// A process starts or stops.
     Process,
-    /// The group that agrees on the metadata.
+    /// An event of the metadata Raft group.
     Raft,
-    /// Who leads a partition, and whose copies count.
+    /// A change of a partition's leader or ISR.
     Partition,
-    /// What one replica says to another.
+    /// A replication message.
     Replica,
-    /// What a node asks another one for its clients, and is answered.
+    /// A forwarded client request, or its response.
     Call,
-    /// What control machines say to one another.
+    /// An event or message of the control state machines.
     Control,
-    /// What clients ask and are told.
+    /// A client request or response.
     Client,
-    /// What is durable.
+    /// A disk or object store operation.
     Disk,
 }
 
-/// Something that happened in one place.
+/// An event in one lane.
 #[derive(Clone, Debug, Serialize)]
 struct Moment {
     at_us: u64,
@@ -84,59 +84,59 @@ struct Moment {
     text: String,
 }
 
-/// A message from one place to another.
+/// A message from one lane to another.
 #[derive(Clone, Debug, Serialize)]
 struct Flight {
     from: usize,
     sent_us: u64,
     to: usize,
-    /// Nothing where it has not arrived.
+    /// Arrival time, or `None` if the message never arrived.
     came_us: Option<u64>,
     kind: Kind,
     partition: Option<u64>,
     text: String,
 }
 
-/// All that happened.
+/// The recorded events and messages. `page.html` reads them as JSON.
 #[derive(Debug, Default, Serialize)]
 struct Told {
     lanes: Vec<String>,
     moments: Vec<Moment>,
     flights: Vec<Flight>,
-    /// Which messages are on their way to a place, by what they are; those that are the same arrive
-    /// in the order in which they were sent.
+    /// Indexes of messages in flight, by destination lane and message hash. Identical messages are
+    /// assumed to arrive in the order in which they were sent.
     #[serde(skip)]
     under_way: BTreeMap<(usize, u64), VecDeque<usize>>,
-    /// From where a place was asked what it has not answered.
+    /// The source lane of each pending request, by destination lane and request id.
     #[serde(skip)]
     asked: BTreeMap<(usize, RequestId), Lane>,
 }
 
-/// Who tells it. A clone is the same one.
+/// A handle that records a timeline. Clones share it, and the default is disabled.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Story {
     told: Option<Arc<Mutex<Told>>>,
 }
 
 impl Story {
-    /// One that somebody listens to.
+    /// Creates an enabled timeline.
     pub(crate) fn heard() -> Self {
         Self { told: Some(Arc::default()) }
     }
 
-    /// Whether somebody listens.
+    /// Whether events are recorded.
     pub(crate) fn is_heard(&self) -> bool {
         self.told.is_some()
     }
 
-    /// Does something with what was told, where somebody listens.
+    /// Calls `f` with the data and the current time in microseconds, if the timeline is enabled.
     fn tell<T>(&self, tell: impl FnOnce(&mut Told, u64) -> T) -> Option<T> {
         let told = self.told.as_ref()?;
         let now = madsim::time::TimeHandle::current().elapsed().as_micros() as u64;
         Some(tell(&mut told.lock().unwrap_or_else(PoisonError::into_inner), now))
     }
 
-    /// Something happens.
+    /// Records an event.
     pub(crate) fn happens(
         &self,
         lane: Lane,
@@ -151,7 +151,7 @@ impl Story {
         });
     }
 
-    /// A message leaves for a place.
+    /// Records a sent message, described by its `Debug` output.
     pub(crate) fn leaves(
         &self,
         way: (Lane, Lane),
@@ -162,7 +162,7 @@ impl Story {
         self.leaves_as(way, (kind, partition), message, || format!("{message:?}"));
     }
 
-    /// The same, in other words.
+    /// Records a sent message with a custom description.
     fn leaves_as(
         &self,
         (from, to): (Lane, Lane),
@@ -180,7 +180,7 @@ impl Story {
         });
     }
 
-    /// It arrives; gives where it came from, if it was seen to leave.
+    /// Records the arrival of a message. Returns its source lane if its sending was recorded.
     pub(crate) fn arrives(&self, to: Lane, message: &impl Hash) -> Option<Lane> {
         let from = self.tell(|told, came_us| {
             let waiting = told.under_way.get_mut(&(to.number(), key(message)))?;
@@ -197,14 +197,14 @@ impl Story {
 }
 
 impl Story {
-    /// A place is asked something by another one.
+    /// Records the arrival of a peer request.
     fn asked(&self, at: Lane, id: RequestId, ask: &impl Hash) {
         if let Some(from) = self.arrives(at, ask) {
             self.tell(|told, _| told.asked.insert((at.number(), id), from));
         }
     }
 
-    /// It answers.
+    /// Records the sending of the response to a peer request.
     fn answers(&self, at: Lane, id: RequestId, answer: &(impl Hash + std::fmt::Debug)) {
         let asker = self.tell(|told, _| told.asked.remove(&(at.number(), id)));
         if let Some(asker) = asker.flatten() {
@@ -214,7 +214,7 @@ impl Story {
 }
 
 impl Told {
-    /// The number of a place, which has a name from now on.
+    /// Returns the number of a lane, adding it and all lower lanes if necessary.
     fn lane(&mut self, lane: Lane) -> usize {
         let number = lane.number();
         while self.lanes.len() <= number {
@@ -230,7 +230,7 @@ fn key(message: &impl Hash) -> u64 {
     digest.finish()
 }
 
-/// The beginning of a text.
+/// Truncates a text to `TEXT_MAX` characters.
 fn cut(text: String) -> String {
     match text.char_indices().nth(TEXT_MAX) {
         Some((at, _)) => format!("{}…", &text[..at]),
@@ -238,7 +238,8 @@ fn cut(text: String) -> String {
     }
 }
 
-/// Which machine of a cluster is reached at an address, unless machines have swapped addresses.
+/// Returns the lane of the cluster machine at an address, assuming that machines have not swapped
+/// addresses.
 pub(crate) fn machine_at(address: SocketAddr) -> Option<Lane> {
     let std::net::IpAddr::V4(ip) = address.ip() else { return None };
     let [10, 1..=255, high, low] = ip.octets() else { return None };

@@ -1,17 +1,17 @@
-//! The story of a run as one HTML page that needs nothing else: what it shows is data within it.
+//! Renders a timeline as a self-contained HTML page, with the data embedded as JSON.
 
 use serde::Serialize;
 
 use super::{PoisonError, Story, Told};
 
-/// What stands above the picture.
+/// The information shown above the timeline.
 #[derive(Serialize)]
 pub(crate) struct Heading {
-    /// The command that repeats the run.
+    /// The command that replays the run.
     pub(crate) command: String,
-    /// The commit at which it was made.
+    /// The git commit of the simulator.
     pub(crate) commit: String,
-    /// What did not hold, with what was seen first.
+    /// The violated invariants, each with its first violation.
     pub(crate) violations: Vec<(String, String)>,
     /// The plan.
     pub(crate) plan: serde_json::Value,
@@ -19,10 +19,10 @@ pub(crate) struct Heading {
     pub(crate) chain: String,
 }
 
-/// Where the data go.
+/// The placeholder for the data in `page.html`.
 const PLACE: &str = "/*STORY*/null";
 
-/// The page.
+/// Renders the page.
 pub(crate) fn page(heading: &Heading, story: &Story) -> String {
     #[derive(Serialize)]
     struct Whole<'a> {
@@ -34,7 +34,7 @@ pub(crate) fn page(heading: &Heading, story: &Story) -> String {
     let told = story.told.as_ref().map(|told| told.lock().unwrap_or_else(PoisonError::into_inner));
     let whole = Whole { heading, told: told.as_deref().unwrap_or(&nothing) };
     let data = serde_json::to_string(&whole).expect("a story is data");
-    // Nothing in it ends the script that it stands in.
+    // Escape `</`, so that no text can close the enclosing script element.
     include_str!("page.html").replacen(PLACE, &data.replace("</", "<\\/"), 1)
 }
 

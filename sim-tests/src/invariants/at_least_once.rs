@@ -1,5 +1,5 @@
-//! AtLeastOnce and SubscribedMeansFromHere: what stands in a topic has come to each subscription
-//! that is to have it, and was acknowledged, or stands among the dead letters.
+//! AtLeastOnce and SubscribedMeansFromHere: every message in a topic was either delivered to and
+//! acknowledged by each matching subscription, or dead-lettered.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::Findings;
 use super::messages::ReadBack;
 use crate::history::{History, Seen, Subscribed};
 
-/// Checks all subscriptions against what was read back, as of now.
+/// Checks all subscriptions against the messages that were read back.
 pub(crate) fn check_subscriptions(
     history: &History,
     back: &BTreeMap<u32, ReadBack>,

@@ -1,4 +1,5 @@
-//! BatchKeepsOrder: what one request has stored in a partition stands there in its order.
+//! BatchKeepsOrder: the messages that one batch stores in a partition are in the log in batch
+//! order.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use sprawl_core::ids::{Offset, TopicName};
 
 use super::Findings;
 
-/// Checks the answers to a batch of ids and their topics.
+/// Checks the responses to a batch, given as ids and their topics.
 pub(crate) fn check_batch(
     batch: &[(String, TopicName)],
     outcomes: &[Response],

@@ -1,12 +1,12 @@
-//! BoundsHold: each machine keeps its own invariants and bounds, after every step; and each version
-//! of the metadata, when it is first shown.
+//! BoundsHold: each state machine passes its own invariant and bound checks after every step, and
+//! so does each metadata version when it first appears.
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::state_machine::Machine;
 
 use super::Findings;
 
-/// Asks a machine after each of its steps.
+/// Runs the self-checks of state machines and metadata views.
 pub(crate) struct BoundsHold;
 
 impl BoundsHold {
@@ -18,8 +18,8 @@ impl BoundsHold {
         }
     }
 
-    /// Asks a version of the metadata. It takes time that grows with all topics, and nodes that
-    /// show the same version are compared.
+    /// Checks a metadata view. Once per version is enough, because views of the same version are
+    /// compared, and the cost grows with the number of topics.
     pub(crate) fn shown(view: &View, findings: &Findings) {
         if let Err(broken) = view.check() {
             findings.violated("BoundsHold", format!("view {}: {broken}", view.version));
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
     use crate::invariants::samples::{HOLDS, broken};
 
-    /// A machine that finds this broken in itself.
+    /// A state machine whose self-check reports the given invariant.
     struct Finds(Option<&'static str>);
 
     impl Machine for Finds {

@@ -1,4 +1,4 @@
-//! CommitNeverRegresses: within a run of a process, a partition's commit index does not fall.
+//! CommitNeverRegresses: within one boot, a partition's commit index never decreases.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ pub(crate) struct CommitNeverRegresses {
 }
 
 impl CommitNeverRegresses {
-    /// A new process begins where its disk left off.
+    /// Forgets all commit indexes, because a new process resumes from what its disk holds.
     pub(crate) fn restarted(&mut self) {
         self.commits.clear();
     }
 
-    /// A step has touched a partition, which has this commit index now.
+    /// Checks a partition's commit index after a step.
     pub(crate) fn stepped(&mut self, id: PartitionId, commit: EntryIndex, findings: &Findings) {
         if let Some(before) = self.commits.insert(id, commit).filter(|before| *before > commit) {
             let detail = format!("partition {id} went from {before} back to {commit}");

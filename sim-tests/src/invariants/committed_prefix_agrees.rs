@@ -1,5 +1,5 @@
-//! CommittedPrefixAgrees: wherever two replicas of a partition have applied as much, they have
-//! applied the same.
+//! CommittedPrefixAgrees: two replicas of a partition that have applied the same index have applied
+//! the same entries.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,15 @@ use sprawl_core::ids::{EntryIndex, PartitionId};
 
 use super::Findings;
 
-/// Remembers what replicas were seen to have applied.
+/// Remembers the observed hash chains of all replicas.
 #[derive(Debug, Default)]
 pub(crate) struct CommittedPrefixAgrees {
-    /// The hash chain over the entries up to each that somebody was seen at, and who was first.
+    /// For each observed index, the hash chain up to it and the first machine seen there.
     chains: BTreeMap<(PartitionId, EntryIndex), (u64, usize)>,
 }
 
 impl CommittedPrefixAgrees {
-    /// A machine has applied a partition up to an entry, with this hash over all of them.
+    /// Checks the hash chain of a replica that has applied all entries up to an index.
     pub(crate) fn applied(
         &mut self,
         machine: usize,
@@ -33,7 +33,7 @@ impl CommittedPrefixAgrees {
         }
     }
 
-    /// The machine that was first seen at an entry.
+    /// Returns the first machine that was seen at an index.
     pub(crate) fn first_at(&self, place: (PartitionId, EntryIndex)) -> Option<usize> {
         self.chains.get(&place).map(|(_, first)| *first)
     }

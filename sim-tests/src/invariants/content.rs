@@ -1,9 +1,10 @@
-//! NoPhantom and NoCorruptByteServed: what a client reads is what a client published.
+//! NoPhantom and NoCorruptByteServed: every message that a client reads was published, to that
+//! topic and with that payload.
 
 use super::Findings;
 use crate::history::{History, Seen};
 
-/// Checks one message that a reader or subscriber was given.
+/// Checks a message that a reader or subscriber received.
 pub(crate) fn check_seen(history: &History, seen: &Seen, findings: &Findings) {
     let place = format!("{} at {}/{}/{}", seen.id, seen.topic, seen.partition, seen.offset);
     match history.published.get(&seen.id) {

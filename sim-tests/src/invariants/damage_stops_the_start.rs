@@ -1,33 +1,33 @@
-//! DamageStopsTheStart, and CopiesAreRefused of a disk that was rolled back: the process on a disk
-//! that is not whole, or not the newest, says so and ends.
+//! DamageStopsTheStart, and CopiesAreRefused for rolled-back disks: a process on a corrupt or
+//! outdated disk exits with an error that names the problem.
 
 use super::{Exit, Findings};
 
-/// Why nothing may run from a disk.
+/// A defect of a disk from which no node may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    /// What is broken where something runs.
+    /// The invariant that is violated if a node runs from the disk.
     invariant: &'static str,
-    /// What the process must say of it instead.
+    /// Text that the exit reason must contain.
     says: &'static str,
-    /// Whether a node may come up from it until others have told it.
+    /// Whether the node may start, and run until its peers reject it.
     comes_up: bool,
 }
 
 impl Verdict {
-    /// The metadata on it are damaged.
+    /// The metadata on the disk is corrupt.
     pub(crate) const DAMAGED: Self = Self {
         invariant: "DamageStopsTheStart",
         says: "the metadata are damaged",
         comes_up: false,
     };
-    /// The file that says who the node is is gone.
+    /// The identity file is missing.
     pub(crate) const NAMELESS: Self = Self { says: "no identity file", ..Self::DAMAGED };
-    /// It is not what the cluster knows to have run from it.
+    /// The disk is older than the boot that the cluster has registered.
     pub(crate) const OUTDATED: Self =
         Self { invariant: "CopiesAreRefused", says: "rolled back", comes_up: true };
 
-    /// A node has come up from the disk.
+    /// Checks a node that has started from the disk.
     pub(crate) fn runs(self, machine: usize, findings: &Findings) {
         if !self.comes_up {
             let detail = format!("machine {machine} runs, and does not say: {}", self.says);
@@ -35,7 +35,7 @@ impl Verdict {
         }
     }
 
-    /// Its process has ended. Who was told to leave may find that it has left, whatever its disk
+    /// Checks the exit reason. A decommissioned node may report that instead, whatever its disk
     /// holds.
     pub(crate) fn ended(self, exit: &Exit, findings: &Findings) {
         if !exit.has_left() && !exit.reason.contains(self.says) {

@@ -1,10 +1,10 @@
-//! DeadLettersOnce: a message that could not be delivered to a subscription stands among the dead
-//! letters once, as it was published.
+//! DeadLettersOnce: a message is dead-lettered at most once per subscription, with its published
+//! payload.
 
 use super::Findings;
 use crate::history::{DeadLetter, History};
 
-/// Notes a dead letter that was read, and checks it.
+/// Records and checks a dead letter that was read.
 pub(crate) fn check_letter(history: &mut History, letter: DeadLetter, findings: &Findings) {
     let DeadLetter { place, topic, offset, id, subscription, payload } = &letter;
     let from = format!("{id} of {topic}/{offset} for {subscription}, at {place},");

@@ -1,5 +1,5 @@
-//! What subscriptions were given and have acknowledged, and what they still miss: AtLeastOnce,
-//! SubscribedMeansFromHere, MaxDeliveries, CursorNeverRegresses.
+//! The deliveries and acknowledgements of a cluster's subscriptions. Checks AtLeastOnce,
+//! SubscribedMeansFromHere, MaxDeliveries and CursorNeverRegresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,51 +7,52 @@ use sprawl_core::state_machine::Broken;
 
 use super::Place;
 
-/// For how long a leader that was deposed may go on giving out what it knows, in simulated ms: a
-/// pause or a cut lasts no longer.
+/// Longest time for which a deposed leader may keep delivering, in simulated milliseconds. No pause
+/// or link cut lasts longer.
 const DEPOSED_MS_MAX: u64 = 60_000;
 
-/// What a subscription was given of one message.
+/// The deliveries of one message to one subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Got {
-    /// How often.
+    /// Number of deliveries.
     pub(crate) count: u64,
-    /// When its acknowledgement was answered with success.
+    /// Time at which its acknowledgement succeeded.
     pub(crate) acked_ms: Option<u64>,
-    /// Whether an acknowledgement may have been taken whose answer nobody heard.
+    /// Whether an acknowledgement had an unknown outcome, and so may have succeeded.
     pub(crate) doubtful: bool,
 }
 
-/// What a subscription was given.
+/// The deliveries to one subscription.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delivered {
-    /// Whether it begins with the next message.
+    /// Whether the subscription starts at the next message instead of the earliest.
     pub(crate) latest: bool,
     pub(crate) max_deliver: u64,
-    /// The messages that somebody had tried to publish when its making was acknowledged; none
-    /// before that.
+    /// The messages that publishers had attempted when the subscription's creation was
+    /// acknowledged. `None` until then.
     pub(crate) before: Option<BTreeSet<String>>,
     pub(crate) got: BTreeMap<(Place, String), Got>,
-    /// How many deliveries were repeats, and how many acknowledgements were taken.
+    /// Numbers of redeliveries and of successful acknowledgements.
     pub(crate) repeats: u64,
     pub(crate) acked: u64,
 }
 
-/// A delivery, and how its partition is led.
+/// The time of a pull, and the leadership of the partition that it was served from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pulled {
-    /// When it was asked for.
+    /// Time at which the pull was sent.
     pub(crate) asked_ms: u64,
-    /// The epoch, and when it was last seen to change.
+    /// The leader epoch, and when it was last seen to change.
     pub(crate) epoch: u64,
     pub(crate) led_since_ms: Option<u64>,
 }
 
 impl Delivered {
-    /// Notes a delivery. It comes at most `max_deliver` times and once more for each change of the
-    /// leader, which knows only of the attempts that are committed; and once an acknowledgement
-    /// was answered it comes again only where another node has led since, which knows only of the
-    /// progress that is committed.
+    /// Records and checks a delivery.
+    ///
+    /// A message may be delivered `max_deliver` times, plus once per leader change, because a new
+    /// leader knows only the committed attempts. An acknowledged message may be redelivered only
+    /// around a leader change, because a new leader knows only the committed progress.
     pub(crate) fn receive(&mut self, place: Place, id: &str, pulled: Pulled) -> Result<(), Broken> {
         let got = self.got.entry((place.clone(), id.to_owned())).or_default();
         got.count += 1;
@@ -86,7 +87,8 @@ impl Delivered {
         Err(Broken { invariant: "MaxDeliveries", detail })
     }
 
-    /// An acknowledgement was taken, or may have been.
+    /// Records an acknowledgement that succeeded at `at_ms`, or has an unknown outcome if that is
+    /// `None`.
     pub(crate) fn acknowledged(&mut self, place: Place, id: &str, at_ms: Option<u64>) {
         let got = self.got.entry((place, id.to_owned())).or_default();
         self.acked += u64::from(at_ms.is_some());
@@ -94,7 +96,8 @@ impl Delivered {
         got.acked_ms = got.acked_ms.or(at_ms);
     }
 
-    /// Whether a message that stands in the log is still owed, and by what rule.
+    /// Returns the invariant that requires a stored message to be delivered, if it is still
+    /// outstanding.
     pub(crate) fn owed(&self, place: &Place, id: &str) -> Option<&'static str> {
         let before = self.before.as_ref()?;
         match self.got.get(&(place.clone(), id.to_owned())) {

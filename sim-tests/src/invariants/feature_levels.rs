@@ -1,8 +1,9 @@
-//! FormsFitLevel: nothing is stored or sent above the cluster's feature level.
-//! DirectoryFormatCoversData: a directory's format is raised before it holds a newer form.
+//! FormsFitLevel: nothing is stored or sent in an encoding above the cluster's feature level.
 //!
-//! Simulated old nodes run today's code and read every form, so only these checks notice a form
-//! that a real old node could not read.
+//! DirectoryFormatCoversData: a directory's format is raised before it holds a newer encoding.
+//!
+//! Simulated old nodes run the current code and can read every encoding, so only these checks
+//! detect one that a real old node could not read.
 
 use sprawl_core::broker::event::ShardEffect;
 use sprawl_core::cluster::event::ControlEffect;
@@ -74,7 +75,7 @@ impl FeatureLevels {
         }
     }
 
-    /// Checks a disk write of forms up to `level` against the cluster's level.
+    /// Checks a disk write with encodings up to `level` against the cluster's level.
     pub(crate) fn on_cluster_write(level: u32, findings: &Findings) {
         let allowed = findings.lock().levels.proposed;
         check("a disk write", level, allowed, findings);
@@ -88,7 +89,7 @@ fn check(source: &str, used: u32, allowed: u32, findings: &Findings) {
     }
 }
 
-/// Checks a disk write of forms up to `level` against the directory's identity file.
+/// Checks a disk write with encodings up to `level` against the directory's identity file.
 pub(crate) fn check_directory_format(level: u32, identity_file: &[u8], findings: &Findings) {
     let needed = format_of_level(level);
     // A fault may have corrupted the file since the start.

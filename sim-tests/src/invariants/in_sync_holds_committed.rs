@@ -1,4 +1,4 @@
-//! InSyncHoldsCommitted: whoever counts has on its disk what was ever committed.
+//! InSyncHoldsCommitted: every ISR member has all committed entries on its disk.
 
 use bytes::Bytes;
 use sprawl_core::cluster::metadata::Standing;
@@ -6,32 +6,32 @@ use sprawl_core::ids::{EntryIndex, PartitionId};
 
 use super::Findings;
 
-/// What a start would find of a partition on the disk of a member of its set.
+/// The state of a partition that a restart would recover from an ISR member's disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     pub(crate) machine: usize,
     pub(crate) partition: PartitionId,
-    /// What the metadata say that it holds.
+    /// The member's ISR state in the metadata.
     pub(crate) standing: Standing,
-    /// Whether no fault has harmed it.
+    /// Whether no fault has corrupted the replica.
     pub(crate) is_as_written: bool,
-    /// The last entry that is synced.
+    /// The last synced entry.
     pub(crate) end: EntryIndex,
-    /// What stands where the last committed entry is to stand, unless it was removed.
+    /// The entry stored at the last committed index, unless it was trimmed.
     pub(crate) entry: Option<Bytes>,
-    /// Whether it lacks what is older than its state.
+    /// Whether the replica is still backfilling.
     pub(crate) is_filling: bool,
-    /// Whether it lacks anything else.
+    /// Whether the replica is missing any other entries.
     pub(crate) is_damaged: bool,
 }
 
 impl Held {
-    /// Compares it with the last committed entry, and what that is `known` to be.
+    /// Checks the replica against the last committed index, and the entry `known` to be there.
     pub(crate) fn check(&self, committed: EntryIndex, known: Option<&Bytes>, findings: &Findings) {
         let Self { machine, partition, standing, is_as_written, end, .. } = *self;
         let is_tail = standing == Standing::Tail;
-        // Who is unsure holds it as well. Of a state that is not as it was written nobody can say
-        // up to where it goes.
+        // An `Unsure` member must hold the entries too. The extent of a corrupted snapshot is
+        // unknown.
         if standing == Standing::Lost || is_tail && !is_as_written {
             return;
         }
@@ -55,7 +55,8 @@ mod tests {
     use super::*;
     use crate::invariants::samples::{P, broken};
 
-    /// Whether a whole copy, of which five entries are committed, holds when it is changed so.
+    /// Whether the invariant holds for a complete replica with five committed entries, after
+    /// `change`.
     fn holds(standing: Standing, change: fn(&mut Held)) -> bool {
         let entry = Bytes::from_static(b"fifth");
         let mut held = Held {

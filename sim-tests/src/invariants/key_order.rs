@@ -1,13 +1,13 @@
-//! KeyOrder: first deliveries of a key to a subscription ascend, within one run of the node and
-//! among pulls that do not overlap.
+//! KeyOrder: the first deliveries of a key to a subscription have ascending offsets, within one
+//! boot of the node and among pulls that do not overlap.
 //!
-//! What was delivered and did not arrive comes again: as another attempt, or, after a start of the
-//! node, as the first one again. So each run is judged for itself.
+//! A delivery that does not reach the client is repeated, either as a later attempt or, after a
+//! restart, as a first attempt again. Each boot is therefore checked separately.
 //!
-//! A pull that its client breaks off is a second reader of the subscription, for as long as the
-//! node works on it. What it holds and cannot deliver comes after what the others were given
-//! meanwhile. So nothing is judged against what came by a pull that overlapped another; what came
-//! by it is judged against what came before.
+//! A pull that its client abandons acts as a second consumer for as long as the node works on it.
+//! The messages that it holds are delivered after those that other pulls received in the meantime.
+//! Deliveries of an overlapping pull are therefore checked against earlier ones, but later ones are
+//! not checked against them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +17,7 @@ use sprawl_core::ids::{RequestId, ShardId};
 use super::Findings;
 use crate::history::{Asked, History, Seen, Subscribed};
 
-/// Checks a message that a subscription was given. One with a delay or a priority of its own may
-/// come out of order.
+/// Checks a delivery. Messages with a delay or a priority may arrive out of order.
 pub(crate) fn check_order(
     history: &mut History,
     name: &str,
@@ -64,12 +63,12 @@ fn note(
     }
 }
 
-/// The pulls that the node works on, whether anybody still waits for them or not.
+/// The pulls that the node is working on, including those that their clients have abandoned.
 #[derive(Debug, Default)]
 pub(crate) struct PullsUnderWay {
-    /// By the shard at whose door they came, with their subscription and when that was.
+    /// The subscription and start time of each pull, by entry shard and request id.
     pulls: BTreeMap<(ShardId, RequestId), (String, Duration)>,
-    /// How often a pull of a subscription began while another was under way.
+    /// Per subscription, the number of pulls that started while another was in flight.
     overlaps: BTreeMap<String, u64>,
 }
 
@@ -85,18 +84,18 @@ impl PullsUnderWay {
         self.pulls.remove(&pull);
     }
 
-    /// A new process has none.
+    /// Forgets all pulls, because the process has restarted.
     pub(crate) fn restarted(&mut self) {
         self.pulls.clear();
     }
 
-    /// How often pulls of a subscription have overlapped so far.
+    /// Returns how often the pulls of a subscription have overlapped so far.
     pub(crate) fn overlaps(&self, subscription: &str) -> u64 {
         self.overlaps.get(subscription).copied().unwrap_or(0)
     }
 
-    /// A pull that began before this time and has not ended: with such a one, nothing of its
-    /// subscription would be judged any more.
+    /// Describes an unfinished pull that started before `since`, if any. Such a pull would disable
+    /// the order check for its subscription.
     pub(crate) fn stuck(&self, since: Duration) -> Option<String> {
         let mut stuck = self.pulls.values().filter(|(_, began)| *began < since);
         let (subscription, began) = stuck.next()?;

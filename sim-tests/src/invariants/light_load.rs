@@ -1,30 +1,29 @@
-//! LightLoadIsServed: a client that has nothing waiting is not refused for what others have
-//! waiting.
+//! LightLoadIsServed: a client with no queued requests is not shed because of other clients' load.
 //!
-//! It may be refused when it has waited: then the disk stands still. And where a request of its own
-//! was left without an answer, that may wait still.
+//! Its request may be shed after the full queue timeout, which means that the disk has stalled. It
+//! may also be shed while an earlier, unanswered request of the same client may still be queued.
 
 use super::Findings;
 
-/// How long the node lets a publish wait, and a little less.
+/// Slightly less than the time for which the node queues a publish.
 const WAIT_MS: u64 = 4_990;
-/// After how long a request without an answer waits no more, whatever held it up.
+/// Time after which an unanswered request cannot be queued any more.
 const FORGOTTEN_MS: u64 = 30_000;
 
-/// A request of a client that asks for little, and one thing after the other.
+/// A request of a light client, which sends small requests one at a time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tried {
-    /// When it was sent.
+    /// Time at which the request was sent.
     pub(crate) from_ms: u64,
-    /// When its answer came, or was not awaited any more.
+    /// Time at which the response arrived, or the client stopped waiting.
     pub(crate) to_ms: u64,
-    /// When a request of the client was last left without an answer.
+    /// The last time that a request of this client got no response.
     pub(crate) unanswered_ms: Option<u64>,
-    /// Whether it was refused for load.
+    /// Whether the request was shed because of load.
     pub(crate) shed: bool,
 }
 
-/// Checks the answer to such a client.
+/// Checks the response to a light client's request.
 pub(crate) fn check_served(id: &str, tried: Tried, findings: &Findings) {
     let Tried { from_ms, to_ms, unanswered_ms, shed } = tried;
     let alone = unanswered_ms.is_none_or(|at| at + FORGOTTEN_MS < from_ms);

@@ -1,5 +1,5 @@
-//! EpochIndexNamesOneEntry, OffsetsDense, NoDuplicateId, NumberStandsOnce, and the ground of
-//! AckMeansDurable: all from what was written to the disk, never from what a node says.
+//! EpochIndexNamesOneEntry, OffsetsDense, NoDuplicateId, NumberStandsOnce and AckMeansDurable,
+//! checked against the actual disk writes and never against what a node reports.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,16 @@ use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use crate::explain::Story;
 use crate::history::Number;
 
-/// What is durable of a partition.
+/// The durable messages of a partition.
 #[derive(Debug, Default)]
 struct Durable {
     ids: BTreeMap<String, Offset>,
-    /// Where each number of each producer stands.
+    /// The offset of each producer sequence number.
     numbers: BTreeMap<Number, Offset>,
     messages: Vec<Draft>,
 }
 
-/// Everything that was ever written, and everything that is durable.
+/// Checks every entry that is written, and every entry that becomes durable.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     written: BTreeMap<(PartitionId, Epoch, EntryIndex), u32>,
@@ -28,7 +28,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// One whose violations are told.
+    /// Returns a checker that also reports each violation to a timeline.
     pub(crate) fn telling(story: Story) -> Self {
         Self { story, ..Self::default() }
     }
@@ -41,7 +41,7 @@ impl Log {
         &self.violations
     }
 
-    /// An entry went to the disk, synced or not.
+    /// Checks an entry that was written to the disk, synced or not.
     pub(crate) fn written(&mut self, partition: PartitionId, record: &Record) {
         let header = record.header();
         let place = (partition, header.epoch, header.index);
@@ -54,7 +54,7 @@ impl Log {
         }
     }
 
-    /// An entry is durable.
+    /// Checks an entry that has become durable.
     pub(crate) fn durable(&mut self, partition: PartitionId, record: &Record) {
         let Ok(Body::Message(draft)) = record.body() else {
             return;
@@ -85,8 +85,8 @@ impl Log {
         }
     }
 
-    /// A success is about to leave the node: the disk must have the message, or another of the
-    /// same number.
+    /// Checks an acknowledgement that the node is about to send. The disk must hold the message, or
+    /// one with the same sequence number.
     pub(crate) fn acknowledged(&mut self, partition: PartitionId, offset: Offset, message: &Draft) {
         let held = self.durable.get(&partition);
         let id = &message.envelope.id;
@@ -105,7 +105,8 @@ impl Log {
     }
 }
 
-/// Whether two tries are of one message, by its id or its number.
+/// Whether two attempts carry the same message: the same payload, and the same id or sequence
+/// number.
 fn is_same(one: &Draft, other: &Draft) -> bool {
     let numbered = one.envelope.sequence.is_some();
     let same_number = numbered && one.envelope.sequence == other.envelope.sequence;

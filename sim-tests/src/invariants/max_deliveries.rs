@@ -1,11 +1,10 @@
-//! MaxDeliveries: a message comes to a subscription at most as often as that allows, and once more
-//! for each start of the node meanwhile, which knows only of the deliveries whose repeats it has
-//! announced.
+//! MaxDeliveries: a message is delivered at most as often as its subscription allows, plus once per
+//! restart of the node. A restarted node knows only of the redeliveries that it had logged.
 
 use super::Findings;
 use crate::history::{Asked, Received, Seen, Subscribed};
 
-/// Notes that a subscription was given a message, and checks how often that was.
+/// Records a delivery, and checks the message's delivery count.
 pub(crate) fn check_count(
     subscribed: &mut Subscribed,
     seen: &Seen,

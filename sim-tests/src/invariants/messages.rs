@@ -1,5 +1,5 @@
-//! NothingAckedIsLost, RefusedMeansAbsent, NoDuplicateId and StandsAsExpected: the clients' history
-//! against what is read back at the end.
+//! NothingAckedIsLost, RefusedMeansAbsent, NoDuplicateId and StandsAsExpected: checks the clients'
+//! history against the final read-back.
 
 use std::collections::BTreeMap;
 
@@ -8,26 +8,26 @@ use sprawl_core::ids::Offset;
 use super::Findings;
 use crate::history::{History, Published, Seen, Try};
 
-/// What was read back of one topic at the end, from its beginning.
+/// The final read-back of one topic, from its start.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBack {
     pub(crate) messages: Vec<Seen>,
-    /// The first offset that was retained.
+    /// The first retained offset.
     pub(crate) start: Offset,
-    /// When the last of it was read.
+    /// Time at which the read finished.
     pub(crate) at_ms: u64,
-    /// A fault destroyed something of it: reading ended with a clear error.
+    /// Whether a fault corrupted the topic, so that the read ended with an explicit error.
     pub(crate) damaged: bool,
 }
 
 impl ReadBack {
-    /// The message at a place.
+    /// Returns the message at a partition and offset.
     pub(super) fn at(&self, (partition, offset): (u32, Offset)) -> Option<&Seen> {
         self.messages.iter().find(|seen| (seen.partition, seen.offset) == (partition, offset))
     }
 }
 
-/// Checks all answers that one message's tries got against one another.
+/// Checks that the responses to all attempts of one message are consistent.
 pub(crate) fn check_published(id: &str, message: &Published, findings: &Findings) {
     let Some(first) = message.place() else {
         return;
@@ -46,7 +46,7 @@ pub(crate) fn check_published(id: &str, message: &Published, findings: &Findings
     }
 }
 
-/// Checks the whole history against what was read back.
+/// Checks the whole history against the read-back.
 pub(crate) fn check_messages(
     history: &History,
     back: &BTreeMap<u32, ReadBack>,
@@ -77,8 +77,8 @@ pub(crate) fn check_messages(
     }
 }
 
-/// Whether a message may have expired when it was read back, or given way to a newer one, or was
-/// removed. Whether it may have been removed is for NothingUnexpiredDeleted to say.
+/// Whether a message may be absent from the read-back because it expired, was superseded, or is
+/// below the topic's start. NothingUnexpiredDeleted checks whether such a removal was allowed.
 pub(super) fn is_over(
     history: &History,
     message: &Published,

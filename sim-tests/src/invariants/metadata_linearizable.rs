@@ -1,5 +1,5 @@
-//! MetadataLinearizable: a change that was acknowledged is in the view of whoever acknowledged it,
-//! and in every later one.
+//! MetadataLinearizable: an acknowledged change is in the view of the node that acknowledged it,
+//! and in every later view.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,23 @@ use super::Findings;
 /// Remembers the acknowledged changes of topics.
 #[derive(Debug, Default)]
 pub(crate) struct MetadataLinearizable {
-    /// Whether a topic exists, where that is certain.
+    /// Whether each topic exists, for the topics whose state is certain.
     exists: BTreeMap<TopicName, bool>,
 }
 
 impl MetadataLinearizable {
-    /// Somebody asks that a topic be made or removed: until that is acknowledged either may be so.
+    /// Records a request to create or delete a topic. Its state is uncertain until that is
+    /// acknowledged.
     pub(crate) fn asked(&mut self, name: &TopicName) {
         self.exists.remove(name);
     }
 
-    /// It is acknowledged that a topic exists, or does not.
+    /// Records the acknowledged creation or deletion of a topic.
     pub(crate) fn agreed(&mut self, name: &TopicName, exists: bool) {
         self.exists.insert(name.clone(), exists);
     }
 
-    /// Checks what a machine `has` of some topics.
+    /// Checks the given topics in a machine's view. `has` tells whether the view contains a topic.
     pub(crate) fn check<'a>(
         &self,
         machine: usize,
@@ -39,7 +40,7 @@ impl MetadataLinearizable {
         }
     }
 
-    /// The topics of which it is certain.
+    /// Returns the topics whose state is certain.
     pub(crate) fn names(&self) -> impl Iterator<Item = &TopicName> {
         self.exists.keys()
     }
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
     use crate::invariants::samples::{HOLDS, broken};
 
-    /// What is broken by a view without the topic, and by one with it.
+    /// Returns the violations of a view without the topic, and of a view with it.
     fn judged(changes: &MetadataLinearizable) -> [Vec<&'static str>; 2] {
         [false, true].map(|has| broken(|all| changes.check(0, changes.names(), |_| has, all)))
     }

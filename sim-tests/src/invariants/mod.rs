@@ -1,8 +1,8 @@
-//! What must hold: a file for each invariant, or for those that are read from one history, with its
-//! tests. Checkers observe: they change nothing that runs.
+//! The invariant checkers. Each file holds one invariant, or several that share a history, with its
+//! tests. Checkers only observe and never affect the run.
 //!
-//! A violation is noted, the first of each invariant, and the run goes on: so a run shows all that
-//! a bug breaks.
+//! The first violation of each invariant is recorded and the run continues, so that one run shows
+//! every invariant that a bug breaks.
 
 mod at_least_once;
 mod attributes_preserved;
@@ -104,18 +104,18 @@ pub(crate) fn is_liveness(name: &str) -> bool {
     .contains(&name)
 }
 
-/// What was found, and what checkers remember; shared by all that observe.
+/// The violations of a run and the state of its checkers. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Findings {
     inner: Arc<Mutex<Noted>>,
 }
 
-/// What was found, and what checkers remember.
+/// The state behind `Findings`.
 #[derive(Debug, Default)]
 pub(crate) struct Noted {
     pub(crate) violations: BTreeMap<&'static str, String>,
     pub(crate) log: Log,
-    /// Where there is an object store.
+    /// The tiered storage checker, if the run has an object store.
     pub(crate) tiers: Option<Tiers>,
     pub(crate) skew: clock_skew::ClockSkew,
     levels: FeatureLevels,
@@ -123,7 +123,7 @@ pub(crate) struct Noted {
 }
 
 impl Findings {
-    /// Those that are told.
+    /// Returns findings that also report each violation to a timeline.
     pub(crate) fn telling(story: Story) -> Self {
         let findings = Self::default();
         let mut noted = findings.lock();
@@ -136,13 +136,13 @@ impl Findings {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a violation, if it is the first of its invariant.
+    /// Records a violation, if it is the first of its invariant.
     pub(crate) fn violated(&self, invariant: &'static str, detail: String) {
         let Noted { violations, story, .. } = &mut *self.lock();
         note(violations, story, invariant, detail);
     }
 
-    /// Tells something to the checker of the tiers, where there is an object store.
+    /// Passes an observation to the tiered storage checker, if the run has an object store.
     pub(crate) fn tiers(&self, tell: impl FnOnce(&mut Tiers)) {
         let Noted { violations, story, tiers: Some(tiers), .. } = &mut *self.lock() else { return };
         tell(tiers);
@@ -151,7 +151,7 @@ impl Findings {
         }
     }
 
-    /// A shard has handled an input, in either world.
+    /// Checks a shard after it has handled an input. Used by the single-node and cluster worlds.
     pub(crate) fn stepped(&self, shard: &Shard) {
         BoundsHold::stepped(shard, self);
         for replica in shard.touched() {
@@ -159,13 +159,13 @@ impl Findings {
         }
     }
 
-    /// Whether an invariant is violated.
+    /// Whether an invariant has been violated.
     pub(crate) fn has(&self, invariant: &str) -> bool {
         let noted = self.lock();
         noted.violations.contains_key(invariant) || noted.log.violations().contains_key(invariant)
     }
 
-    /// The violations, those of the log among them.
+    /// Returns all violations, including those found by the log checker.
     pub(crate) fn violations(&self) -> BTreeMap<&'static str, String> {
         let noted = self.lock();
         let mut all = noted.violations.clone();
@@ -176,7 +176,7 @@ impl Findings {
     }
 }
 
-/// Notes a violation, if it is the first of its invariant, and tells it.
+/// Records a violation and adds it to the timeline, if it is the first of its invariant.
 fn note(
     violations: &mut BTreeMap<&'static str, String>,
     story: &Story,

@@ -1,10 +1,10 @@
-//! NoExpiredDelivery: nobody receives a message whose time to live is over.
+//! NoExpiredDelivery: no client receives a message after its TTL has passed.
 
 use super::Findings;
 use crate::history::{Asked, History, Seen};
 
-/// Checks a message that a reader or a subscription was given. It was stored before anybody knew
-/// of it, and was given after it was asked for.
+/// Checks a message that a reader or a subscription received. The message was stored no later than
+/// a client first knew of it, and was served no earlier than it was requested.
 pub(crate) fn check_alive(history: &History, seen: &Seen, asked: Asked, findings: &Findings) {
     let message = history.published.get(&seen.id);
     if let Some(over) = message.and_then(|message| message.expires_by())

@@ -1,16 +1,17 @@
-//! NodesGoOn: no node ends but for what it was told, or what its disk says.
+//! NodesGoOn: a node exits permanently only if it was decommissioned, its version is too old, or
+//! its disk is defective.
 
 use super::Findings;
 
-/// A process has ended by itself.
+/// The exit of a process that was not killed.
 #[derive(Clone, Debug)]
 pub(crate) struct Exit {
     pub(crate) machine: usize,
-    /// What it said.
+    /// The reason that the process reported.
     pub(crate) reason: String,
-    /// Whether it was told to leave for good.
+    /// Whether the node was asked to decommission.
     pub(crate) leaves: bool,
-    /// Whether it is of the version before.
+    /// Whether the process ran an older version.
     pub(crate) is_old: bool,
 }
 
@@ -19,17 +20,17 @@ impl Exit {
         self.reason.contains("retired")
     }
 
-    /// Whether it has left as it was told to.
+    /// Whether the node exited because of a requested decommission.
     pub(super) fn has_left(&self) -> bool {
         self.leaves && self.is_retired()
     }
 
-    /// Whether all others have this version, and use what the one before does not know.
+    /// Whether an old node exited because the cluster's feature level is above what it supports.
     pub(crate) fn is_outdated(&self) -> bool {
         self.is_old && self.reason.contains("feature level")
     }
 
-    /// Checks it, where nothing is known against its disk.
+    /// Checks the exit of a node whose disk has no known defect.
     pub(crate) fn check(&self, findings: &Findings) {
         let failed = self.reason.contains("consensus on the metadata failed");
         let is_for_good = self.is_retired() || self.reason.contains("does not start");

@@ -1,10 +1,10 @@
-//! NotBeforeDelay: no subscription receives a message before its delay is over.
+//! NotBeforeDelay: no subscription receives a message before its delay has passed.
 
 use super::Findings;
 use crate::history::{Asked, History, Seen};
 
-/// Checks a message that a subscription was given. It was stored after it was first sent, and was
-/// given before the answer came: between these two times lies its delay.
+/// Checks a delivery. The message was stored after it was first sent, and delivered before the
+/// pull's response arrived, so its delay must fit between those two times.
 pub(crate) fn check_due(history: &History, seen: &Seen, asked: Asked, findings: &Findings) {
     let Some(message) = history.published.get(&seen.id) else {
         return;

@@ -1,19 +1,20 @@
-//! NothingUnexpiredDeleted: retention removes nothing that is younger than its topic retains.
+//! NothingUnexpiredDeleted: retention removes no message that is younger than its topic's retention
+//! time.
 
 use super::Findings;
 use crate::history::{History, Published};
 use crate::plan::DUE_KEPT;
 
-/// Whether a message that stands below a topic's start may be gone: because somebody asked for it,
-/// because the topic is bounded in bytes, or because it is old enough at this time.
+/// Whether a message below a topic's start may have been removed by `at_ms`: it was purged on
+/// request, the topic has a size limit, or the message is old enough.
 pub(super) fn may_be_gone(history: &History, message: &Published, offset: u64, at_ms: u64) -> bool {
     let purged = history.purged.get(&message.topic).is_some_and(|below| offset < below.0);
     let keeping = history.keeping.get(message.topic as usize).cloned().unwrap_or_default();
     let old = keeping.retention_ms.is_some_and(|retention| {
-        // It was stored after it was sent, so it is not older than this.
+        // The message was stored after it was sent, so this is an upper bound on its age.
         message.sent_ms + retention <= at_ms + history.tolerance_ms
     });
-    // What was delayed stays for a while from when it was due.
+    // A delayed message is kept for a while after it becomes due.
     let stays = keeping.retention_ms.unwrap_or(u64::MAX).min(DUE_KEPT.as_millis() as u64);
     let due = Some(message.terms.delay_ms).filter(|delay| *delay > 0);
     let had =
@@ -23,7 +24,7 @@ pub(super) fn may_be_gone(history: &History, message: &Published, offset: u64, a
     purged || (had && old) || keeping.retention_bytes.is_some()
 }
 
-/// Checks all removals that readers have noticed against the messages whose places are known.
+/// Checks all removals that readers have observed against the messages with known offsets.
 pub(crate) fn check_removals(history: &History, findings: &Findings) {
     for (id, message) in &history.published {
         let Some((_, offset)) = message.place() else { continue };

@@ -1,5 +1,6 @@
-//! NumberStandsOnce: a producer's number has one place, under whatever ids it was tried; and what
-//! was said to stand there is not lost. That it stands nowhere else the log shows ([`super::Log`]).
+//! NumberStandsOnce: all attempts with one producer sequence number are acknowledged at the same
+//! offset, whatever their ids, and that message is not lost. `LogChecker` checks that the number is
+//! stored nowhere else.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::Findings;
 use super::messages::{ReadBack, is_over};
 use crate::history::{History, Number};
 
-/// Checks what clients were told of all numbers, and what was read back.
+/// Checks the responses for all sequence numbers against each other and against the read-back.
 pub(crate) fn check_numbers(
     history: &History,
     back: &BTreeMap<u32, ReadBack>,

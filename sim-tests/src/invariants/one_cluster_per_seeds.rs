@@ -1,4 +1,4 @@
-//! OneClusterPerSeeds: nodes with the same seeds found one cluster, ever.
+//! OneClusterPerSeeds: nodes with the same seeds never bootstrap more than one cluster.
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
@@ -12,7 +12,7 @@ pub(crate) struct OneClusterPerSeeds {
 }
 
 impl OneClusterPerSeeds {
-    /// A machine shows a view.
+    /// Checks the cluster id of a machine's view.
     pub(crate) fn shown(&mut self, view: &View, findings: &Findings) {
         let Some(cluster) = view.cluster else { return };
         let first = *self.first.get_or_insert(cluster);

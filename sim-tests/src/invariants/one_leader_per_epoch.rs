@@ -1,4 +1,4 @@
-//! OneLeaderPerEpoch: in an epoch of a partition, one machine at most tells others what to hold.
+//! OneLeaderPerEpoch: at most one machine acts as a partition's leader in each leader epoch.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use sprawl_core::ids::{Epoch, PartitionId};
 
 use super::Findings;
 
-/// Remembers who has spoken as a leader in each epoch.
+/// Remembers which machine has sent leader messages in each epoch.
 #[derive(Debug, Default)]
 pub(crate) struct OneLeaderPerEpoch {
     leaders: BTreeMap<(PartitionId, Epoch), usize>,
 }
 
 impl OneLeaderPerEpoch {
-    /// A machine sends something to another replica of a partition.
+    /// Checks a replication message that a machine sends.
     pub(crate) fn tells(
         &mut self,
         machine: usize,
@@ -51,7 +51,7 @@ mod tests {
         assert_eq!(tells(1, P, ReplicaMessage::Unmatched { epoch: Epoch(1), round: 1 }), HOLDS);
         assert_eq!(tells(1, PartitionId(2), leads(Epoch(1))), HOLDS);
         assert_eq!(tells(1, P, leads(Epoch(2))), HOLDS);
-        // It has not heard yet that it is deposed.
+        // The old leader has not yet learned that it was deposed.
         assert_eq!(tells(0, P, leads(Epoch(1))), HOLDS);
         assert_eq!(tells(0, P, leads(Epoch(2))), ["OneLeaderPerEpoch"]);
     }

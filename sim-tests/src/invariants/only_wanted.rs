@@ -1,9 +1,9 @@
-//! OnlyWanted: a subscription receives only what its topics and its filter mean.
+//! OnlyWanted: a subscription receives only messages that match its topics and its filter.
 
 use super::Findings;
 use crate::history::{History, Seen};
 
-/// Checks a message that a subscription was given.
+/// Checks a message that a subscription received.
 pub(crate) fn check_wanted(history: &History, name: &str, seen: &Seen, findings: &Findings) {
     let (Some(subscribed), Some(message)) =
         (history.subscribed.get(name), history.published.get(&seen.id))

@@ -1,5 +1,6 @@
-//! MonotonicPoll and NoSkip: what a reader without a subscription is given ascends, and leads it
-//! past nothing that it was to have. Jepsen calls the contrary nonmonotonic-poll and poll-skip.
+//! MonotonicPoll and NoSkip: a reader without a subscription gets ascending offsets, and skips no
+//! message that it should have received. Jepsen calls the violations nonmonotonic-poll and
+//! poll-skip.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +10,23 @@ use super::Findings;
 use super::nothing_unexpired_deleted::may_be_gone;
 use crate::history::{Asked, History, Published, Seen, Sought};
 
-/// What a reader was given by one request.
+/// The response to one fetch.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     pub(crate) topic: u32,
-    /// The offset that it asked for.
+    /// The requested offset.
     pub(crate) from: u64,
     pub(crate) messages: Vec<Seen>,
-    /// Where it is to go on.
+    /// The offset at which the reader should continue.
     pub(crate) next: u64,
-    /// The first offset that is retained.
+    /// The first retained offset.
     pub(crate) start: u64,
-    /// The offset of the next message.
+    /// The offset that the next published message will get.
     pub(crate) end: u64,
 }
 
-/// Checks a page, and notes what it skips, to be judged when all places are known.
+/// Checks a page, and records the offsets that it skips. They are checked once all offsets are
+/// known.
 pub(crate) fn check_page(history: &mut History, page: &Page, asked: Asked, findings: &Findings) {
     let at = |what: &str| {
         let Page { topic, from, next, start, end, .. } = page;
@@ -50,7 +52,7 @@ pub(crate) fn check_page(history: &mut History, page: &Page, asked: Asked, findi
     }
 }
 
-/// Judges what readers were led past: it had expired, or given way to a newer message.
+/// Checks that every skipped message had expired or had been superseded.
 pub(crate) fn check_skipped(history: &History, findings: &Findings) {
     let mut at: BTreeMap<(u32, Offset), &str> = BTreeMap::new();
     for (id, message) in &history.published {
@@ -69,9 +71,11 @@ pub(crate) fn check_skipped(history: &History, findings: &Findings) {
     }
 }
 
-/// Judges what was looked for by time or by id: a message stored later than the time stands at or
-/// behind what was found, and one whose place is known is found, unless it expired or was removed.
-/// Of a damaged topic nobody may have been told where it begins: there what may be gone may be.
+/// Checks seeks by time and lookups by id.
+///
+/// A message stored after the requested time must be at or after the returned offset. A message
+/// with a known offset must be found, unless it expired or was removed. The start of a corrupt
+/// topic may be unknown, so there any message that retention may remove may be missing.
 pub(crate) fn check_sought(
     history: &History,
     is_damaged: impl Fn(u32) -> bool,

@@ -1,5 +1,5 @@
-//! RestoreIsAPrefix: a partition that is restored has what was archived of it, at the same offsets,
-//! and nothing that never stood there.
+//! RestoreIsAPrefix: a restored partition has all its archived messages at their original offsets,
+//! and no message that the original never held.
 
 use sprawl_core::ids::Offset;
 
@@ -7,29 +7,30 @@ use super::Found;
 
 /// A partition before all its disks were lost.
 pub(crate) struct Original<'a> {
-    /// Where readers found each message, by its id.
+    /// The offset at which readers found each message, by id.
     pub(crate) found: &'a Found,
-    /// The end of what was archived.
+    /// The end offset of the archived part.
     pub(crate) end: Offset,
-    /// Whether retention moves its beginning.
+    /// Whether retention may advance its start.
     pub(crate) is_trimmed: bool,
 }
 
 impl Original<'_> {
-    /// How what reads `back` after the restore is wrong, if it is. `stood` says whether a message
-    /// may once have been at an offset, by what its publisher was told.
+    /// Describes how the restored partition differs from the original, if it does. The closure
+    /// tells whether a message may have been stored at an offset, judging by its publisher's
+    /// responses.
     pub(crate) fn differs(
         &self,
         back: &Found,
         stood: impl Fn(&str, Offset) -> bool,
     ) -> Option<String> {
         let Self { found, end, is_trimmed } = *self;
-        // What is too old or too much may have gone since.
+        // Retention may have removed more messages since then.
         let first = back.values().min().copied().unwrap_or(end);
         let lost =
             found.iter().find(|(id, at)| (first..end).contains(at) && back.get(*id) != Some(at));
         let begins = found.values().min().copied().unwrap_or(first);
-        // The object store hears of a removal after readers do.
+        // The object store learns of a removal later than readers do.
         let was_removed = |id, at| is_trimmed && at < begins && stood(id, at);
         let new = back.iter().find(|(id, at)| found.get(*id) != Some(at) && !was_removed(id, **at));
         (lost.is_some() || new.is_some() || first > begins && !is_trimmed).then(|| {
@@ -43,7 +44,8 @@ mod tests {
     use super::*;
     use crate::invariants::samples::letters;
 
-    /// Of `abcde`, all of them acknowledged, the first four were archived.
+    /// Checks a restore of the acknowledged log `abcde`, of which the first four messages were
+    /// archived.
     fn holds(found: &str, back: &str, is_trimmed: bool) -> bool {
         let original = Original { found: &letters(found), end: Offset(4), is_trimmed };
         original.differs(&letters(back), |id, at| letters("abcde").get(id) == Some(&at)).is_none()

@@ -1,4 +1,4 @@
-//! What the checkers' tests make their histories of.
+//! Fixtures from which the checkers' tests build their histories.
 
 use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Record, Timing};
 use sprawl_core::cluster::metadata::{Change, View};
@@ -8,24 +8,24 @@ use sprawl_core::time::WallTime;
 use super::{Findings, Found};
 
 pub(super) const P: PartitionId = PartitionId(1);
-/// What a good history breaks.
+/// The violations of a valid history: none.
 pub(super) const HOLDS: [&str; 0] = [];
 
-/// The invariants that a history breaks.
+/// Runs a history, and returns the invariants that it violates.
 pub(super) fn broken<T>(history: impl FnOnce(&Findings) -> T) -> Vec<&'static str> {
     let findings = Findings::default();
     history(&findings);
     findings.violations().into_keys().collect()
 }
 
-/// The metadata of a cluster that was founded by the change at an index.
+/// Returns the view of a cluster that was bootstrapped by the change at `index`.
 pub(super) fn founded(index: u64, cluster: u128) -> View {
     let mut view = View::default();
     view.apply(ChangeIndex(index), &Change::Found { cluster: ClusterId(cluster) });
     view
 }
 
-/// A log in which each letter is a message, and a dot is none.
+/// Builds a log in which each letter is a message and each dot is a gap.
 pub(super) fn letters(log: &str) -> Found {
     let messages = log.chars().zip(0..).filter(|(letter, _)| *letter != '.');
     messages.map(|(letter, at)| (letter.to_string(), Offset(at))).collect()

@@ -1,4 +1,4 @@
-//! What the publishers of a cluster were told and its readers saw, against what is read back:
+//! Checks the publish responses and reads of a cluster's clients against the final read-back:
 //! NothingAckedIsLost, NothingObservedIsLost, CommittedIsImmutable, RefusedMeansAbsent, NoPhantom,
 //! NoCorruptByteServed, NoDuplicateId and OffsetsDense.
 
@@ -10,57 +10,58 @@ use tokio::time::Instant;
 
 use super::Findings;
 
-/// Where a message stands.
+/// The topic, partition and offset of a message.
 pub(crate) type Place = (TopicName, u32, Offset);
-/// How a partition reads at one node: where each id stands.
+/// A partition as read through one node: the offset of each id.
 pub(crate) type Found = BTreeMap<String, Offset>;
-/// Something of each partition, by its topic and its number.
+/// A map keyed by topic and partition number.
 type ByPartition<T> = BTreeMap<(TopicName, u32), T>;
 
 /// The history of all messages. The payload of each is its id.
 #[derive(Default)]
 pub(crate) struct Sent {
-    /// How many publishers have something under way.
+    /// Number of publishers with a request in progress.
     pub(crate) busy: usize,
     pub(crate) tried: BTreeSet<String>,
-    /// Acknowledged, where, and when that was asked for.
+    /// Acknowledged messages, with their position and the time at which the request was sent.
     pub(crate) stored: BTreeMap<String, (Place, Instant)>,
-    /// Refused at every try.
+    /// Messages rejected on every attempt.
     pub(crate) refused: BTreeSet<String>,
     pub(crate) unknown: BTreeSet<String>,
-    /// What readers have seen while all went on, and where.
+    /// The message that readers saw at each position during the workload.
     pub(crate) seen: BTreeMap<Place, String>,
-    /// Topics that remove what is not among their newest.
+    /// Topics whose older messages retention may remove.
     pub(crate) trimmed: BTreeSet<TopicName>,
-    /// Topics that acknowledge what is not synced.
+    /// Topics that acknowledge messages before they are synced.
     pub(crate) early: BTreeSet<TopicName>,
     /// Messages whose TTL ends during the run, with their topics. They need not be read back.
     pub(crate) expiring: BTreeMap<String, TopicName>,
     /// The messages of the pipelined publisher, in submission order.
     pub(crate) pipelined: Vec<String>,
-    /// How each partition read at the end, and those of which a copy was taken on trust.
+    /// The final read-back of each partition, and the partitions for which a possibly incomplete
+    /// replica was trusted.
     pub(crate) found: ByPartition<Found>,
     pub(crate) trusted: BTreeSet<(TopicName, u32)>,
     pub(crate) fates: Fates,
 }
 
-/// What has become of the acknowledged messages by the end.
+/// The final outcomes of the acknowledged messages.
 #[derive(Debug, Default)]
 pub(crate) struct Fates {
     /// Read back.
     pub(crate) read: u64,
-    /// Acknowledged by disks that are not there any more.
+    /// Lost because all their disks were destroyed.
     pub(crate) lost: u64,
-    /// Removed, because their topics keep little.
+    /// Removed by retention.
     pub(crate) removed: u64,
-    /// Lost, because whoever had received them crashed before they were synced.
+    /// Lost because their replicas crashed before syncing them.
     pub(crate) forgotten: u64,
     /// Not expected in the log, because their TTL ends during the run.
     pub(crate) expired: u64,
 }
 
 impl Sent {
-    /// What is read at a place is what was read there before.
+    /// Records a read, and checks that each position holds the same message as in earlier reads.
     pub(crate) fn sees(&mut self, of: (&TopicName, u32), found: Found, findings: &Findings) {
         let (topic, number) = of;
         for (id, offset) in found {
@@ -73,7 +74,7 @@ impl Sent {
         }
     }
 
-    /// A topic reads through another node as it did a moment before, but for what it has removed.
+    /// Checks that two successive reads through different nodes agree, apart from retention.
     pub(crate) fn reads_alike(
         &self,
         topic: &TopicName,
@@ -87,8 +88,9 @@ impl Sent {
         }
     }
 
-    /// The history against what was `found` at the end. What was acknowledged early, and asked for
-    /// before a copy was `trusted`, may be lost; so may topics whose disks are all `gone`.
+    /// Checks the history against the final read-back in `found`. An early-acknowledged message may
+    /// be lost if it was sent before a replica was `trusted`. Topics in `gone` have lost all their
+    /// disks.
     pub(crate) fn compare(
         &self,
         found: &ByPartition<Found>,
@@ -144,14 +146,15 @@ impl Sent {
         all.retain(|id, _| !self.expiring.contains_key(id));
     }
 
-    /// Below which offset a topic that reads like this may have removed all. The newest ones stay.
+    /// Returns the offset below which retention may have removed messages. The newest always stay.
     fn first_kept(&self, topic: &TopicName, found: &Found) -> Offset {
         let first = self.trimmed.get(topic).and_then(|_| found.values().min());
         first.copied().unwrap_or_default()
     }
 }
 
-/// Takes a record into what was found: a message as it was published, and there once.
+/// Adds a record to a read, and checks that it is a message with the published payload and a new
+/// id.
 pub(crate) fn note_record(record: &Record, all: &mut Found, findings: &Findings) {
     let offset = record.header().offset;
     let Ok(Body::Message(Draft { envelope, payload })) = record.body() else {
@@ -166,7 +169,7 @@ pub(crate) fn note_record(record: &Record, all: &mut Found, findings: &Findings)
     }
 }
 
-/// Between the first and the last message none is left out, but for `expired` messages.
+/// Checks that the offsets have no gaps, except for up to `expired` messages.
 fn check_dense(topic: &TopicName, all: &Found, expired: u64, findings: &Findings) {
     let mut offsets: Vec<Offset> = all.values().copied().collect();
     offsets.sort();
@@ -192,7 +195,8 @@ mod tests {
         "t".parse().expect("a name")
     }
 
-    /// Of `a` to `e`, these were acknowledged where they stand; `e` was refused.
+    /// Returns a history of attempts `a` to `e`, in which `stored` was acknowledged and `e`
+    /// rejected.
     fn sent(stored: &str) -> Sent {
         let asked = Instant::now();
         let stored = letters(stored).into_iter().map(|(id, at)| (id, ((topic(), 0, at), asked)));

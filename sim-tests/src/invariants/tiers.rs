@@ -1,6 +1,6 @@
 //! ManifestLinear, SeamExact, StaleUploaderRefused, EvictedMeansUploaded and
-//! NoReferencedObjectDeleted: the manifest of every replica after each step, against the newest one
-//! and against what the object store and the disks really do.
+//! NoReferencedObjectDeleted. After each step, a replica's manifest is checked against the newest
+//! manifest and against the actual contents of the object store and the disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use sprawl_core::cluster::origin::Home;
 use sprawl_core::ids::{EntryIndex, Offset, PartitionId};
 use sprawl_core::state_machine::Broken;
 
-/// What has become of an object.
+/// The state of an object in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Object {
-    /// It is in the cluster's store.
+    /// Present in the cluster's object store.
     Stored,
-    /// A node has removed it.
+    /// Deleted by a node.
     Removed,
-    /// A fault has.
+    /// Deleted by a fault.
     Lost,
 }
 
@@ -28,12 +28,12 @@ struct Newest {
     manifest: Manifest,
     /// Its segments, each with the name of its object.
     segments: Vec<(Segment, String)>,
-    /// By which entry each version was there at the latest.
+    /// The manifest version reached at or before each entry index.
     versions: BTreeMap<EntryIndex, u64>,
 }
 
 impl Newest {
-    /// Whether a manifest is of the same history, before this one or after it.
+    /// Whether another manifest belongs to the same history, earlier or later.
     fn agrees(&self, other: &Manifest, segments: impl Iterator<Item = Segment>) -> bool {
         let own = &self.manifest;
         let rises = |from: &Manifest, to: &Manifest| {
@@ -48,7 +48,7 @@ impl Newest {
     }
 }
 
-/// What is known of the tiers of a cluster.
+/// Checks the tiered storage of a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Tiers {
     view: Arc<View>,
@@ -58,7 +58,7 @@ pub(crate) struct Tiers {
 }
 
 impl Tiers {
-    /// What was found since the last time.
+    /// Returns the violations found since the last call.
     pub(super) fn take_broken(&mut self) -> Vec<Broken> {
         std::mem::take(&mut self.broken)
     }
@@ -67,7 +67,7 @@ impl Tiers {
         self.broken.push(Broken { invariant, detail: format!("partition {partition}: {detail}") });
     }
 
-    /// The newest metadata: a deleted topic keeps nothing.
+    /// Updates the metadata view, and forgets the manifests of deleted topics.
     pub(crate) fn shown(&mut self, view: &Arc<View>) {
         if view.version >= self.view.version {
             self.newest.retain(|id, _| !view.has_deleted(*id));
@@ -75,7 +75,7 @@ impl Tiers {
         }
     }
 
-    /// Something becomes of an object.
+    /// Records the new state of an object, and checks that a deleted one is not referenced.
     pub(crate) fn object(&mut self, name: &str, fate: Object) {
         self.objects.insert(name.to_owned(), fate);
         let names = |newest: &&Newest| newest.segments.iter().any(|(_, named)| named == name);
@@ -88,7 +88,7 @@ impl Tiers {
         }
     }
 
-    /// A disk has given up the messages below `end`.
+    /// Checks that the messages below `end`, which a disk has evicted, are in the object store.
     pub(crate) fn evicted(&mut self, partition: PartitionId, end: Offset) {
         let Some(Newest { manifest, segments, .. }) = self.newest.get(&partition) else { return };
         let mut safe = manifest.start;
@@ -106,7 +106,7 @@ impl Tiers {
         }
     }
 
-    /// A replica has this manifest after a step.
+    /// Checks a replica's manifest after a step.
     pub(crate) fn stepped(
         &mut self,
         manifest: Manifest,
@@ -143,7 +143,8 @@ impl Tiers {
         }
     }
 
-    /// The newest segments follow one another, and those that were not there `before` may be named.
+    /// Checks that the newest segments are contiguous, and that each new one is neither stale nor
+    /// deleted.
     fn check_segments(&mut self, before: &Manifest, old: &[(Segment, String)]) {
         let partition = before.partition;
         let segments = self.newest[&partition].segments.clone();
@@ -165,7 +166,8 @@ impl Tiers {
         }
     }
 
-    /// The disks go on exactly where a segment ends, and all before it is in the object store.
+    /// Checks that the local log starts exactly where a segment ends, and that everything before it
+    /// is in the object store.
     fn check_seam(&mut self, &Manifest { partition, start, seam, .. }: &Manifest) {
         let Some(seam) = seam.filter(|seam| seam.offset > start) else { return };
         let mut ends = self.newest[&partition].segments.iter().map(|(one, _)| (one.last, one.end));
@@ -187,7 +189,7 @@ mod tests {
     const P: PartitionId = PartitionId(1);
     const CLUSTER: ClusterId = ClusterId(7);
 
-    /// The `nth` ten entries, all of them messages.
+    /// Returns the `nth` segment of ten entries, all of them messages.
     fn segment(epoch: u64, nth: u64) -> Segment {
         Segment {
             epoch: Epoch(epoch),
@@ -204,7 +206,7 @@ mod tests {
         }
     }
 
-    /// A step in epoch 2, with the entry and the offset at which the disks go on.
+    /// Applies a step in epoch 2, with the index and offset of the local log start.
     fn step(tiers: &mut Tiers, applied: u64, segments: &[Segment], seam: Option<(u64, u64)>) {
         let seam = seam.map(|(first, offset)| Seam {
             first: EntryIndex(first),
@@ -217,7 +219,8 @@ mod tests {
         tiers.stepped(manifest, segments.iter().map(|one| (*one, None)));
     }
 
-    /// What breaks where the first segment is stored and named by entry 30, and this follows.
+    /// Returns the violations of `then`, after the first segment is stored and referenced at entry
+    /// 30.
     fn broken(then: impl FnOnce(&mut Tiers, Segment)) -> Vec<&'static str> {
         let (mut tiers, mut view, first) = (Tiers::default(), View::default(), segment(2, 0));
         view.cluster = Some(CLUSTER);

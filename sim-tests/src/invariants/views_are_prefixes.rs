@@ -1,4 +1,4 @@
-//! ViewsArePrefixes: one version of the metadata is one view, on all nodes.
+//! ViewsArePrefixes: all nodes have the same view at the same metadata version.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,19 @@ use sprawl_core::ids::ChangeIndex;
 
 use super::Findings;
 
-/// Remembers the views that were shown.
+/// Remembers the fingerprints of the observed views.
 #[derive(Debug, Default)]
 pub(crate) struct ViewsArePrefixes {
-    /// What each machine has shown last.
+    /// The fingerprint state of each machine's latest view.
     shown: BTreeMap<usize, Fingerprint>,
-    /// The fingerprint of each version that any has shown.
+    /// The fingerprint of each version seen on any machine.
     versions: BTreeMap<ChangeIndex, u64>,
-    /// How often one was compared with another.
+    /// Number of comparisons made.
     pub(crate) compared: u64,
 }
 
 impl ViewsArePrefixes {
-    /// A machine shows a view; says whether it is the first of its version.
+    /// Checks a machine's view, and returns whether it is the first of its version.
     pub(crate) fn shown(&mut self, machine: usize, view: &View, findings: &Findings) -> bool {
         let found = self.shown.entry(machine).or_default().of(view);
         let Some(known) = self.versions.insert(view.version, found) else { return true };
@@ -31,7 +31,7 @@ impl ViewsArePrefixes {
         false
     }
 
-    /// An operator has chosen one history to go on with: what others showed is not of it.
+    /// Forgets all versions after an unsafe recovery, which discards the other nodes' histories.
     pub(crate) fn recovered(&mut self) {
         self.versions.clear();
     }

@@ -1,15 +1,15 @@
-//! Classes of faults: each is off in half of the seeds, and then draws nothing.
+//! Fault classes and their scheduling. Each class is disabled in half of the seeds (swarm testing).
 
 use super::Draw;
 
-/// A class of faults: how many a run has at most, and how one is drawn.
+/// A fault class: the maximum number of its faults per run, and the function that samples one.
 pub(crate) struct Class<F> {
     pub(crate) most: u64,
     pub(crate) draw: fn(&mut Draw) -> F,
 }
 
-/// The faults of a seed with their times, in order. Each class draws from a stream of its own, the
-/// first one from `stream`.
+/// Returns the faults of a seed with their times, sorted by time. Each class has its own RNG
+/// stream, numbered from `stream`.
 pub(crate) fn schedule<F>(
     seed: u64,
     stream: u64,

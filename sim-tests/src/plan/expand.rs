@@ -1,4 +1,4 @@
-//! From a seed to a plan. Each class of faults is off in half of the seeds, and then draws nothing.
+//! Expands a seed to a single-node plan. Each fault class is disabled in half of the seeds.
 
 use super::object_store::BucketPlan;
 use super::{
@@ -6,21 +6,21 @@ use super::{
     features, schedule,
 };
 
-/// How long faults and work last.
+/// Duration of the fault phase.
 pub(super) const CHAOS_MS: u64 = 60_000;
-/// For how long the disks keep at most what an object store has.
+/// Maximum local retention of uploaded data.
 const KEEP_MS_MAX: u64 = 10_000;
-/// The first fault comes after the clients have had a moment.
+/// Earliest time of a fault, which gives the clients time to start.
 const FIRST_FAULT_MS: u64 = 1_500;
 
-/// The purposes of the dice.
+/// The RNG streams used to expand a seed.
 #[repr(u64)]
 enum Purpose {
     Knobs = 1,
     Work = 2,
     Disk = 3,
     Bucket = 4,
-    /// The classes follow, one stream each.
+    /// The first of consecutive streams, one per fault class.
     Faults = 16,
 }
 
@@ -46,7 +46,7 @@ pub(crate) const CLASSES: [Class<What>; 13] = [
     Class { most: 3, draw: |dice| What::BadSector { pick: dice.range(0, u64::MAX) } },
 ];
 
-/// The names of all classes.
+/// Returns the names of all fault classes.
 pub(crate) fn classes() -> Vec<&'static str> {
     let drawn = |(at, class): (u64, Class<What>)| (class.draw)(&mut Draw::new(1, at)).class();
     (0..).zip(CLASSES).map(drawn).collect()
@@ -85,7 +85,7 @@ pub(super) fn plan(seed: u64, calm: bool) -> Plan {
     plan
 }
 
-/// Each knob at its least, its default, its most, or anywhere.
+/// Samples each setting as its minimum, its default, its maximum, or a value in between.
 fn knobs(dice: &mut Draw) -> Knobs {
     let mut knob = |least: u64, default: u64, most: u64| match dice.range(0, 3) {
         0 => least,

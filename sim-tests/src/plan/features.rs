@@ -1,12 +1,12 @@
-//! What the clients of a run use of what a broker can do. Each feature is off in half of the seeds,
-//! and then draws nothing.
+//! The broker features that the clients of a run use. Each feature is disabled in half of the
+//! seeds.
 
 use super::{Administrator, Draw, Filter, Greedy, Mix, Plan, What};
 
-/// The first of the purposes of these dice; they follow one another.
+/// The first of consecutive RNG streams, one per feature.
 const PURPOSE: u64 = 64;
 
-/// Draws a feature into a plan.
+/// Adds a feature with random parameters to a plan.
 type Feature = fn(&mut Plan, &mut Draw);
 
 const FEATURES: [Feature; 22] = [
@@ -38,7 +38,7 @@ const FEATURES: [Feature; 22] = [
     outage,
 ];
 
-/// Draws every feature that is on.
+/// Enables each feature with a probability of one half.
 pub(super) fn draw(plan: &mut Plan) {
     for (purpose, feature) in (PURPOSE..).zip(FEATURES) {
         let mut dice = Draw::new(plan.seed, purpose);
@@ -48,7 +48,7 @@ pub(super) fn draw(plan: &mut Plan) {
     }
 }
 
-/// How many of a client's messages have something, in percent.
+/// Samples the percentage of a client's messages that use a feature.
 fn share(dice: &mut Draw) -> u64 {
     dice.pick(&[0, 5, 30, 100])
 }
@@ -60,13 +60,13 @@ fn batches(plan: &mut Plan, dice: &mut Draw) {
     }
 }
 
-/// Clients that go away in the middle and come back.
+/// Makes clients abort requests midway.
 fn breaks(plan: &mut Plan, dice: &mut Draw) {
     plan.publishers.iter_mut().for_each(|one| one.breaks_percent = dice.pick(&[0, 5, 30]));
     plan.subscribers.iter_mut().for_each(|one| one.breaks_percent = dice.pick(&[0, 5, 30]));
 }
 
-/// Topics that are born when others are at work.
+/// Delays the creation of one topic until the workload is running.
 fn late(plan: &mut Plan, dice: &mut Draw) {
     let topic = dice.range(0, u64::from(plan.topics) - 1) as u32;
     let at_ms = dice.log_range(1_000, 30_000);
@@ -75,7 +75,7 @@ fn late(plan: &mut Plan, dice: &mut Draw) {
     }
 }
 
-/// Long messages, and a subscriber that comes late and holds all that it is given.
+/// Adds large messages, and a late subscriber that never settles its deliveries.
 fn bulk(plan: &mut Plan, dice: &mut Draw) {
     if !dice.percent(20) {
         return;
@@ -96,8 +96,8 @@ fn bulk(plan: &mut Plan, dice: &mut Draw) {
     (subscriber.filter, subscriber.pattern) = (None, None);
 }
 
-/// One client sends more than a slow disk takes, and more than may wait. The others ask for so
-/// little that the half of the room that it leaves is enough for all of them at once.
+/// Adds a client that overloads a slow disk and overflows the admission queue. The other clients
+/// send so little that they all fit in the half of the queue that it cannot use.
 fn greedy(plan: &mut Plan, dice: &mut Draw) {
     if !dice.percent(60) {
         return;
@@ -125,7 +125,7 @@ fn greedy(plan: &mut Plan, dice: &mut Draw) {
     }
 }
 
-/// Producers that number their messages, and rely on the numbers alone.
+/// Gives publishers sequence numbers, and makes them rely on those alone for deduplication.
 fn numbers(plan: &mut Plan, dice: &mut Draw) {
     for one in &mut plan.publishers {
         one.numbered = dice.percent(70);
@@ -136,8 +136,8 @@ fn numbers(plan: &mut Plan, dice: &mut Draw) {
     }
 }
 
-/// The node is away for longer than ids are remembered, and clients try on. What was to follow
-/// follows later.
+/// Extends the last crash beyond the dedup window while clients keep retrying. Later faults are
+/// postponed accordingly.
 fn outage(plan: &mut Plan, dice: &mut Draw) {
     let longer_ms = dice.log_range(120_000, 900_000);
     let away = plan.faults.iter().rposition(|fault| matches!(fault.what, What::Crash { .. }));
@@ -209,7 +209,7 @@ fn keeping(plan: &mut Plan, dice: &mut Draw) {
     }
 }
 
-/// Topics of which each key keeps its newest message, where there is an object store.
+/// Enables compaction on most topics, if the run has an object store.
 fn compaction(plan: &mut Plan, dice: &mut Draw) {
     if plan.bucket.is_some() {
         plan.keeping.iter_mut().for_each(|one| one.compacts = dice.percent(80));

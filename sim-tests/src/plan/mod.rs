@@ -1,4 +1,5 @@
-//! What a run does, as data: a seed is expanded to a plan, and the plan is what is replayed.
+//! The plan of a single-node run: its configuration, workload and faults as data. A seed expands to
+//! a plan, and a plan can be saved, edited and replayed.
 
 mod classes;
 mod draw;
@@ -20,46 +21,47 @@ pub(crate) use expand::classes;
 pub(crate) use object_store::BucketPlan;
 pub(crate) use parts::Parts;
 
-/// The format of plans; a plan of another one is refused.
+/// The version of the plan format. Plans of other versions are rejected.
 const VERSION: u32 = 5;
 
-/// How late or early something may be that has its time.
+/// Tolerance for timed behaviour such as delays, TTLs and retention.
 const TOLERANCE_MS: u64 = 50;
-/// The same where clocks go wrong.
+/// The tolerance in plans with clock jumps.
 const TOLERANCE_JUMPS_MS: u64 = 1_000;
 
-/// For how long a node keeps a delayed message at least from when it is due.
+/// Minimum time for which a node retains a delayed message after it becomes due.
 pub(crate) const DUE_KEPT: Duration = Duration::from_secs(2);
 
-/// A run, whole: the cluster, its knobs, the work, the faults.
+/// A complete single-node run: the node's configuration, the workload and the faults.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Plan {
     pub(crate) version: u32,
-    /// Drives what is not written here: latencies, the network, the clients' own dice.
+    /// Drives all randomness that the plan does not fix: latencies, the network and the clients'
+    /// choices.
     pub(crate) seed: u64,
     pub(crate) knobs: Knobs,
     pub(crate) topics: u32,
-    /// How each topic is kept, by its number.
+    /// Retention settings, by topic number.
     pub(crate) keeping: Vec<Keeping>,
     pub(crate) publishers: Vec<Publisher>,
-    /// Who sends more than the node takes, if anybody does.
+    /// An optional client that overloads the node.
     pub(crate) greedy: Option<Greedy>,
     pub(crate) subscribers: Vec<Subscriber>,
     pub(crate) readers: u32,
-    /// Who removes things, if anybody does.
+    /// An optional client that purges, redrives and deletes.
     pub(crate) administrator: Option<Administrator>,
     pub(crate) disk: DiskPace,
-    /// Where old messages go, if anywhere.
+    /// The object store, if the run has one.
     #[serde(default)]
     pub(crate) bucket: Option<BucketPlan>,
-    /// How long faults and work last, before all heals.
+    /// Duration of the fault phase, in which the workload runs. All faults are healed afterwards.
     pub(crate) chaos_ms: u64,
-    /// By time.
+    /// The faults, sorted by time.
     pub(crate) faults: Vec<Fault>,
 }
 
-/// What a node is configured with.
+/// The configuration of the node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Knobs {
@@ -70,92 +72,94 @@ pub(crate) struct Knobs {
     pub(crate) checkpoint_entries: u64,
 }
 
-/// A client that publishes one message after the other.
+/// A client that publishes sequentially.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Publisher {
     pub(crate) topic: u32,
-    /// When it begins.
+    /// Start time.
     pub(crate) at_ms: u64,
     /// The mean pause between messages.
     pub(crate) pause_ms: u64,
     pub(crate) payload_bytes_min: usize,
     pub(crate) payload_bytes_max: usize,
-    /// How many of its messages bear a key, in percent.
+    /// Percentage of messages that have a key.
     pub(crate) keyed_percent: u64,
-    /// How many it sends twice at once, on two connections, in percent.
+    /// Percentage of requests that are sent twice concurrently, on two connections.
     pub(crate) twice_percent: u64,
-    /// How long it waits for an answer before it tries again under the same id.
+    /// Request timeout, after which the client retries with the same id.
     pub(crate) patience_ms: u64,
-    /// How many of its requests it breaks off in the middle, to try again, in percent.
+    /// Percentage of requests that are aborted midway and retried.
     pub(crate) breaks_percent: u64,
-    /// How many messages it sends at once at most.
+    /// Maximum batch size.
     pub(crate) batch_max: u64,
-    /// How many of its batches are lines, not an array, in percent.
+    /// Percentage of batches sent as JSON lines instead of an array.
     pub(crate) lines_percent: u64,
-    /// Whether it is to be served, whatever others send: it asks for so little at a time.
+    /// Whether the client's load is so light that the node must serve it regardless of other
+    /// clients.
     pub(crate) light: bool,
-    /// Whether it numbers its messages.
+    /// Whether messages have sequence numbers.
     pub(crate) numbered: bool,
-    /// How many of its tries after the first are under a new id, in percent.
+    /// Percentage of retries that use a new id.
     pub(crate) renames_percent: u64,
-    /// How many of its messages it sends again some time after, under a new id, in percent.
+    /// Percentage of messages that are resent later with a new id.
     pub(crate) again_percent: u64,
     pub(crate) mix: Mix,
 }
 
-/// A client that now and then sends much at once, on many connections.
+/// A client that publishes periodic bursts on many connections.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Greedy {
-    /// What it sends on each connection.
+    /// The settings of each connection.
     pub(crate) publisher: Publisher,
-    /// How many connections it has.
+    /// Number of connections.
     pub(crate) connections: u64,
-    /// How often it sends.
+    /// Interval between bursts.
     pub(crate) every_ms: u64,
-    /// How many messages each time, on each connection, one after the other.
+    /// Number of messages that each connection sends sequentially per burst.
     pub(crate) messages: u64,
 }
 
-/// How many of a publisher's messages have something that not all have, in percent.
+/// Percentages of a publisher's messages that use each optional feature.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Mix {
     pub(crate) ttl: u64,
     pub(crate) delay: u64,
     pub(crate) priority: u64,
-    /// A header that filters look at.
+    /// A header that filters match on.
     pub(crate) kind: u64,
-    /// A header by which subscribers know that they cannot take it.
+    /// A header that makes subscribers fail to process the message.
     pub(crate) poison: u64,
-    /// The only offset at which it may stand.
+    /// An expected offset.
     pub(crate) expected: u64,
-    /// Sent as a body with headers, not as JSON.
+    /// A raw body with headers instead of JSON.
     pub(crate) raw: u64,
 }
 
-/// How a topic is kept, where that is not the default.
+/// A topic's retention and compaction settings. `None` means the default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Keeping {
     pub(crate) retention_ms: Option<u64>,
     pub(crate) retention_bytes: Option<u64>,
-    /// Whether of each key only the newest message is kept.
+    /// Whether the topic is compacted, keeping only the newest message of each key.
     pub(crate) compacts: bool,
 }
 
-/// A client that removes messages, topics and subscriptions, and makes them anew.
+/// A client that purges messages, redrives dead letters, and deletes and recreates a topic and a
+/// subscription.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Administrator {
-    /// The mean pause between its deeds.
+    /// The mean pause between operations.
     pub(crate) pause_ms: u64,
-    /// Whether it removes the oldest messages of the topics that are judged.
+    /// Whether it purges the oldest messages of the workload's topics.
     pub(crate) purges: bool,
-    /// Whether it sends dead letters back.
+    /// Whether it redrives dead letters.
     pub(crate) redrives: bool,
-    /// Whether it deletes a topic and a subscription of its own.
+    /// Whether it deletes and recreates a scratch topic and subscription.
     pub(crate) deletes: bool,
 }
 
@@ -164,50 +168,50 @@ pub(crate) struct Administrator {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Subscriber {
     pub(crate) topics: Vec<u32>,
-    /// `latest`, or else `earliest`.
+    /// Whether the subscription starts at `latest` instead of `earliest`.
     pub(crate) latest: bool,
-    /// When it subscribes.
+    /// Time at which the client subscribes.
     pub(crate) at_ms: u64,
     pub(crate) ack_wait_ms: u64,
-    /// How many of its pulls it forgets to acknowledge, in percent.
+    /// Percentage of pulls whose messages are never settled.
     pub(crate) forgets_percent: u64,
-    /// How long it works on what it pulled.
+    /// Maximum processing time of a pulled batch.
     pub(crate) work_ms: u64,
     pub(crate) max: u64,
-    /// How long it does nothing after it has subscribed.
+    /// Idle time between subscribing and the first pull.
     pub(crate) idle_ms: u64,
-    /// A pattern that it names instead of its topics.
+    /// A topic pattern to subscribe to instead of the listed topics.
     pub(crate) pattern: Option<String>,
     pub(crate) filter: Option<Filter>,
     pub(crate) max_deliver: Option<u64>,
-    /// The pauses before repeats.
+    /// Redelivery backoffs.
     pub(crate) backoff_ms: Vec<u64>,
-    /// How many of its messages it gives back, in percent, and for how long at most.
+    /// Percentage of messages that are nacked, and the maximum redelivery delay of a nack.
     pub(crate) nacks_percent: u64,
     pub(crate) nack_delay_ms: u64,
-    /// How many of its messages it rejects for good, in percent.
+    /// Percentage of messages that are sent to the dead-letter topic.
     pub(crate) rejects_percent: u64,
-    /// For how many of its pulls it asks for more time, in percent.
+    /// Percentage of pulls whose leases are extended.
     pub(crate) extends_percent: u64,
-    /// How many of its pulls it breaks off in the middle, in percent.
+    /// Percentage of pulls that are aborted midway.
     pub(crate) breaks_percent: u64,
 }
 
-/// Which messages a subscriber asks for.
+/// A subscription filter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Filter {
-    /// Whose header `kind` is one of these.
+    /// The `kind` header has one of these values.
     Kinds(Vec<String>),
-    /// Who have no header `kind`.
+    /// There is no `kind` header.
     NoKind,
-    /// Whose key begins so.
+    /// The key has this prefix.
     KeyPrefix(String),
-    /// Whose key is one of these.
+    /// The key is one of these.
     Keys(Vec<String>),
 }
 
-/// How fast the disk is.
+/// The latencies of a disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DiskPace {
@@ -216,7 +220,7 @@ pub(crate) struct DiskPace {
     pub(crate) read_us_max: u64,
 }
 
-/// Something that goes wrong.
+/// A fault and the time at which it is injected.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Fault {
@@ -224,18 +228,18 @@ pub(crate) struct Fault {
     pub(crate) what: What,
 }
 
-/// What goes wrong.
+/// A fault of a single node. The variants' doc comments are copied into the documentation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum What {
-    /// The process is killed; what it wrote stays with the operating system.
+    /// The process is killed. Its unsynced writes usually survive in the operating system.
     Crash { down_ms: u64 },
-    /// The machine loses power: of what was not synced some first batches stay.
+    /// The machine loses power. Only a prefix of the unsynced writes survives.
     PowerFailure { down_ms: u64 },
-    /// The machine loses power when a message has just been acknowledged; or, while its disk does
-    /// nothing, a repeat of one.
+    /// The machine loses power right after a publish is acknowledged, or after a duplicate is
+    /// acknowledged while the disk is stalled.
     PowerAnswered { repeat: bool, down_ms: u64 },
-    /// The process stands still.
+    /// The process is paused.
     Pause { for_ms: u64 },
     /// The wall clock jumps.
     ClockJump { by_ms: i64 },
@@ -243,28 +247,29 @@ pub(crate) enum What {
     SyncError,
     /// The disk is full for a while.
     NoSpace { for_ms: u64 },
-    /// The disk does nothing for a while.
+    /// The disk stalls for a while.
     Stall { for_ms: u64 },
-    /// A bit of a stored entry or state turns over, if the atlas allows it.
+    /// A bit flips in a stored entry or checkpoint.
     BitFlip { pick: u64 },
-    /// An entry lies where another one is to stand, if the atlas allows it.
+    /// A stored entry is overwritten by another entry.
     Misdirect { pick: u64 },
-    /// An entry that was synced was never written.
+    /// A synced entry is missing from the disk.
     LostWrite { pick: u64 },
-    /// A stored entry or state cannot be read.
+    /// A stored entry or checkpoint becomes unreadable.
     BadSector { pick: u64 },
-    /// Nothing passes between the node and its clients for a while.
+    /// The network between the node and its clients is cut for a while.
     Cut { for_ms: u64 },
 }
 
 impl What {
-    /// Whether it harms what is stored: of such a partition little is expected.
+    /// Whether the fault corrupts stored data. Most guarantees are waived for the affected
+    /// partition.
     pub(crate) fn is_damage(&self) -> bool {
         use What::{BadSector, BitFlip, LostWrite, Misdirect};
         matches!(self, BitFlip { .. } | Misdirect { .. } | LostWrite { .. } | BadSector { .. })
     }
 
-    /// The class that the swarm turns on and off, and that the summary counts.
+    /// Returns the fault class, which a seed enables or disables as a whole and the summary counts.
     pub(crate) fn class(&self) -> &'static str {
         match self {
             What::Crash { .. } => "crash",
@@ -284,23 +289,23 @@ impl What {
     }
 }
 
-/// How often a subscription that says nothing delivers a message at most.
+/// The node's default for a subscription's `max_deliver`.
 const MAX_DELIVER_DEFAULT: u64 = 5;
 
 impl Subscriber {
-    /// How often a message comes at most.
+    /// Returns the maximum number of deliveries per message.
     pub(crate) fn max_deliver(&self) -> u64 {
         self.max_deliver.unwrap_or(MAX_DELIVER_DEFAULT)
     }
 }
 
 impl Plan {
-    /// The plan of a seed; `calm` leaves all faults out.
+    /// Returns the plan of a seed; `calm` leaves all faults out.
     pub(crate) fn of_seed(seed: u64, calm: bool) -> Self {
         expand::plan(seed, calm)
     }
 
-    /// What may become smaller.
+    /// The parts that may be shrunk.
     pub(crate) const PARTS: Parts = Parts {
         lists: &[("/faults", 0), ("/subscribers", 0), ("/publishers", 1)],
         options: &["/greedy", "/administrator", "/bucket"],
@@ -309,7 +314,7 @@ impl Plan {
         pauses: &["/publishers/*/pause_ms", "/administrator/pause_ms"],
     };
 
-    /// Whether this build runs the plan.
+    /// Checks that this build supports the plan's version.
     pub(crate) fn is_run(&self) -> Result<(), String> {
         match self.version {
             VERSION => Ok(()),
@@ -317,13 +322,13 @@ impl Plan {
         }
     }
 
-    /// By how much a time that clients saw may differ from the one that was meant.
+    /// Returns the tolerance between a time that clients observed and the expected time.
     pub(crate) fn tolerance_ms(&self) -> u64 {
         let jumps = self.faults.iter().any(|fault| matches!(fault.what, What::ClockJump { .. }));
         if jumps { TOLERANCE_JUMPS_MS } else { TOLERANCE_MS }
     }
 
-    /// How long faults and work last.
+    /// Returns the duration of the fault phase.
     pub(crate) fn chaos(&self) -> Duration {
         Duration::from_millis(self.chaos_ms)
     }

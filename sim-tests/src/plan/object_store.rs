@@ -5,41 +5,40 @@ use serde::Serialize;
 
 use crate::plan::Draw;
 
-/// How many of a hundred runs have an object store.
+/// Percentage of runs that have an object store.
 const PERCENT: u64 = 40;
 
-/// What the disks keep for no longer is looked for in the object store soon.
+/// With a local retention up to this, reads soon go to the object store.
 const KEEP_MS_SHORT: u64 = 1_000;
 
-/// What goes to the object store of a run, and how good that is.
+/// The archive settings of a run, and the faults of its object store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BucketPlan {
-    /// How many bytes make an object, and after what time fewer do.
+    /// Size of a full segment, and the age at which a partly filled segment is uploaded.
     pub(crate) segment_bytes: u64,
     pub(crate) segment_age_ms: u64,
-    /// For how long the disks keep what is there, and the store what nobody retains.
+    /// Local retention of uploaded data, and the delay before unreferenced objects are deleted.
     pub(crate) keep_ms: u64,
     pub(crate) linger_ms: u64,
-    /// How long an answer takes at most.
+    /// Maximum request latency.
     pub(crate) answer_us_max: u64,
-    /// How many of a thousand requests fail, done or not.
+    /// Failed requests per thousand. A failed request may still take effect.
     pub(crate) fail_permille: u64,
-    /// When it does not answer, and for how long.
+    /// Outages, as start time and duration.
     pub(crate) away_ms: Vec<(u64, u64)>,
-    /// How many of a thousand segments somebody removes when they have just been read back, once
-    /// each.
+    /// Segments per thousand that are deleted externally right after they are first read back.
     #[serde(default)]
     pub(crate) lost_permille: u64,
-    /// How many of a hundred processes find another store in its place, from some moment on until
-    /// all heals: a folder below a disk that is not mounted, or a wrong setting.
+    /// Percentage of processes that see a different store from a random time until healing, as with
+    /// an unmounted directory or a wrong setting.
     #[serde(default)]
     pub(crate) astray_percent: u64,
 }
 
 impl BucketPlan {
-    /// The object store of a run, if it has one; `calm` leaves all faults out. The disks keep what
-    /// is there for `keep_ms_max` at most.
+    /// Samples the object store of a run, or returns `None` if the run has none. `calm` leaves all
+    /// faults out. The local retention is at most `keep_ms_max`.
     pub(crate) fn draw(
         dice: &mut Draw,
         calm: bool,
@@ -65,7 +64,7 @@ impl BucketPlan {
             let away = |dice: &mut Draw| (dice.range(0, chaos_ms), dice.log_range(500, 20_000));
             plan.away_ms = (0..times).map(|_| away(dice)).collect();
         }
-        // What the disks keep for long is not missed before all is over.
+        // With a long local retention, no node would notice a lost object before the run ends.
         if !calm && plan.keep_ms <= KEEP_MS_SHORT {
             plan.lost_permille = dice.pick(&[0, 0, 100]);
         }

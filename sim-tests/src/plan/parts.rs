@@ -1,15 +1,16 @@
 //! The parts of a plan that shrinking and mutation may remove or change.
 
-/// What of a plan may become smaller, by JSON pointers.
+/// The parts of a plan that may be shrunk, as JSON pointers.
 pub(crate) struct Parts {
-    /// Lists, each with how many elements are left at least.
+    /// Lists, each with its minimum length.
     pub(crate) lists: &'static [(&'static str, usize)],
-    /// What may be absent.
+    /// Values that may be set to null.
     pub(crate) options: &'static [&'static str],
-    /// Numbers, each with the least that makes sense.
+    /// Numbers, each with its minimum.
     pub(crate) numbers: &'static [(&'static str, u64)],
-    /// Lists of whose elements each number may become smaller.
+    /// Lists in whose elements every number may be reduced.
     pub(crate) magnitudes: &'static [&'static str],
-    /// Pauses, which are less work when they are longer; `*` stands for each element of a list.
+    /// Client pauses, which are lengthened to reduce the workload. `*` matches every element of a
+    /// list.
     pub(crate) pauses: &'static [&'static str],
 }

@@ -1,4 +1,5 @@
-//! A run of any world as data: expanded from a seed, kept when it fails, replayed, made smaller.
+//! A test case: the plan of a run in any world. It is expanded from a seed, saved when it fails,
+//! replayed and shrunk.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,44 +14,45 @@ use crate::until::Until;
 use crate::worlds::cluster::{ClusterPlan, Scenario, Third, ThirdPlan};
 use crate::worlds::{apart, cluster, single_node};
 
-/// What a seed is expanded to.
+/// The world in which a seed runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// One node, and clients of all kinds.
+    /// A single node with all kinds of clients.
     Node,
-    /// A cluster, and who changes its metadata.
+    /// A cluster with clients that change its metadata, publish and subscribe.
     Cluster,
     /// A cluster that loses a third of its nodes.
     Third(Scenario),
 }
 
-/// The seed of a run, and what it is expanded to. Written, it is what `replay` takes.
+/// A seed and the options with which it expands to a plan. It displays as the arguments of
+/// `replay`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) seed: u64,
     pub(crate) kind: Kind,
-    /// Without faults.
+    /// Whether to leave all faults out.
     pub(crate) calm: bool,
-    /// How many nodes there are at first, where the seed does not say it.
+    /// Initial number of nodes, overriding the number sampled from the seed.
     pub(crate) nodes: Option<u16>,
-    /// For how long faults befall a cluster, where that is not as long as by default.
+    /// Duration of a cluster's fault phase, overriding the default.
     pub(crate) chaos: Option<Duration>,
     /// Whether the seed expands to its short plan.
     pub(crate) short: bool,
 }
 
-/// How many nodes lose a third, where nobody says otherwise.
+/// Default number of nodes in a mass-failure run.
 const NODES: u16 = 9;
-/// For how long faults befall a cluster at most.
+/// Maximum duration of a cluster's fault phase.
 const CHAOS_MAX: Duration = Duration::from_millis(cluster::CHAOS_MS);
 
 impl Origin {
-    /// Returns the origin of a seed's full plan, with faults and default options.
+    /// Selects a seed's full plan, with faults and default options.
     pub(crate) fn new(seed: u64, kind: Kind) -> Self {
         Self { seed, kind, calm: false, nodes: None, chaos: None, short: false }
     }
 
-    /// Itself, where there is such a run; why not.
+    /// Checks that the options can be combined.
     pub(crate) fn checked(self) -> Result<Self, String> {
         match (self.kind, self.nodes) {
             (Kind::Third(_), Some(nodes)) if nodes < 3 => {
@@ -74,7 +76,7 @@ impl Origin {
         }
     }
 
-    /// The plan.
+    /// Expands the seed to its plan.
     pub(crate) fn case(self) -> Case {
         let Self { seed, kind, calm, nodes, chaos, short } = self;
         match kind {
@@ -122,7 +124,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The plan of a run.
+/// The plan of a run in any world.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "world", rename_all = "snake_case")]
 pub(crate) enum Case {
@@ -131,7 +133,7 @@ pub(crate) enum Case {
     Third(ThirdPlan),
 }
 
-/// What became of it.
+/// The result of running a `TestCase`.
 pub(crate) enum Ran {
     Node(single_node::Outcome),
     Cluster(cluster::Outcome),
@@ -139,7 +141,7 @@ pub(crate) enum Ran {
 }
 
 impl Case {
-    /// Runs it on a thread of its own, on which `plant` has been called.
+    /// Runs the case on a new thread, after calling `plant` on that thread.
     pub(crate) fn run(&self, watch: Watch, plant: impl Fn() + Sync) -> Ran {
         apart(|| {
             plant();
@@ -154,13 +156,13 @@ impl Case {
         })
     }
 
-    /// Whether a run of it breaks an invariant; it is followed no further than that.
+    /// Whether a run violates `invariant`. The run stops at the first such violation.
     pub(crate) fn breaks(&self, invariant: &'static str, plant: impl Fn() + Sync) -> bool {
         let until = Until { time: None, violated: Some(invariant) };
         self.run(Watch { until, ..Watch::none() }, plant).violations().contains_key(invariant)
     }
 
-    /// Whether this build runs it; why not.
+    /// Checks that this build supports the plan.
     pub(crate) fn is_run(&self) -> Result<(), String> {
         match self {
             Self::Node(plan) => plan.is_run(),
@@ -169,7 +171,7 @@ impl Case {
         }
     }
 
-    /// What of the plan may become smaller.
+    /// Returns the parts of the plan that may be shrunk.
     pub(crate) fn parts(&self) -> &'static Parts {
         match self {
             Self::Node(_) => &Plan::PARTS,
@@ -178,7 +180,7 @@ impl Case {
         }
     }
 
-    /// Leaves out what is to happen after its end.
+    /// Removes faults that come after the fault phase, and victims that are not in the cluster.
     pub(crate) fn tidy(&mut self) {
         match self {
             Self::Node(plan) => plan.faults.retain(|fault| fault.at_ms <= plan.chaos_ms),
@@ -190,7 +192,7 @@ impl Case {
         }
     }
 
-    /// How many faults and nodes it has.
+    /// Returns the numbers of faults and of nodes.
     pub(crate) fn size(&self) -> (usize, usize) {
         match self {
             Self::Node(plan) => (plan.faults.len(), 1),
@@ -199,7 +201,7 @@ impl Case {
         }
     }
 
-    /// Drives what the plan does not say.
+    /// Returns the seed, which drives all randomness that the plan does not fix.
     pub(crate) fn seed_mut(&mut self) -> &mut u64 {
         match self {
             Self::Node(plan) => &mut plan.seed,
@@ -208,7 +210,7 @@ impl Case {
         }
     }
 
-    /// How its file is called.
+    /// Returns the name under which the plan is saved, without an extension.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Node(plan) => format!("node-{}", plan.seed),
@@ -222,7 +224,7 @@ impl Case {
 }
 
 impl Ran {
-    /// What did not hold, each invariant with what was seen first.
+    /// Returns the violated invariants, each with its first violation.
     pub(crate) fn violations(&self) -> &BTreeMap<&'static str, String> {
         match self {
             Self::Node(outcome) => &outcome.violations,
@@ -230,7 +232,7 @@ impl Ran {
         }
     }
 
-    /// How often clients did or saw something before all healed, and it was judged.
+    /// Returns the number of client operations before the faults were healed.
     pub(crate) fn operations(&self) -> u64 {
         match self {
             Self::Node(outcome) => outcome.operations,
@@ -239,7 +241,7 @@ impl Ran {
         }
     }
 
-    /// Why it says nothing, if it does not.
+    /// Returns the reason why the run proves nothing, if it is vacuous.
     pub(crate) fn vacuous(&self) -> Option<&str> {
         match self {
             Self::Node(outcome) => outcome.vacuous.as_deref(),
@@ -248,7 +250,7 @@ impl Ran {
         }
     }
 
-    /// What faults have met.
+    /// Returns the protocol phases that the faults coincided with.
     pub(crate) fn reached(&self) -> &Reached {
         match self {
             Self::Node(outcome) => &outcome.reached,
@@ -256,7 +258,7 @@ impl Ran {
         }
     }
 
-    /// The chain hash over all events, and how many there were.
+    /// Returns the chain hash over all events, and the number of events.
     pub(crate) fn chain(&self) -> (u64, u64) {
         match self {
             Self::Node(outcome) => (outcome.chain, outcome.events),

@@ -1,5 +1,5 @@
-//! What a plan has, by name: so that seeds can be chosen that are about one thing, without running
-//! the others.
+//! Named conditions on plans. They select the seeds that exercise a feature or fault without
+//! running the other seeds.
 
 use super::case::Case;
 use crate::plan;
@@ -7,7 +7,7 @@ use crate::plan::{BucketPlan, Plan};
 use crate::worlds::cluster;
 use crate::worlds::cluster::ClusterPlan;
 
-/// Names, and whether a plan has what they stand for.
+/// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
 
 const OF_A_BUCKET: Conditions<BucketPlan> = &[
@@ -60,12 +60,12 @@ const OF_A_CLUSTER: Conditions<ClusterPlan> = &[
     ("upgrade", |plan| !plan.upgrades_ms.is_empty()),
 ];
 
-/// A class of faults as a condition: `clock-jump`.
+/// Returns the condition name of a fault class, such as `clock-jump`.
 fn of_class(class: &str) -> String {
     class.replace(',', "").replace(' ', "-")
 }
 
-/// The condition of this name; else which there are.
+/// Parses a condition name. The error lists the valid names.
 pub(crate) fn named(name: &str) -> Result<String, String> {
     fn names<T>(all: Conditions<T>) -> Vec<&'static str> {
         all.iter().map(|(name, _)| *name).collect()
@@ -80,7 +80,7 @@ pub(crate) fn named(name: &str) -> Result<String, String> {
 }
 
 impl Case {
-    /// Whether it has what a condition names.
+    /// Whether the plan meets the named condition.
     pub(crate) fn has(&self, name: &str) -> bool {
         fn meets<T>(all: Conditions<T>, name: &str, plan: &T) -> bool {
             all.iter().any(|(known, has)| *known == name && has(plan))

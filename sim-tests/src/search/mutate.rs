@@ -1,6 +1,8 @@
-//! Makes new plans of those that reached what none had reached before them: without a fault, with
-//! one more, with two of them close together, or with what befell another one. Coverage-guided
-//! fuzzing (Zalewski's AFL: counts by their order of magnitude) of plans as data.
+//! Coverage-guided mutation of plans, after Zalewski's AFL (hit counts are compared by order of
+//! magnitude).
+//!
+//! Plans that reached new coverage are kept in a pool. A mutation removes, duplicates or retargets
+//! a fault, moves two faults close together, or splices in the faults of another plan.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +13,12 @@ use super::shrink::CHOICES;
 use crate::coverage::Reached;
 use crate::plan::Draw;
 
-/// A plan has no more faults than this.
+/// Maximum number of faults in a mutated plan.
 const FAULTS_MAX: usize = 64;
-/// How far apart faults are that were brought together, in milliseconds.
+/// Maximum distance between two faults that a mutation moves together.
 const CLOSE_MS: u64 = 500;
 
-/// Plans of one world that each reached something new.
+/// The plans of one world that each reached new coverage.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     plans: Vec<Value>,
@@ -24,7 +26,7 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Keeps a plan if its run reached something new: says whether it did.
+    /// Adds a plan to the pool if its run reached new coverage. Returns whether it did.
     pub(crate) fn keep(&mut self, case: &Case, reached: &Reached) -> bool {
         let before = self.seen.len();
         self.seen.extend(reached.marks());
@@ -35,8 +37,8 @@ impl Pool {
         is_new
     }
 
-    /// Another plan, made of those that are kept, which is run from this seed; none where there are
-    /// none, or where what came out is none.
+    /// Returns a mutation of the pooled plans that runs with `seed`, or `None` if the pool is empty
+    /// or the result is not a valid plan.
     pub(crate) fn bred(&self, seed: u64) -> Option<Case> {
         let mut dice = Draw::new(seed, 30_000);
         let mut plan = self.pick(&mut dice)?.clone();
@@ -60,7 +62,7 @@ impl Pool {
     }
 }
 
-/// Changes faults, which have so many milliseconds, in one way.
+/// Applies one random mutation to `faults`, in a fault phase of `length` milliseconds.
 fn change(faults: &mut Vec<Value>, others: &[Value], length: u64, dice: &mut Draw) {
     let way = if faults.is_empty() { 0 } else { dice.range(0, 4) };
     let number = |some: &[Value], dice: &mut Draw| {
@@ -68,7 +70,8 @@ fn change(faults: &mut Vec<Value>, others: &[Value], length: u64, dice: &mut Dra
         dice.range(0, last as u64) as usize
     };
     match way {
-        // What befell another one from some moment on, and what befell this one before.
+        // Crossover: keep this plan's faults before a random time, and take the other plan's after
+        // it.
         0 => {
             let from = dice.range(0, length);
             faults.retain(|fault| at(fault) < from);
@@ -87,7 +90,7 @@ fn change(faults: &mut Vec<Value>, others: &[Value], length: u64, dice: &mut Dra
             let moved = number(faults, dice);
             faults[moved]["at_ms"] = dice.range(near.saturating_sub(CLOSE_MS), near).into();
         }
-        // Another node, another entry.
+        // Pick another target, such as another node or entry.
         _ => {
             let chosen = number(faults, dice);
             let what = faults[chosen].get_mut("what").and_then(Value::as_object_mut);

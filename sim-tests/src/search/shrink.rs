@@ -1,33 +1,34 @@
-//! Makes a plan smaller as long as what it shows is still seen: delta debugging (Zeller and
-//! Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002) of its lists, then of its
-//! numbers, again and again until nothing more can go.
+//! Shrinks a plan while it still reproduces a failure. Applies delta debugging (Zeller and
+//! Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002) to its lists, then
+//! reduces its numbers, and repeats until nothing changes.
 //!
-//! It works on plans as data and knows nothing of what they mean: which parts may go is written in
-//! [`Parts`], beside each kind of plan.
+//! Plans are treated as plain JSON. Each plan type lists its shrinkable parts in a
+//! `ShrinkableParts`.
 
 use serde_json::Value;
 
 use crate::plan::Parts;
 
-/// The longest a pause is made, in milliseconds.
+/// Maximum length to which a pause is extended, in milliseconds.
 const PAUSE_MAX: u64 = 20_000;
-/// What of a fault is no size: which one of many is meant.
+/// Fault fields that select a target. They are not magnitudes, and are not shrunk.
 pub(crate) const CHOICES: [&str; 5] = ["node", "pick", "draw", "repeat", "point"];
 
-/// Tries plans; gives the first of them that still shows what is sought, as it was run.
+/// Runs candidate plans, and returns the first that still reproduces the failure, exactly as it was
+/// run.
 pub(crate) trait Oracle {
     fn first_of(&mut self, plans: Vec<Value>) -> Option<Value>;
 
-    /// Whether no more is to be tried.
+    /// Whether the search budget is used up.
     fn is_over(&self) -> bool;
 }
 
-/// The smallest plan that was found.
+/// Returns the smallest failing plan found.
 pub(crate) fn shrink(plan: Value, parts: &Parts, oracle: &mut impl Oracle) -> Value {
     let mut search = Search { plan, oracle };
     loop {
         let before = search.plan.clone();
-        // How long it takes is first: a short run is tried sooner, and loses what comes later.
+        // Shrink the duration first: shorter runs are faster, and drop all later faults.
         search.number("/chaos_ms", 0);
         for (list, least) in parts.lists {
             search.list(list, *least);
@@ -58,7 +59,7 @@ struct Search<'a, O> {
 }
 
 impl<O: Oracle> Search<'_, O> {
-    /// The plan with something else at a place.
+    /// Returns the plan with `value` at `pointer`, or `None` if that changes nothing.
     fn with(&self, pointer: &str, value: Value) -> Option<Value> {
         let mut plan = self.plan.clone();
         let place = plan.pointer_mut(pointer)?;
@@ -66,7 +67,7 @@ impl<O: Oracle> Search<'_, O> {
         Some(plan)
     }
 
-    /// Goes on with the first of these that still shows it.
+    /// Adopts the first candidate that still fails. Returns whether there was one.
     fn take(&mut self, plans: Vec<Value>) -> bool {
         if plans.is_empty() || self.oracle.is_over() {
             return false;
@@ -80,7 +81,7 @@ impl<O: Oracle> Search<'_, O> {
         self.take(plans)
     }
 
-    /// The places that a pattern stands for.
+    /// Expands a pattern with `*` to JSON pointers.
     fn places(&self, pattern: &str) -> Vec<String> {
         match pattern.split_once("/*") {
             None => vec![pattern.to_owned()],
@@ -94,7 +95,7 @@ impl<O: Oracle> Search<'_, O> {
         self.plan.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default()
     }
 
-    /// Takes elements out: first halves, then ever smaller parts, down to one at a time.
+    /// Removes chunks of a list: first halves, then smaller chunks, down to single elements.
     fn list(&mut self, pointer: &str, least: usize) {
         let mut size = self.elements(pointer).len().div_ceil(2);
         while size > 0 {
@@ -115,7 +116,7 @@ impl<O: Oracle> Search<'_, O> {
         }
     }
 
-    /// Makes a number smaller: the least, if that will do, else between it and what it is.
+    /// Reduces a number: tries the minimum first, then bisects between it and the current value.
     fn number(&mut self, pointer: &str, least: u64) {
         let now = |plan: &Value| plan.pointer(pointer).and_then(Value::as_u64);
         let Some(mut high) = now(&self.plan).filter(|&high| high > least) else { return };
@@ -133,7 +134,7 @@ impl<O: Oracle> Search<'_, O> {
         }
     }
 
-    /// Makes what is within the elements of a list smaller.
+    /// Reduces every number inside the elements of a list.
     fn magnitudes(&mut self, pointer: &str) {
         let mut numbers = Vec::new();
         for (at, element) in self.elements(pointer).iter().enumerate() {
@@ -144,7 +145,6 @@ impl<O: Oracle> Search<'_, O> {
         }
     }
 
-    /// Makes a pause longer.
     fn pause(&mut self, pointer: &str) {
         let Some(now) = self.plan.pointer(pointer).and_then(Value::as_u64) else { return };
         for times in [64, 8, 2] {
@@ -156,7 +156,7 @@ impl<O: Oracle> Search<'_, O> {
     }
 }
 
-/// The places of all sizes within a value.
+/// Collects the pointers of all numbers inside `value`, except selector fields.
 fn within(value: &Value, pointer: &str, places: &mut Vec<String>) {
     match value {
         Value::Number(_) => places.push(pointer.to_owned()),

@@ -4,8 +4,8 @@ pub(crate) mod cluster;
 pub(crate) mod gossip;
 pub(crate) mod single_node;
 
-/// Does something on a thread of its own. Hash maps draw their keys from the first run of their
-/// thread: so each run has one, and the same seed the same keys, whatever ran before.
+/// Calls `run` on a new thread. Hash maps take their keys from the first simulation on their
+/// thread, so each run needs its own thread to be independent of earlier runs.
 pub(crate) fn apart<T: Send>(run: impl FnOnce() -> T + Send) -> T {
     let ran = std::thread::scope(|scope| scope.spawn(run).join());
     ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -1,13 +1,13 @@
-//! What every answer must be.
+//! Checks that every HTTP response must pass.
 
 use serde_json::Value;
 
-/// An answer that the node began is whole, is JSON where it says so, and a failure is a problem
-/// document that bears its status and says what became of a message.
+/// Checks that a response has a complete head and is not a 500. An error must be a problem document
+/// with a matching status, and a failed publish must say whether the message was stored.
 ///
 /// # Panics
 ///
-/// When it is not.
+/// Panics if a check fails.
 pub(crate) fn check(said: &[u8], publishes: bool) {
     let end = said.windows(4).position(|four| four == b"\r\n\r\n");
     let end = end.expect("a well-formed request has an answer with a head") + 4;
@@ -23,7 +23,7 @@ pub(crate) fn check(said: &[u8], publishes: bool) {
     };
     let kind = header("content-type").unwrap_or_default();
     assert_ne!(status, 500, "the node says that it is damaged");
-    // A request line or a head that HTTP itself refuses is answered without a body.
+    // The HTTP layer rejects a malformed request line or header without a body.
     if status < 400 || (kind.is_empty() && said.len() == end) {
         return;
     }

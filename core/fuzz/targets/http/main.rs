@@ -1,5 +1,5 @@
-//! A whole node behind its HTTP API, in simulated time: whatever a client sends, the node lives,
-//! and a failure is told by a problem document.
+//! Fuzzes the HTTP API of a complete node in simulated time. The node must survive any input and
+//! report every failure as a problem document.
 #![no_main]
 
 mod answer;
@@ -13,9 +13,10 @@ use libfuzzer_sys::fuzz_target;
 
      use node::World;
 
-/// How many requests one world gets: what they leave behind is bounded by it.
+/// Requests per simulation before it is recreated. Limits the state that accumulates.
 const REQUESTS_MAX: u32 = 500;
-/// The requests whose bodies, or whose path, are fuzzed; the first byte of an input chooses.
+/// Request lines whose bodies are fuzzed. The first byte of an input selects one; higher values
+/// fuzz the path or the raw request.
 const HEADS: [&str; 11] = [
     "POST /publish",
     "POST /publish/batch",
@@ -31,7 +32,7 @@ const HEADS: [&str; 11] = [
 ];
 
 thread_local! {
-    // Never dropped at the end of the thread: the simulator's own state is gone by then.
+    // Not dropped at thread exit, because the simulator's thread-local state is already gone.
     static WORLD: RefCell<Option<ManuallyDrop<World>>> = const { RefCell::new(None) };
 }
 
@@ -63,7 +64,7 @@ fn whole(head: &str, body: &[u8]) -> Vec<u8> {
     [head.as_bytes(), body].concat()
 }
 
-/// Any path that a request line can hold.
+/// Builds a `GET` of an arbitrary path that is legal in a request line.
 fn path(bytes: &[u8]) -> String {
     let safe = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '%' };
     format!("GET /{}", bytes.iter().map(safe).collect::<String>())

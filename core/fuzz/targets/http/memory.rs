@@ -1,5 +1,5 @@
-//! A disk that is memory: it keeps what a node needs while it runs, and never fails; and sockets
-//! that reach nobody.
+//! Test doubles: an in-memory disk that never fails and keeps only what a running node needs, and
+//! sockets without peers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use bytes::Bytes;
      use sprawl_io::peer::{Halves, Sockets};
           use sprawl_io::storage::{Batch, Cell, CommitError, Disk, Files, OpenError, Progress, ReadError, ReadRange, Reclaim, Storage, Usage};
                                                        
-/// The disk; clones are the same one.
+/// An in-memory disk. Clones share the same content.
 #[derive(Clone, Default)]
 pub(crate) struct Memory(Arc<Mutex<Held>>);
 
@@ -144,7 +144,7 @@ impl Disk for Memory {
     }
 }
 
-/// Sockets that reach nobody.
+/// Sockets that never connect or receive.
 #[derive(Clone)]
 pub(crate) struct Nobody;
 

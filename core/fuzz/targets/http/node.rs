@@ -1,4 +1,4 @@
-//! A simulated world with one node in it, and a client that sends bytes.
+//! A simulation with one node, and a client that sends raw bytes to it.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ use tokio::time::Instant;
 
      use crate::memory::{Memory, Nobody};
      
-/// Where the node listens.
+/// The node's HTTP address.
 const NODE: &str = "10.0.0.1:9070";
-/// True time at the start: 2026-01-01.
+/// Wall-clock time at the start: 2026-01-01.
 const EPOCH_MS: u64 = 1_767_225_600_000;
-/// How long an answer may take, in simulated time: more than the longest wait and every deadline.
+/// Response timeout in simulated time. Exceeds the longest long poll and every server deadline.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// The world; its time stands still between two requests.
+/// The simulation. Time does not advance between requests.
 pub(crate) struct World {
     runtime: Runtime,
     node: NodeHandle,
@@ -35,7 +35,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// A world whose node has started.
+    /// Creates a simulation and waits until its node listens.
     pub(crate) fn begin() -> Self {
         let runtime = Runtime::with_seed_and_config(1, madsim::Config::default());
         let (node, client) = runtime.block_on(async {
@@ -54,18 +54,18 @@ impl World {
         Self { runtime, node, client, asked: 0 }
     }
 
-    /// How many requests it has had.
+    /// Number of requests sent so far.
     pub(crate) fn asked(&self) -> u32 {
         self.asked
     }
 
-    /// Sends bytes on a connection of their own; gives all that is answered.
+    /// Sends `request` on a new connection and returns all response bytes.
     pub(crate) fn ask(&mut self, request: Vec<u8>) -> Vec<u8> {
         self.asked += 1;
         let asked = async move {
             let mut stream = TcpStream::connect(NODE).await.expect("the node listens");
             let mut said = Vec::new();
-            // A node that closes early may do so; what it said until then is looked at.
+            // The node may close early; the bytes received until then are still checked.
             let exchange = async {
                 stream.write_all(&request).await?;
                 stream.flush().await?;
@@ -85,7 +85,7 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         let (node, client) = (self.node.id(), self.client.id());
-        // Tasks that wait hold what they have until their machine is gone.
+        // Blocked tasks release their resources only when their simulated machine is killed.
         self.runtime.block_on(async {
             Handle::current().kill(node);
             Handle::current().kill(client);
@@ -93,7 +93,6 @@ impl Drop for World {
     }
 }
 
-/// The life of the node.
 async fn live() {
     let name = Name::Default("node".to_owned());
     let budget = ShardOptions::default();
@@ -110,7 +109,7 @@ async fn live() {
     serve(doors, node, settings, std::future::pending()).await;
 }
 
-/// The world's time.
+/// A clock driven by simulated time.
 #[derive(Clone, Debug)]
 struct WorldClock(Instant);
 

@@ -1,4 +1,4 @@
-//! What the node publishes about its own load, on the topic `_events`.
+//! Load events, which a node publishes about its own admission queue on the topic `_events`.
 
 use std::time::Duration;
 
@@ -9,20 +9,18 @@ use crate::broker::status::{AdmissionStatus, LoadLevel};
 use crate::ids::Source;
 use crate::time::{Now, Time};
 
-/// The topic of events.
 const TOPIC: &str = "_events";
-/// Events are at least so far apart: what changes in between is told as one.
+/// The minimum time between events. Changes within it are merged into one event.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long an event is kept.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Tells when the load becomes high, severe, and when it is over.
+/// Creates an event when the load becomes high or severe, and when it is calm again.
 #[derive(Debug)]
 pub(super) struct Announcer {
-    /// Whose load it is; makes the events' ids unique.
+    /// The name of the shard, which makes event ids unique.
     name: String,
     told: LoadLevel,
-    /// What it is now, as far as it is told.
+    /// The current level. An elevated load counts as the level that was last announced.
     level: LoadLevel,
     last: Option<Time>,
     count: u64,
@@ -33,8 +31,8 @@ impl Announcer {
         Self { name, told: LoadLevel::Calm, level: LoadLevel::Calm, last: None, count: 0 }
     }
 
-    /// The event that the load calls for, if it has changed and the last one is old enough. An
-    /// elevated load is told only by its end.
+    /// Returns an event if the level has changed and `INTERVAL_MIN` has passed since the last one.
+    /// A change to elevated creates no event; the return to calm does.
     pub(super) fn announce(&mut self, now: Now, status: &AdmissionStatus) -> Option<Submission> {
         self.level = match status.level {
             LoadLevel::Elevated => self.told,
@@ -66,7 +64,7 @@ impl Announcer {
         Some(Submission { source, topic, draft, terms })
     }
 
-    /// When to tell what was held back.
+    /// The time at which a deferred event is due.
     pub(super) fn wakeup(&self) -> Option<Time> {
         let last = self.last.filter(|_| self.level != self.told)?;
         Some(last + PAUSE)

@@ -1,4 +1,5 @@
-//! Where publishes wait for their turn, bounded in bytes, fairly shared.
+//! The admission queue, in which publishes wait for the window to open. It is bounded in bytes and
+//! shared fairly among clients and partitions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,10 +11,10 @@ use crate::ids::{PartitionId, Priority, Source};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
-/// What a message takes beside its payload, about, in bytes: so that tiny ones are bounded too.
+/// The approximate memory of a message besides its payload, so that tiny messages count too.
 const OVERHEAD_BYTES: usize = 256;
-/// How many times what is free a topic's partition may hold over all clients, before those are
-/// refused that have something waiting.
+/// The bytes that all clients together may queue for one partition, as a multiple of the free
+/// space. Beyond it, clients that already have publishes queued are rejected.
 const TOPIC_SHARE: usize = 2;
 
 /// Publishes of one request to one partition.
@@ -39,28 +40,27 @@ impl Waiting {
     }
 }
 
-/// What holds too many bytes already, and how many.
+/// The limit that rejected a publish, with the bytes already queued under that limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Full {
-    /// The client itself.
+    /// The share of one client.
     Client(usize),
-    /// All clients of the topic's partition.
+    /// The share of one partition, over all clients.
     Topic(usize),
-    /// All clients.
+    /// The capacity of the whole queue.
     Node(usize),
 }
 
-/// A place in a queue.
 #[derive(Debug)]
 struct Place {
     number: u64,
     bytes: usize,
-    /// When to give it up.
+    /// The time at which the entry expires.
     deadline: Time,
     waiting: Waiting,
 }
 
-/// One client's publishes.
+/// The queued publishes of one client.
 #[derive(Debug, Default)]
 struct Client {
     bytes: usize,
@@ -68,30 +68,30 @@ struct Client {
     queues: BTreeMap<PartitionId, VecDeque<Place>>,
 }
 
-/// Everyone's.
+/// The queued publishes of all clients of a shard.
 #[derive(Debug)]
 pub(super) struct Lobby {
     room: usize,
     bytes: usize,
     clients: BTreeMap<Source, Client>,
     turns: Turns<Source>,
-    /// How much waits for each partition.
+    /// The queued bytes of each partition.
     partitions: BTreeMap<PartitionId, usize>,
-    /// When to give up the first of each queue: those behind it came later.
+    /// The deadline of the first entry of each queue. The entries behind it expire later.
     deadlines: BTreeSet<(Time, u64, Source, PartitionId)>,
     next: u64,
 }
 
 impl Lobby {
-    /// Room for so many bytes.
+    /// Creates a queue that holds up to `capacity` bytes.
     pub(super) fn new(room: usize) -> Self {
         let (clients, turns) = (BTreeMap::new(), Turns::default());
         let (partitions, deadlines) = (BTreeMap::new(), BTreeSet::new());
         Self { room, bytes: 0, clients, turns, partitions, deadlines, next: 0 }
     }
 
-    /// Takes publishes in, or gives them back with what holds too much. An empty lobby takes
-    /// whatever comes.
+    /// Queues publishes, or returns them with the limit that they exceed. An empty queue accepts
+    /// publishes of any size.
     pub(super) fn enter(
         &mut self,
         waiting: Waiting,
@@ -119,8 +119,8 @@ impl Lobby {
         Ok(())
     }
 
-    /// What is in the way of so many bytes more. The urgent may hold twice what is free, the
-    /// unimportant half.
+    /// The limit that `bytes` more would exceed, if any. A client's share is twice the free space
+    /// for high priority, the free space for normal priority, and half of it for low priority.
     fn full(&self, waiting: &Waiting, bytes: usize) -> Option<Full> {
         if self.bytes == 0 {
             return None;
@@ -147,7 +147,7 @@ impl Lobby {
         }
     }
 
-    /// Whose turn it is.
+    /// Dequeues the next publishes in fair order.
     pub(super) fn next(&mut self) -> Option<Waiting> {
         let from = self.turns.next()?;
         let client = self.clients.get(&from).expect("who has a turn waits");
@@ -155,13 +155,13 @@ impl Lobby {
         Some(self.take(from, partition, true))
     }
 
-    /// One that has waited too long. It had no turn, and pays for none.
+    /// Removes an entry whose deadline has passed, without charging it to the client's share.
     pub(super) fn give_up(&mut self, now: Time) -> Option<Waiting> {
         let &(_, _, from, partition) = self.deadlines.first().filter(|first| first.0 <= now)?;
         Some(self.take(from, partition, false))
     }
 
-    /// Takes the first of a client for a partition out.
+    /// Removes a client's first entry for a partition.
     fn take(&mut self, from: Source, partition: PartitionId, has_turn: bool) -> Waiting {
         let client = self.clients.get_mut(&from).expect("it waits");
         let queue = client.queues.get_mut(&partition).expect("it waits for that");
@@ -193,7 +193,7 @@ impl Lobby {
         waiting
     }
 
-    /// How many bytes of one client wait.
+    /// The queued bytes of one client.
     pub(super) fn held_by(&self, from: Source) -> usize {
         self.clients.get(&from).map_or(0, |client| client.bytes)
     }
@@ -210,12 +210,12 @@ impl Lobby {
         self.room
     }
 
-    /// How many clients wait.
+    /// The number of clients with queued publishes.
     pub(super) fn clients(&self) -> usize {
         self.turns.waiting()
     }
 
-    /// When to give somebody up.
+    /// The earliest deadline.
     pub(super) fn wakeup(&self) -> Option<Time> {
         self.deadlines.first().map(|(deadline, ..)| *deadline)
     }
@@ -261,7 +261,7 @@ mod tests {
         Waiting { partition: PartitionId(partition), messages }
     }
 
-    /// Enters as many as are taken; gives how many, and what was in the way.
+    /// Queues publishes until one is rejected. Returns the number queued and the limit reached.
     fn fill(lobby: &mut Lobby, from: u64, partition: u64, priority: Priority) -> (u64, Full) {
         for number in 0.. {
             let one = waiting(from, partition, number, priority);

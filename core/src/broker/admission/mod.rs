@@ -1,11 +1,13 @@
-//! What a shard takes on: how much goes to the disk at once, who goes next, who is sent away.
+//! Admission control for publishes: backpressure, fair queueing and load shedding in one shard.
 //!
-//! Bytes of publishes are in one of two places. In flight is what the disk has before it: a
-//! [window](window) bounds it, which follows the measured time to commit. What comes while the
-//! window is closed waits in the [lobby](lobby), where clients take turns by bytes, and within a
-//! client its partitions. Nobody is refused for the load of others while there is room: a client
-//! may hold as many bytes as are free (the dynamic threshold of Choudhury and Hahne, 1998), so
-//! that one greedy client keeps half of the lobby and everyone else finds the other half.
+//! The bytes of a publish are either in flight or queued. `AdmissionWindow` limits the bytes in
+//! flight to the disk, and adapts to the measured commit latency. While the window is closed,
+//! publishes wait in `AdmissionQueue`, which shares bytes fairly among clients, and among the
+//! partitions of each client.
+//!
+//! While the queue has space, a client is not rejected for the load of other clients. A client may
+//! queue as many bytes as are still free (the dynamic threshold of Choudhury and Hahne, 1998), so
+//! one greedy client fills half of the queue and leaves the other half to the rest.
 
 mod events;
 mod lobby;
@@ -29,16 +31,16 @@ use crate::error::Refused;
 use crate::ids::Source;
 use crate::time::{Now, Time};
 
-/// How many bytes the disk may have before it at least.
+/// The minimum size of the window, in bytes.
 const WINDOW_MIN: usize = 64 << 10;
-/// How long a publish waits for its turn before it is refused.
+/// The longest time that a publish waits in the admission queue before it is rejected.
 pub(crate) const LOBBY_WAIT: Duration = Duration::from_secs(5);
-/// From which share of the lobby on the load is high, and severe, in eighths. One greedy client
-/// fills four, three fill six, seven fill seven.
+/// The queue fill levels, in eighths, from which the load is high and severe. One greedy client
+/// fills four eighths, three fill six, and seven fill seven.
 const HIGH_EIGHTHS: usize = 4;
 const SEVERE_EIGHTHS: usize = 7;
 
-/// The gate of a shard.
+/// The admission controller of a shard.
 #[derive(Debug)]
 pub(crate) struct Admission {
     window: Window,
@@ -47,18 +49,18 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// The gate of a shard of this name, unique among all runs of all nodes.
+    /// Creates the controller. `name` must identify the shard among all boots of all nodes.
     pub(crate) fn new(options: &ShardOptions, name: String) -> Self {
         let window = Window::new(WINDOW_MIN, options.in_flight_bytes);
         Self { window, lobby: Lobby::new(options.waiting_bytes), announcer: Announcer::new(name) }
     }
 
-    /// Whether a publish may go to the disk at once, with so many bytes before it.
+    /// Whether a publish may bypass the queue while `in_flight` bytes are not yet durable.
     pub(crate) fn is_open(&self, in_flight: usize) -> bool {
         self.lobby.is_empty() && self.window.is_open(in_flight)
     }
 
-    /// Lets publishes wait for their turn, or says why they may not; they are then given back.
+    /// Queues publishes, or returns them with the reason for their rejection.
     pub(crate) fn wait(&mut self, waiting: Waiting, now: Now) -> Result<(), (Waiting, Refused)> {
         self.window.is_short();
         let (clients, rate) = (self.lobby.clients().max(1), self.window.rate());
@@ -68,7 +70,8 @@ impl Admission {
         };
         let own = self.lobby.held_by(source(&waiting.messages));
         let result = if rate.is_some() && lasts(own, clients) > LOBBY_WAIT {
-            // Its turn would not come in time: it is told so now. Nobody is on a guess.
+            // The publish would time out in the queue, so reject it now. This needs a measured
+            // rate: no publish is rejected on the default estimate.
             Err((waiting, Full::Client(own)))
         } else {
             self.lobby.enter(waiting, now.since_start + LOBBY_WAIT)
@@ -84,30 +87,30 @@ impl Admission {
         })
     }
 
-    /// Whose turn it is, if the disk takes more.
+    /// Dequeues the next publishes, if the window is open.
     pub(crate) fn next(&mut self, in_flight: usize) -> Option<Waiting> {
         if self.window.is_open(in_flight) { self.lobby.next() } else { None }
     }
 
-    /// One whose time is over.
+    /// Removes queued publishes whose deadline has passed, and returns them with their error.
     pub(crate) fn give_up(&mut self, now: Time) -> Option<(Waiting, Refused)> {
         let waiting = self.lobby.give_up(now)?;
         Some((waiting, Refused::Busy { retry_after: LOBBY_WAIT }))
     }
 
-    /// Learns from what has become durable: `entered` bytes in all since the start, of which
-    /// `in_flight` are not.
+    /// Updates the window. `submitted` is the total since the shard started, of which `in_flight`
+    /// bytes are not yet durable.
     pub(crate) fn observe(&mut self, now: Now, entered: u64, in_flight: usize) {
         self.window.observe(now.since_start, entered, in_flight);
     }
 
-    /// An event to publish, if there is something to tell.
+    /// Returns a load event to publish, if one is due.
     pub(crate) fn announce(&mut self, now: Now) -> Option<Submission> {
         let status = self.status();
         self.announcer.announce(now, &status)
     }
 
-    /// Bytes that wait for their turn.
+    /// The bytes in the queue.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.lobby.bytes()
     }
@@ -129,7 +132,7 @@ impl Admission {
         }
     }
 
-    /// When to give somebody up, or to tell what was held back.
+    /// The next time at which a queued publish expires or a deferred load event is due.
     pub(crate) fn wakeup(&self) -> Option<Time> {
         [self.lobby.wakeup(), self.announcer.wakeup()].into_iter().flatten().min()
     }
@@ -139,7 +142,7 @@ impl Admission {
     }
 }
 
-/// Whose publishes these are: of one request, and so of one client.
+/// The client that sent these publishes. They belong to one request, so they share a client.
 pub(crate) fn source(messages: &[(ReplyTo, Submission)]) -> Source {
     messages.first().map_or(Source::NODE, |(_, submission)| submission.source)
 }

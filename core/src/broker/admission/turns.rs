@@ -1,19 +1,20 @@
-//! Who goes next among several who share: start-time fair queueing (Goyal, Vin and Cheng, 1996).
+//! Start-time fair queueing (Goyal, Vin and Cheng, 1996).
 //!
-//! Each sharer has a tag, the virtual time at which its next turn starts; the lowest goes next and
-//! its tag moves on by what it took. Whoever comes back starts now, or where its last turn ended
-//! if that is later: so nobody gains by leaving and returning.
+//! Each flow has a tag: the virtual time at which its next service starts. The flow with the lowest
+//! tag is served next, and its tag advances by the amount served. A flow that rejoins starts at the
+//! current virtual time, or at its old tag if that is later, so leaving and rejoining gains
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Turns among sharers, at equal shares in the unit of [`charge`](Turns::charge).
+/// A scheduler that gives each key an equal share, measured in the unit passed to `charge`.
 #[derive(Debug)]
 pub struct Turns<K> {
-    /// The tag of each that waits, and of those that left and whose last turn is not over.
+    /// The tag of each waiting key, and of each departed key whose tag is still in the future.
     tags: BTreeMap<K, u64>,
     waiting: BTreeSet<(u64, K)>,
     gone: BTreeSet<(u64, K)>,
-    /// The tag of the turn that was given last.
+    /// The virtual time: the start tag of the latest service.
     now: u64,
 }
 
@@ -25,7 +26,7 @@ impl<K> Default for Turns<K> {
 }
 
 impl<K: Copy + Ord> Turns<K> {
-    /// One more waits, or is there already.
+    /// Adds a key. Does nothing if the key is already waiting.
     pub fn join(&mut self, key: K) {
         let tag = *self.tags.entry(key).or_insert(self.now);
         if self.gone.remove(&(tag, key)) || !self.waiting.contains(&(tag, key)) {
@@ -35,12 +36,12 @@ impl<K: Copy + Ord> Turns<K> {
         }
     }
 
-    /// Whose turn it is.
+    /// Returns the key to serve next.
     pub fn next(&self) -> Option<K> {
         self.waiting.first().map(|&(_, key)| key)
     }
 
-    /// The one whose turn it was has taken so much.
+    /// Records that `key` was served `amount`.
     pub fn charge(&mut self, key: K, amount: u64) {
         let Some(tag) = self.tags.get_mut(&key) else { return };
         if self.waiting.remove(&(*tag, key)) {
@@ -48,14 +49,14 @@ impl<K: Copy + Ord> Turns<K> {
             *tag += amount;
             self.waiting.insert((*tag, key));
         }
-        // Those who left and whose last turn is over start anew.
+        // Forget departed keys whose tags have passed.
         while let Some(&(tag, key)) = self.gone.first().filter(|(tag, _)| *tag <= self.now) {
             self.gone.remove(&(tag, key));
             self.tags.remove(&key);
         }
     }
 
-    /// It waits no more.
+    /// Removes a key from the waiting set.
     pub fn leave(&mut self, key: K) {
         if let Some(&tag) = self.tags.get(&key)
             && self.waiting.remove(&(tag, key))
@@ -63,12 +64,12 @@ impl<K: Copy + Ord> Turns<K> {
             self.gone.insert((tag, key));
         }
         if self.waiting.is_empty() {
-            // With nobody to compare with, everyone starts anew.
+            // No key is waiting, so the old tags no longer matter.
             (self.tags, self.gone, self.now) = (BTreeMap::new(), BTreeSet::new(), 0);
         }
     }
 
-    /// How many wait.
+    /// Returns the number of waiting keys.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }

@@ -1,56 +1,56 @@
-//! How many bytes may be under way, from how long it takes until they are done.
+//! An adaptive limit on the bytes in flight to the disk, driven by commit latency.
 //!
-//! One probe is under way at a time: it marks what has been handed in, and ends when all of it is
-//! durable. While commits take less than the target and somebody waits, the window grows by a
-//! quarter a probe; when they take longer it shrinks in proportion. So a fast
-//! disk gets large batches, and a slow one no queue in front of it that only adds delay. The
-//! target follows the disk: four times its quickest commits, which no window makes quicker.
+//! One probe runs at a time. It marks the bytes submitted so far, and ends when they are all
+//! durable. If a probe is faster than the target and a publish had to wait, the window grows by a
+//! quarter. If a probe is slower, the window shrinks in proportion. A fast disk thus gets large
+//! batches, and a slow disk gets no queue that only adds latency. The target is four times the
+//! disk's fastest commit, which a smaller window could not improve on.
 
 use std::time::Duration;
 
 use crate::time::Time;
 
-/// The window when nothing is known yet, in bytes, where its bounds allow.
+/// The initial window in bytes, clamped to the window's bounds.
 const LIMIT_START: usize = 1 << 20;
-/// What a probe leaves of the window at least.
+/// The smallest factor by which one probe multiplies the window.
 const SHRINK_MOST: f64 = 0.125;
-/// The least and the most time that a commit may take before the window shrinks.
+/// The bounds of the latency target, above which the window shrinks.
 const TARGET_MIN: Duration = Duration::from_millis(10);
 const TARGET_MAX: Duration = Duration::from_millis(250);
-/// How many times its quickest commits the target is.
+/// The latency target as a multiple of the fastest commit.
 const TARGET_OF_QUICKEST: u32 = 4;
-/// After how many probes the quickest commit is half forgotten, about.
+/// The fastest commit time ages by one part in this many with each unsaturated probe.
 const FORGETTING: u32 = 64;
-/// The least that is taken for the rate, in bytes a second.
+/// The lower bound of the estimated write rate, in bytes per second.
 pub(super) const RATE_MIN: u64 = 1 << 20;
 
-/// A window over the bytes in flight.
+/// An adaptive limit on the bytes in flight to the disk.
 #[derive(Debug)]
 pub struct Window {
     limit: usize,
     min: usize,
     max: usize,
     probe: Option<Probe>,
-    /// Whether somebody has waited since the probe began.
+    /// Whether a publish has had to wait since the last probe ended.
     short: bool,
     quickest: Duration,
     latency: Duration,
-    /// What was measured while somebody waited.
+    /// The smoothed write rate in bytes per second, measured only while saturated.
     rate: Option<u64>,
 }
 
-/// A measurement under way.
+/// A latency measurement in progress.
 #[derive(Clone, Copy, Debug)]
 struct Probe {
     began: Time,
-    /// It ends when so many bytes are durable.
+    /// The probe ends when this many bytes are durable.
     mark: u64,
-    /// How many were when it began.
+    /// The durable bytes at the start of the probe.
     durable: u64,
 }
 
 impl Window {
-    /// A window of at least and at most so many bytes.
+    /// Creates a window that stays between `min` and `max` bytes.
     #[must_use]
     pub fn new(min: usize, max: usize) -> Self {
         let (limit, quickest) = (LIMIT_START.max(min).min(max), TARGET_MIN);
@@ -58,17 +58,19 @@ impl Window {
         Self { limit, min, max, probe: None, short: false, quickest, latency, rate }
     }
 
-    /// Whether more may go to the disk. What goes is not cut: the last may exceed the window.
+    /// Whether more bytes may be submitted. Writes are not split, so the last may exceed the
+    /// window.
     pub fn is_open(&self, in_flight: usize) -> bool {
         in_flight < self.limit
     }
 
-    /// Somebody has to wait.
+    /// Records that a publish had to wait for the window.
     pub fn is_short(&mut self) {
         self.short = true;
     }
 
-    /// So many bytes were handed in since the start, and so many of them are not durable yet.
+    /// Advances the probe. `submitted` is the total since the start, of which `in_flight` bytes are
+    /// not yet durable.
     pub fn observe(&mut self, now: Time, entered: u64, in_flight: usize) {
         let durable = entered - in_flight as u64;
         if let Some(probe) = self.probe
@@ -86,7 +88,8 @@ impl Window {
 
     fn adjust(&mut self, took: Duration, bytes: u64) {
         self.latency = (self.latency * 7 + took) / 8;
-        // The smallest window measures the disk alone; a larger one that is full, itself too.
+        // The minimum window measures only the disk. A larger, saturated window also measures its
+        // own queueing delay, which must not raise the target.
         self.quickest = match self.short {
             _ if self.limit <= self.min => took,
             true => self.quickest.min(took),
@@ -105,18 +108,18 @@ impl Window {
         }
     }
 
-    /// How many bytes it lets go to the disk.
+    /// Returns the current size of the window, in bytes.
     pub fn limit(&self) -> usize {
         self.limit
     }
 
-    /// How long a commit takes, smoothed.
+    /// Returns the smoothed commit latency.
     pub fn latency(&self) -> Duration {
         self.latency
     }
 
-    /// How many bytes become durable in a second while somebody waits, smoothed; never 0. Nothing
-    /// while nobody has waited long enough to tell.
+    /// Returns the smoothed write rate under saturation, in bytes per second; never 0. Returns
+    /// `None` until a probe has ended during which a publish waited.
     pub fn rate(&self) -> Option<u64> {
         self.rate.map(|rate| rate.max(RATE_MIN))
     }
@@ -128,7 +131,7 @@ mod tests {
 
     const MIN: usize = 64 << 10;
 
-    /// A disk that takes `delay` a commit and `rate` bytes a second, always with work waiting.
+    /// Runs a window against a saturated disk with `delay` per commit and `rate` bytes per second.
     fn settle(delay: Duration, rate: usize) -> Window {
         let mut window = Window::new(MIN, 64 << 20);
         let (mut now, mut entered) = (Time(1), 0);

@@ -1,13 +1,13 @@
-//! Messages that are not due yet: the leader's timer queue over the committed ones.
+//! The leader's timer queue of committed messages that are not yet due.
 
 use std::collections::BTreeSet;
 
 use crate::ids::Offset;
 use crate::time::WallTime;
 
-/// What waits for its time.
+/// Delayed messages, indexed by due time and by offset.
 ///
-/// Invariant: both sets name the same messages.
+/// Invariant: both sets contain the same messages.
 #[derive(Debug, Default)]
 pub(crate) struct Delays {
     by_time: BTreeSet<(WallTime, Offset)>,
@@ -21,17 +21,17 @@ impl Delays {
         }
     }
 
-    /// The messages that wait, by offset.
+    /// The offsets of the delayed messages.
     pub(crate) fn offsets(&self) -> &BTreeSet<Offset> {
         &self.offsets
     }
 
-    /// When the next one is due.
+    /// The earliest due time.
     pub(crate) fn next(&self) -> Option<WallTime> {
         self.by_time.first().map(|&(due, _)| due)
     }
 
-    /// Takes one that is due.
+    /// Removes and returns a message that is due.
     pub(crate) fn pop(&mut self, now: WallTime) -> Option<Offset> {
         let &(due, offset) = self.by_time.first()?;
         if due > now {
@@ -42,7 +42,7 @@ impl Delays {
         Some(offset)
     }
 
-    /// Messages below `below` are gone.
+    /// Removes the messages below `below`.
     pub(crate) fn trim(&mut self, below: Offset) {
         if self.offsets.first().is_some_and(|&first| first < below) {
             self.offsets = self.offsets.split_off(&below);

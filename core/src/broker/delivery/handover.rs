@@ -1,4 +1,4 @@
-//! Tracks changes of leases during a handover, so that the next leader finds them in the log.
+//! Tracks lease changes during a handover, so that they can be logged for the next leader.
 
 use super::{Deliveries, Moment, NOTE_ITEMS_MAX};
 use crate::broker::log::{LeaseChange, Note};
@@ -30,7 +30,7 @@ impl Deliveries {
         }
     }
 
-    /// The entries for the leases that changed since the last call.
+    /// Returns the control records for the leases that changed since the last call.
     pub(crate) fn flush_leases(&mut self, now: Moment) -> Vec<Note> {
         let mut notes = Vec::new();
         for (id, offsets) in self.changed_leases.as_mut().map(std::mem::take).unwrap_or_default() {

@@ -1,8 +1,8 @@
-//! Who has received what of a partition: leases, deadlines, repeats, delays, dead letters.
+//! The delivery state of a partition: leases, redelivery, delays, priorities and dead letters.
 //!
-//! The committed truth is the cursor in the partition's state. What lives here is known to the
-//! leader alone and lost in a crash: then what was leased is delivered again, and nothing is
-//! skipped. A planned handover writes it to the log first.
+//! The durable state is the cursor in the partition's log. The state here exists only on the
+//! leader. After a crash, leased messages are redelivered and none is skipped. A planned handover
+//! writes the state to the log first.
 
 mod delays;
 mod handover;
@@ -34,43 +34,42 @@ use crate::ids::{ChangeIndex, Offset, Priority, SubscriptionId};
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// How long acknowledgements wait before they are written, so that many share one entry.
+/// The time for which acknowledgements are batched before they are written as one entry.
 pub const PROGRESS_DELAY: Duration = Duration::from_millis(50);
-/// How many bytes one delivery brings at most; one message more may pass it.
+/// The maximum bytes in one delivery. The last message may exceed the limit.
 pub const DELIVERY_BYTES_MAX: usize = 4 << 20;
-/// How many attempts, or runs of acknowledged messages, one entry names at most.
+/// The maximum attempts, lease changes or acknowledged ranges in one control record.
 const NOTE_ITEMS_MAX: usize = 1_000;
-/// How long a dead letter waits that could not be stored.
+/// The backoff after a failure to store a dead letter.
 const BURIAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The time of an input: on the node's own clock, and in cluster time.
+/// The time of an input, on the node's monotonic clock and in cluster time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) time: Time,
     pub(crate) cluster: WallTime,
 }
 
-/// A message that is to become a dead letter.
+/// A message to be dead-lettered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Burial {
     pub(crate) subscription: SubscriptionId,
-    /// The change that made the subscription.
+    /// The metadata change that created the subscription.
     pub(crate) created: ChangeIndex,
     pub(crate) offset: Offset,
-    /// How often it was delivered.
+    /// The number of deliveries.
     pub(crate) attempts: u32,
-    /// Whether a member rejected it.
+    /// Whether a consumer rejected the message.
     pub(crate) rejected: bool,
 }
 
-/// What a delivery came to.
 #[derive(Debug, Default)]
 pub(crate) struct Given {
-    /// The messages, each with its attempt.
+    /// The messages to send, each with its attempt number.
     pub(crate) messages: Vec<(Record, u32)>,
-    /// How many were not given because their time was over.
+    /// The number of messages skipped because their TTL expired.
     pub(crate) expired: u64,
-    /// How many were not given because the filter does not want them.
+    /// The number of messages skipped by the subscription's filter.
     pub(crate) filtered: u64,
 }
 
@@ -78,25 +77,24 @@ pub(crate) struct Given {
 #[derive(Debug, Default)]
 pub(crate) struct Deliveries {
     subscribers: BTreeMap<SubscriptionId, Subscriber>,
-    /// When a lease ends, whose, and of which message.
+    /// The deadline of each lease.
     deadlines: BTreeSet<(Time, SubscriptionId, Offset)>,
-    /// When a message that was tried before is ready again.
+    /// The time at which each waiting retry becomes ready.
     parked: BTreeSet<(WallTime, SubscriptionId, Offset)>,
     delays: Delays,
     priorities: PriorityIndex,
-    /// What is acknowledged and not yet written.
+    /// Acknowledgements that are not yet written.
     dirty: BTreeMap<SubscriptionId, Runs>,
-    /// When to write it.
+    /// The time at which to write `dirty`.
     flush_at: Option<Time>,
-    /// Dead letters to store.
     burials: VecDeque<(SubscriptionId, Offset)>,
-    /// When to try again those that could not be stored.
+    /// The retry time of each dead letter that could not be stored.
     burials_again: BTreeSet<(Time, SubscriptionId, Offset)>,
-    /// Whose availability may have changed since the last look.
+    /// Subscriptions whose availability may have changed since the last `refresh`.
     touched: BTreeSet<SubscriptionId>,
-    /// Who has something, as of the last look.
+    /// Subscriptions that had a deliverable message at the last `refresh`.
     available: BTreeSet<SubscriptionId>,
-    /// Subscriptions that lack only messages: no other is affected by a new one.
+    /// Subscriptions with window space but no messages. Only these are affected by a new message.
     caught_up: BTreeSet<SubscriptionId>,
     /// Leases that changed and are not written yet; tracked only during a handover.
     changed_leases: Option<BTreeMap<SubscriptionId, BTreeSet<Offset>>>,
@@ -105,7 +103,7 @@ pub(crate) struct Deliveries {
 }
 
 impl Deliveries {
-    /// Begins to serve a subscription from its committed cursor. An earlier leader may have
+    /// Starts serving a subscription from its committed cursor. An earlier leader may have
     /// delivered the messages below `inherited_end`.
     pub(crate) fn serve(
         &mut self,
@@ -131,7 +129,7 @@ impl Deliveries {
         self.touched.insert(id.clone());
     }
 
-    /// Uses new delivery settings from now on. Running leases and pauses keep their deadlines.
+    /// Applies new delivery settings. Current leases and backoffs keep their deadlines.
     pub(crate) fn update(&mut self, subscription: &Arc<Subscription>) {
         if let Some(subscriber) = self.subscribers.get_mut(&subscription.id) {
             subscriber.update(subscription);
@@ -148,7 +146,7 @@ impl Deliveries {
         self.priorities.trim(ranked.keys().next().copied().unwrap_or(Offset(u64::MAX)));
     }
 
-    /// A subscription is gone.
+    /// Drops the state of a deleted subscription.
     pub(crate) fn forget(&mut self, id: &SubscriptionId) {
         if let Some(subscriber) = self.subscribers.remove(id) {
             for (deadline, offset) in subscriber.deadlines() {
@@ -159,12 +157,11 @@ impl Deliveries {
         self.touched.insert(id.clone());
     }
 
-    /// The subscription that is served under an id.
     pub(crate) fn served(&self, id: &SubscriptionId) -> Option<&Arc<Subscription>> {
         self.subscribers.get(id).map(Subscriber::subscription)
     }
 
-    /// This node leads no more: whoever had something here has nothing.
+    /// Drops all state on loss of leadership. `refresh` then reports no subscription as available.
     pub(crate) fn stop(&mut self) {
         let available = std::mem::take(&mut self.available);
         *self = Self { touched: available.clone(), available, ..Self::default() };
@@ -181,7 +178,6 @@ impl Deliveries {
         }
     }
 
-    /// A message was committed.
     pub(crate) fn committed(
         &mut self,
         offset: Offset,
@@ -197,8 +193,7 @@ impl Deliveries {
         }
     }
 
-    /// Reserves the next messages for a reader, leased from now on. A read-ahead reserves more
-    /// than the reader takes.
+    /// Leases the next messages for a pull. A read-ahead reserves more than the pull will deliver.
     pub(crate) fn take(
         &mut self,
         id: &SubscriptionId,
@@ -222,10 +217,9 @@ impl Deliveries {
         runs
     }
 
-    /// Runs were read: pairs each message with its attempt. What was reserved but not read, what
-    /// the window or `count_max` has no room for, and what was acknowledged meanwhile, is given
-    /// back. What is too old, or not wanted, or gave way to a newer message, counts as
-    /// acknowledged.
+    /// Completes the read of `ranges`, and pairs each message with its attempt number. Releases
+    /// messages that were not read, exceed the window or `count_max`, or were acknowledged
+    /// meanwhile. Acknowledges those that are expired, filtered out or superseded by compaction.
     pub(crate) fn deliver(
         &mut self,
         id: &SubscriptionId,
@@ -286,7 +280,7 @@ impl Deliveries {
         self.subscribers.iter().filter(|(_, one)| one.leases() > 0).map(|(id, _)| id)
     }
 
-    /// Gives back what was reserved and not read.
+    /// Ends a lease without counting an attempt, and makes the message ready again.
     pub(crate) fn release(&mut self, id: &SubscriptionId, offset: Offset) {
         self.touched.insert(id.clone());
         if let Some(subscriber) = self.subscribers.get_mut(id)
@@ -308,9 +302,9 @@ impl Deliveries {
         self.touched.insert(id.clone());
     }
 
-    /// Takes a verdict. The first is whether it was taken: an acknowledgement is when the message
-    /// may have been delivered to the subscription, in any attempt (rule S5); the others when that
-    /// attempt is leased. The second is what must be committed because of it.
+    /// Applies a settlement. Returns whether it was accepted, and the attempt to commit, if any. An
+    /// ack is accepted if the message may have been delivered to the subscription in any attempt
+    /// (rule S5). Other settlements need the token's attempt to be leased.
     pub(crate) fn settle(
         &mut self,
         id: &SubscriptionId,
@@ -330,7 +324,7 @@ impl Deliveries {
                     return (true, None);
                 }
                 let (delayed, priorities) = (self.delays.offsets(), &self.priorities);
-                // One that joins what is acknowledged beside it makes no more runs.
+                // An ack next to an acknowledged range does not fragment the cursor further.
                 let fits = subscriber.cursor().touches(offset)
                     || !subscriber.is_fragmented(LogIndex { end, delayed, priorities });
                 let is_taken =
@@ -383,8 +377,7 @@ impl Deliveries {
         Some(attempt)
     }
 
-    /// Ends the leases that are over; gives the attempts to commit before the messages are
-    /// delivered again.
+    /// Ends expired leases. Returns the attempts to commit before the messages are redelivered.
     pub(crate) fn expire(&mut self, now: Moment) -> Vec<Note> {
         let mut attempts: BTreeMap<SubscriptionId, Vec<Attempt>> = BTreeMap::new();
         while let Some((deadline, id, offset)) = self.deadlines.first().cloned() {
@@ -407,7 +400,7 @@ impl Deliveries {
         notes.collect()
     }
 
-    /// Makes ready what is due by now: delayed messages, and those that were tried before.
+    /// Makes delayed messages, retries and failed dead letters ready once they are due.
     pub(crate) fn mature(&mut self, now: Moment) {
         while let Some(offset) = self.delays.pop(now.cluster) {
             let priority = self.priorities.priority_of(offset);
@@ -429,7 +422,7 @@ impl Deliveries {
         }
     }
 
-    /// The entries that acknowledgements since the last time make, when their delay is over.
+    /// Returns the records for unwritten acknowledgements once `PROGRESS_DELAY` has passed.
     pub(crate) fn flush(&mut self, now: Time) -> Vec<Note> {
         if self.flush_at.is_none_or(|at| at > now) {
             return Vec::new();
@@ -437,7 +430,7 @@ impl Deliveries {
         self.flush_now()
     }
 
-    /// The entries for all acknowledgements that are not written yet.
+    /// Returns the records for all unwritten acknowledgements.
     pub(crate) fn flush_now(&mut self) -> Vec<Note> {
         self.flush_at = None;
         let mut notes = Vec::new();
@@ -451,7 +444,7 @@ impl Deliveries {
         notes
     }
 
-    /// Attempts were committed: the messages are ready, wait, or become dead letters.
+    /// Makes each message ready, parks it or dead-letters it, now that its attempt is committed.
     pub(crate) fn attempts_committed(
         &mut self,
         id: &SubscriptionId,
@@ -467,7 +460,6 @@ impl Deliveries {
         self.touched.insert(id.clone());
     }
 
-    /// The next dead letter to store.
     pub(crate) fn next_burial(&mut self) -> Option<Burial> {
         while let Some((subscription, offset)) = self.burials.pop_front() {
             let subscriber = self.subscribers.get(&subscription);
@@ -481,13 +473,13 @@ impl Deliveries {
         None
     }
 
-    /// There is no room for a dead letter now: it is the next one again.
+    /// Puts a dead letter back at the front of the queue.
     pub(crate) fn put_off(&mut self, burial: Burial) {
         self.burials.push_front((burial.subscription, burial.offset));
     }
 
-    /// A dead letter is stored, and its original done; or it is not, and tried again later. That is
-    /// nothing to a subscription that was made anew under the same id.
+    /// Acknowledges the original of a stored dead letter, or schedules a retry if storing failed.
+    /// Does nothing if the subscription has since been recreated under the same id.
     pub(crate) fn buried(&mut self, burial: &Burial, stored: bool, now: Time) {
         let Burial { subscription: id, created, offset, .. } = burial;
         if self.served(id).is_none_or(|served| served.created != *created) {
@@ -500,7 +492,7 @@ impl Deliveries {
         }
     }
 
-    /// Messages below `below` are gone.
+    /// Drops the state of the messages below `below`.
     pub(crate) fn trim(&mut self, below: Offset) {
         self.delays.trim(below);
         for (id, subscriber) in &mut self.subscribers {
@@ -511,7 +503,7 @@ impl Deliveries {
         }
     }
 
-    /// Messages between carried ones are gone.
+    /// Drops the state of removed messages that lie between carried ones.
     pub(crate) fn discard(&mut self, removed: &Runs) {
         for (id, subscriber) in &mut self.subscribers {
             for (deadline, offset) in subscriber.discard(removed) {
@@ -526,7 +518,6 @@ impl Deliveries {
         self.delays.offsets().range(from..).copied()
     }
 
-    /// How far each subscription has come.
     pub(crate) fn backlogs(&self, end: Offset) -> Vec<Backlog> {
         let backlog = |(id, subscriber): (&SubscriptionId, &Subscriber)| Backlog {
             subscription: id.clone(),
@@ -536,7 +527,8 @@ impl Deliveries {
         self.subscribers.iter().map(backlog).collect()
     }
 
-    /// Whose availability has changed since the last look, and to what.
+    /// Returns the subscriptions whose availability changed since the last call, with the new
+    /// value.
     pub(crate) fn refresh(&mut self, end: Offset) -> Vec<(SubscriptionId, bool)> {
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
         let mut changed = Vec::new();
@@ -562,13 +554,13 @@ impl Deliveries {
         changed
     }
 
-    /// When something happens in cluster time.
+    /// The cluster time at which the next delayed message or retry is due.
     pub(crate) fn next_due(&self) -> Option<WallTime> {
         let parked = self.parked.first().map(|(due, ..)| *due);
         [parked, self.delays.next()].into_iter().flatten().min()
     }
 
-    /// When to expire a lease, to write acknowledgements, or to try a dead letter again.
+    /// The next time to expire a lease, write acknowledgements or retry a dead letter.
     pub(crate) fn wakeup(&self, may_write: bool) -> Option<Time> {
         if !may_write {
             return None;
@@ -587,7 +579,7 @@ impl Deliveries {
     }
 }
 
-/// Entries that announce attempts.
+/// Builds the control records for `attempts`.
 pub(crate) fn attempt_notes(id: &SubscriptionId, attempts: &[Attempt]) -> Vec<Note> {
     let note = |attempts: &[Attempt]| Note::Attempts {
         subscription: id.clone(),

@@ -8,7 +8,7 @@ use crate::ids::{Offset, Priority};
 /// The number of distinct priorities.
 pub(super) const PRIORITIES: usize = 10;
 
-/// The committed messages of each priority but the normal one, from `horizon` on.
+/// The committed messages of each priority except normal, from `horizon` on.
 ///
 /// Invariant: `ranges` is the union of the sets in `by_priority`.
 #[derive(Debug, Default)]

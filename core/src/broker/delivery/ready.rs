@@ -1,5 +1,5 @@
-//! Messages that are delivered out of the log's order: those tried before, and those that were
-//! delayed.
+//! The queue of messages that are delivered out of log order: retries, and delayed messages that
+//! have become due.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,13 +7,13 @@ use std::ops::Bound;
 
 use crate::ids::{Offset, Priority};
 
-/// Messages that may be delivered now, the most urgent first, then by offset.
+/// Messages that can be delivered now, ordered by descending priority and then by offset.
 ///
-/// Invariant: `order` and `held` name the same messages.
+/// Invariant: `order` and `by_offset` contain the same messages.
 #[derive(Debug, Default)]
 pub(crate) struct Ready {
     order: BTreeSet<(Reverse<Priority>, Offset)>,
-    /// Priority and number of the delivery that is next.
+    /// The priority and next attempt number of each message.
     held: BTreeMap<Offset, (Priority, u32)>,
 }
 
@@ -28,7 +28,7 @@ impl Ready {
         self.order.insert((Reverse(priority), offset));
     }
 
-    /// Takes a message out; gives its priority and the number of its next delivery.
+    /// Removes a message. Returns its priority and next attempt number.
     pub(crate) fn remove(&mut self, offset: Offset) -> Option<(Priority, u32)> {
         let (priority, attempt) = self.held.remove(&offset)?;
         self.order.remove(&(Reverse(priority), offset));
@@ -39,19 +39,19 @@ impl Ready {
         self.held.contains_key(&offset)
     }
 
-    /// The most urgent of those that are more urgent than normal.
+    /// The first message with a priority above normal.
     pub(crate) fn first_urgent(&self) -> Option<(Reverse<Priority>, Offset)> {
         let normal = (Reverse(Priority::NORMAL), Offset(0));
         self.order.range(..normal).next().copied()
     }
 
-    /// The first of normal priority.
+    /// The first message with normal priority.
     pub(crate) fn first_normal(&self) -> Option<(Reverse<Priority>, Offset)> {
         let of = |offset| (Reverse(Priority::NORMAL), offset);
         self.order.range(of(Offset(0))..=of(Offset(u64::MAX))).next().copied()
     }
 
-    /// The most urgent of those that are less urgent than normal.
+    /// The first message with a priority below normal.
     pub(crate) fn first_idle(&self) -> Option<(Reverse<Priority>, Offset)> {
         let normal = (Reverse(Priority::NORMAL), Offset(u64::MAX));
         self.order.range((Bound::Excluded(normal), Bound::Unbounded)).next().copied()
@@ -66,7 +66,7 @@ impl Ready {
         self.held.keys().copied()
     }
 
-    /// Forgets what lies below an offset.
+    /// Removes the messages below `below`.
     pub(crate) fn trim(&mut self, below: Offset) {
         let gone: Vec<Offset> = self.held.range(..below).map(|(&offset, _)| offset).collect();
         gone.into_iter().for_each(|offset| {

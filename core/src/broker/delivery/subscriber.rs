@@ -1,4 +1,4 @@
-//! One subscription in one partition, as its leader serves it.
+//! The leader's delivery state for one subscription in one partition.
 
 mod order;
 mod resume;
@@ -17,20 +17,21 @@ use crate::ids::{Offset, Priority};
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// How many messages of a partition a subscription holds unacknowledged at most. Retries that wait
-/// for their delay do not count.
+/// The maximum unacknowledged messages of a subscription in one partition. Retries that wait out a
+/// delay do not count.
 pub const WINDOW_MESSAGES_MAX: usize = 1_000;
-/// How many bytes of them; one message more may pass it.
+/// The maximum unacknowledged bytes of a subscription in one partition. The last message may exceed
+/// the limit.
 pub const WINDOW_BYTES_MAX: usize = 16 << 20;
-/// The most retries of a subscription that wait in one partition. At this limit it receives no new
-/// messages until one of them is due.
+/// The maximum waiting retries of a subscription in one partition. At this limit the subscription
+/// receives no new messages until a retry is due.
 pub const RETRIES_MAX: usize = 1_000_000;
-/// The most messages that are queued ahead of the backlog. Beyond it, a delayed message that comes
-/// due is delivered when its turn in the log comes.
+/// The maximum messages queued ahead of the backlog. Beyond it, a delayed message that becomes due
+/// is delivered in log order.
 pub const READY_MAX: usize = 10_000;
-/// How many urgent messages in a row pass the others at most.
+/// The maximum consecutive high-priority messages that overtake other messages.
 pub const URGENT_RUN_MAX: u32 = 8;
-/// How many messages in a row pass those that are less urgent than normal at most.
+/// The maximum consecutive messages that overtake low-priority messages.
 pub const NORMAL_RUN_MAX: u32 = 64;
 
 /// Consecutive messages reserved for one delivery.
@@ -50,7 +51,7 @@ impl Run {
     }
 }
 
-/// A message that a member holds.
+/// The lease of a message that is reserved for a consumer or was sent to one.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     deadline: Time,
@@ -61,45 +62,45 @@ struct Lease {
     is_sent: bool,
 }
 
-/// A message that is to be delivered again, later.
+/// A message that waits for redelivery.
 #[derive(Clone, Copy, Debug)]
 struct Parked {
     attempt: u32,
     priority: Priority,
     due: WallTime,
-    /// Whether the attempt is committed; before that it waits for it, not for its time.
+    /// Whether the attempt is committed. Until then the message stays parked, even if it is due.
     committed: bool,
-    /// Whether its member wants it to be a dead letter.
+    /// Whether the consumer asked to dead-letter the message.
     rejected: bool,
 }
 
-/// What is to become of a message that was parked.
+/// The next step for a parked message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// It is ready.
+    /// The message can be redelivered now.
     Ready,
-    /// It waits until then.
+    /// The message waits until this time.
     Wait(WallTime),
-    /// It becomes a dead letter.
+    /// The message is dead-lettered.
     Bury,
 }
 
-/// What is leased, ready, parked or buried, and what comes next in the log.
+/// The leased, ready, parked and dead-lettering messages of a subscription, and its log position.
 ///
-/// Invariants, checked by [`Subscriber::check`]: (1) no message is any of these that is
-/// acknowledged; (2) no message is two of them at once; (3) the window's bound holds.
+/// Invariants, checked by [`Subscriber::check`]: (1) no acknowledged message is in any of these
+/// states; (2) no message is in two of them; (3) the window limits hold.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     subscription: Arc<Subscription>,
-    /// The committed cursor and the acknowledgements since.
+    /// The committed cursor, plus the acknowledgements that are not yet committed.
     cursor: Cursor,
-    /// Whether undeliverable messages have a topic to go to.
+    /// Whether the topic has a dead letter topic.
     buries: bool,
     scans: Scans,
     /// The end of the log when this leader took the subscription over from an earlier one.
     inherited_end: Offset,
-    /// The first message of a read-ahead. Nothing else is leased while it is being read, or that
-    /// would overtake the surplus which the read-ahead returns.
+    /// The first message of a read-ahead. Nothing else is leased during that read, because it would
+    /// overtake the surplus messages that the read-ahead releases.
     read_ahead: Option<Offset>,
     leases: BTreeMap<Offset, Lease>,
     leased_bytes: usize,
@@ -107,7 +108,7 @@ pub(crate) struct Subscriber {
     parked: BTreeMap<Offset, Parked>,
     /// The parked messages without a delay. They count towards the window.
     retrying: BTreeSet<Offset>,
-    /// On their way to the dead letters, with whether their member rejected them.
+    /// Messages that are being dead-lettered, with whether a consumer rejected each.
     burying: BTreeMap<Offset, bool>,
 }
 
@@ -151,7 +152,7 @@ impl Subscriber {
         self.leases.len()
     }
 
-    /// Whether something could be delivered.
+    /// Whether a message can be delivered now.
     pub(super) fn has_some(&mut self, log: LogIndex<'_>) -> bool {
         self.room() > 0 && self.has_candidate(log)
     }
@@ -161,12 +162,12 @@ impl Subscriber {
         self.has_too_many_retries() || self.room() == 0 && self.has_candidate(log)
     }
 
-    /// Whether the window holds as many bytes as it may.
+    /// Whether the window has reached its byte limit.
     pub(crate) fn is_full(&self) -> bool {
         self.leased_bytes >= WINDOW_BYTES_MAX && !planted(Bug::WindowWithoutBound)
     }
 
-    /// How many more messages the window takes.
+    /// The number of further messages that may be leased now.
     pub(super) fn room(&self) -> usize {
         if self.is_full() || self.read_ahead.is_some_and(|first| self.is_reserved(first)) {
             return 0;
@@ -185,7 +186,7 @@ impl Subscriber {
         self.read_ahead = first;
     }
 
-    /// Whether a message is leased, ready, parked or buried.
+    /// Whether a message is leased, ready, parked or being dead-lettered.
     fn holds(&self, offset: Offset) -> bool {
         self.leases.contains_key(&offset)
             || self.ready.contains(offset)
@@ -193,7 +194,7 @@ impl Subscriber {
             || self.burying.contains_key(&offset)
     }
 
-    /// Leases the next messages, as runs in the order of delivery.
+    /// Leases the next messages, and returns them as ranges in delivery order.
     pub(super) fn take(&mut self, log: LogIndex<'_>, count_max: usize, now: Time) -> Vec<Run> {
         let deadline = now + self.ack_wait();
         let mut runs: Vec<Run> = Vec::new();
@@ -211,7 +212,7 @@ impl Subscriber {
         runs
     }
 
-    /// Whether a message that was read is wanted.
+    /// Whether a message passes the subscription's filter.
     pub(crate) fn wants(&self, record: &Record) -> bool {
         use crate::broker::log::Body;
         let filter = &self.subscription.delivery.filter;
@@ -226,12 +227,13 @@ impl Subscriber {
                 };
                 filter.passes(draft.envelope.key.as_deref(), headers)
             }
-            // What does not read is for the reader to say.
+            // Let an undecodable record through, so that the reader reports the error.
             Ok(Body::Note(_)) | Err(_) => true,
         }
     }
 
-    /// A leased message is handed out; gives its attempt, or nothing if the lease is gone.
+    /// Marks a leased message as sent. Returns its attempt number, or `None` if the lease has
+    /// ended.
     pub(crate) fn delivered(&mut self, offset: Offset, bytes: usize) -> Option<u32> {
         let lease = self.leases.get_mut(&offset)?;
         lease.is_sent = true;
@@ -240,14 +242,15 @@ impl Subscriber {
         Some(lease.attempt)
     }
 
-    /// A leased message could not be handed out: it is ready, at the same attempt.
+    /// Ends a lease and makes the message ready with the same attempt number. Returns the deadline
+    /// of the lease.
     pub(crate) fn release(&mut self, offset: Offset) -> Option<Time> {
         let lease = self.end_lease(offset)?;
         self.ready.insert(offset, lease.priority, lease.attempt);
         Some(lease.deadline)
     }
 
-    /// Acknowledges; gives the deadline of the lease that this ends.
+    /// Acknowledges a message. Returns the deadline of its lease, if it had one.
     pub(crate) fn acknowledge(&mut self, offset: Offset) -> Option<Time> {
         self.cursor.acknowledge(offset);
         self.ready.remove(offset);
@@ -256,7 +259,8 @@ impl Subscriber {
         self.end_lease(offset).map(|lease| lease.deadline)
     }
 
-    /// Moves a lease's deadline; gives the former one, or nothing when there is no such lease.
+    /// Moves the deadline of a lease. Returns the old deadline, or `None` if there is no such
+    /// lease.
     pub(crate) fn extend(&mut self, offset: Offset, attempt: u32, to: Time) -> Option<Time> {
         let lease = self
             .leases
@@ -265,7 +269,7 @@ impl Subscriber {
         Some(std::mem::replace(&mut lease.deadline, to))
     }
 
-    /// Moves the deadline of a message that is still being read; `false` for any other.
+    /// Moves the deadline of a message that is still being read. Returns `false` for any other.
     pub(super) fn extend_reserved(&mut self, offset: Offset, to: Time) -> bool {
         let lease = self.leases.get_mut(&offset).filter(|lease| !lease.is_sent);
         lease.map(|lease| lease.deadline = to).is_some()
@@ -276,8 +280,8 @@ impl Subscriber {
         self.leases.get(&offset).is_some_and(|lease| lease.is_sent && lease.attempt == attempt)
     }
 
-    /// The lease is over: gives its deadline, and the attempt that is to be committed next.
-    /// Without a pause of its own, the message waits for the subscription's.
+    /// Ends a lease and parks the message. Returns the lease's deadline and the next attempt, which
+    /// must be committed. If `backoff` is `None`, the subscription's backoff applies.
     pub(crate) fn retry(
         &mut self,
         offset: Offset,
@@ -301,12 +305,14 @@ impl Subscriber {
         Some((lease.deadline, Attempt { offset, number, due }))
     }
 
-    /// Whether a message that is to be delivered for the `number`th time is a dead letter.
+    /// Whether attempt `number` exceeds `max_deliver`, so that the message is dead-lettered
+    /// instead.
     fn is_dead(&self, number: u32) -> bool {
         self.buries && number > self.subscription.delivery.max_deliver
     }
 
-    /// An attempt was committed: what is to become of the message, unless it is done meanwhile.
+    /// Returns the next step for a message whose attempt has been committed, or `None` if the
+    /// message is no longer parked for that attempt.
     pub(crate) fn committed(&mut self, attempt: &Attempt, now: WallTime) -> Option<Next> {
         let &Attempt { offset, number, due } = attempt;
         let parked = self.parked.get_mut(&offset).filter(|parked| parked.attempt == number)?;
@@ -330,7 +336,7 @@ impl Subscriber {
         self.retrying.remove(&offset);
     }
 
-    /// A parked message's time has come.
+    /// Makes a parked message ready, if its attempt is committed and due.
     pub(crate) fn matured(&mut self, offset: Offset, now: WallTime) {
         if let Some(parked) = self.parked.get(&offset).copied()
             && parked.committed
@@ -341,12 +347,12 @@ impl Subscriber {
         }
     }
 
-    /// Whether a message is on its way to the dead letters; and whether its member rejected it.
+    /// Whether a consumer rejected the message; `None` if it is not being dead-lettered.
     pub(crate) fn is_burying(&self, offset: Offset) -> Option<bool> {
         self.burying.get(&offset).copied()
     }
 
-    /// Messages below `below` are gone; gives the deadlines of the leases that this ends.
+    /// Drops the messages below `below`. Returns the deadlines of the leases that this ends.
     pub(crate) fn trim(&mut self, below: Offset) -> Vec<(Time, Offset)> {
         self.cursor.cover(Offset(0), below);
         self.retrying = self.retrying.split_off(&below);

@@ -1,4 +1,4 @@
-//! What a shard wants of the object store, and what comes of it.
+//! Object store operations that a shard requests, and their results.
 
 use bytes::Bytes;
 
@@ -9,107 +9,106 @@ use crate::ids::{Boot, DiskId, EntryIndex, Epoch, Offset};
 use crate::error::Unreadable;
 use crate::time::WallTime;
 
-/// What a partition's leader wants done with the partition's objects.
+/// An object store operation requested by a partition's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ArchiveWork {
-    /// Put committed entries into one object, and read back that it is there.
+    /// Upload committed entries as one segment, and verify it by reading it back.
     Put {
-        /// The reign.
+        /// The leader epoch.
         epoch: Epoch,
         /// The first entry.
         first: EntryIndex,
-        /// Nothing at or above this index.
+        /// The entry before which the segment must end.
         below: EntryIndex,
-        /// Not more bytes of entries, but always one.
+        /// Maximum bytes of entries. One entry is uploaded even if it is larger.
         bytes_max: u64,
     },
-    /// Remove the objects of earlier reigns that no entry names.
+    /// Delete the objects of earlier epochs that the log does not reference.
     Sweep {
-        /// The reign.
+        /// The leader epoch.
         epoch: Epoch,
-        /// Those that entries name.
+        /// The segments that the log references.
         named: Vec<Segment>,
     },
-    /// Write consecutive segments anew, without what gave way to newer messages, and read back that
-    /// what takes their place is there.
+    /// Rewrite consecutive segments without their superseded messages, and verify the new segments
+    /// by reading them back.
     Compact {
-        /// The reign.
+        /// The leader epoch.
         epoch: Epoch,
-        /// Which.
+        /// The segments to compact.
         segments: Vec<Segment>,
-        /// What stays.
+        /// The rules for which messages to keep.
         terms: CompactionTerms,
-        /// Not many more bytes of entries in one object.
+        /// Approximate maximum bytes of entries per new segment.
         bytes_max: u64,
     },
-    /// Look whether these are still there as they were put, where all replicas look for them, and
-    /// make the first one anew if it is not: the disks are about to give them up.
+    /// Before eviction, verify that the segments are intact and that all replicas use this object
+    /// store. Uploads the first segment again if it is missing or corrupt.
     Confirm {
-        /// The reign.
+        /// The leader epoch.
         epoch: Epoch,
-        /// The first entry that the own disk has.
+        /// The first entry on this node's disk.
         begins: EntryIndex,
-        /// Which.
+        /// The segments to verify.
         segments: Vec<Segment>,
-        /// Those who run of the nodes that have the partition.
+        /// The disk id and boot of each running node that has a replica.
         runs: Vec<(DiskId, Boot)>,
     },
-    /// Remove these objects.
+    /// Delete segments.
     Remove {
-        /// Which.
+        /// The segments to delete.
         segments: Vec<Segment>,
     },
-    /// Put the partition's state there, and remove what is older of it: who has lost everything
-    /// else begins with it.
+    /// Upload the partition's checkpoint for disaster recovery, and delete older ones.
     Keep {
-        /// What it is called.
+        /// The checkpoint's location.
         origin: Origin,
-        /// The state as the disks have it.
+        /// The encoded checkpoint.
         state: Bytes,
-        /// The newest one that is there, if this reign has put one there; then there is none else.
+        /// The previous checkpoint uploaded in this epoch, if any. It is then the only older one.
         before: Option<Origin>,
     },
-    /// Read what the partition begins with.
+    /// Download the checkpoint that the partition is restored from.
     Restore {
-        /// Where it is.
+        /// The checkpoint's location.
         origin: Origin,
     },
-    /// Remove all that is there of the partition: its topic is gone.
+    /// Delete all of the partition's objects, because its topic was deleted.
     Abandon,
 }
 
-/// What has come of it.
+/// The result of an [`ArchiveWork`] operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ArchiveDone {
-    /// Entries stand in this object.
+    /// This segment was uploaded.
     Put(Box<Segment>),
-    /// What the segments were made into, or what takes the place of one that was gone.
+    /// The output of a compaction, or the replacement for a missing segment.
     Compacted(Vec<Segment>),
-    /// This is the state.
+    /// The downloaded checkpoint.
     State(Bytes),
-    /// The own disk does not have an entry that was to be put there.
+    /// An entry to upload could not be read from this node's disk.
     Unread(Unreadable),
-    /// The node with this disk archives elsewhere, or nowhere.
+    /// This node's marker is missing: it uses another object store, or none.
     Unseen(DiskId),
-    /// What lies below this entry is where it belongs.
+    /// The segments below this entry were verified.
     Seen(EntryIndex),
-    /// Nothing is to be said.
+    /// The operation succeeded and has no result.
     Done,
 }
 
-/// What is wanted of an object.
+/// A read from a segment in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Recalled {
-    /// Messages; `ReadDone` answers.
+    /// Read messages. Completes with `ReadDone`.
     Messages {
-        /// The first one.
+        /// The first offset.
         from: Offset,
-        /// How many at most.
+        /// Maximum number of messages.
         count_max: usize,
-        /// How many bytes at most, but always one message.
+        /// Maximum bytes. One message is read even if it is larger.
         bytes_max: usize,
     },
-    /// The offset of the first message that is not older, or that follows an entry which is not;
-    /// `Sought` answers.
+    /// Find the offset of the first entry at or after this time; for a control record, that is the
+    /// next message's offset. Completes with `Sought`.
     Since(WallTime),
 }

@@ -28,244 +28,243 @@ use crate::ids::{
 use crate::state_machine::DiskSpace;
 use crate::time::WallTime;
 
-/// What happened to a shard.
+/// An input to a shard.
 #[derive(Clone, Debug, Hash)]
 pub enum ShardInput {
-    /// Control shows a newer view of the metadata.
+    /// The control machine published a newer metadata view.
     Viewed(Arc<View>),
-    /// Cluster time goes on like this.
+    /// The cluster clock was updated.
     Timed(ClusterClock),
-    /// A client asks for something.
+    /// A client request arrived.
     Requested {
-        /// Names the request in the reply.
+        /// The id to use in the reply.
         id: RequestId,
-        /// What is asked.
+        /// The request.
         request: Request,
     },
-    /// Another shard sent something.
+    /// A message from another shard arrived.
     Received {
-        /// Which shard.
+        /// The sending shard.
         from: ShardId,
-        /// What it sent.
+        /// The message.
         message: Message,
     },
-    /// Another node asks for something, for one of its clients.
+    /// Another node forwarded a client's request.
     Asked {
-        /// Names the request in the answer.
+        /// The id to use in the response.
         id: RequestId,
-        /// Which node.
+        /// The forwarding node.
         from: DiskId,
-        /// What it asks.
+        /// The request.
         ask: Ask,
     },
-    /// What another node was asked has its outcome.
+    /// A call to another node completed.
     Called {
-        /// The call.
+        /// The call's id.
         call: RequestId,
-        /// What the node answered, or why there is no answer.
+        /// The response, or the reason why there is none.
         result: Result<Answer, CallFailed>,
     },
-    /// The replicas of another node say something to those of this one.
+    /// Replication messages from another node arrived.
     Replicated {
-        /// Which run of which node.
+        /// The sender's disk id and boot.
         from: (DiskId, Boot),
-        /// What, to which partition.
+        /// The messages, each with its partition.
         messages: Vec<(PartitionId, ReplicaMessage)>,
     },
-    /// The controller asks what logs end with; a report of this shard's answers.
+    /// The controller requests log ends. The shard responds with `Report::LogEnds`.
     LogEndsAsked {
-        /// Where the controller is.
+        /// The controller's node.
         by: DiskId,
-        /// The question, about partitions of any shard.
+        /// The request, which may include partitions of other shards.
         ask: AskLogEnds,
     },
-    /// What was to be stored of these partitions is on the disk, synced, up to and including the
-    /// number named.
+    /// Each partition's write batches are synced to disk, up to and including the given number.
     Stored(Vec<(PartitionId, u64)>),
-    /// A read that was asked for ended.
+    /// A `Read`, `Scan` or `Recall` completed.
     ReadDone {
-        /// The read.
+        /// The read's id.
         read: ReadId,
-        /// What the disk gave.
+        /// The entries, or the read failure.
         result: Result<Vec<Record>, Unreadable>,
     },
-    /// A search that was asked for ended.
+    /// A search by time completed.
     Sought {
-        /// The search.
+        /// The search's id.
         read: ReadId,
-        /// The offset of the first message that is not older; `None` where all are.
+        /// The offset of the first message at or after the time; `None` if all are older.
         result: Result<Option<Offset>, Unreadable>,
     },
-    /// What was wanted of the object store has its outcome.
+    /// An object store operation completed.
     Archived {
         /// The partition.
         partition: PartitionId,
-        /// The number of the work.
+        /// The operation's number.
         number: u64,
-        /// What has come of it, or why it is not done.
+        /// The result, or an error message.
         result: Result<ArchiveDone, String>,
     },
-    /// The disk began or ceased to take writes.
+    /// The disk became full, or has free space again.
     DiskSpace(DiskSpace),
-    /// A sync failed. It is the last input: nothing is answered after it.
+    /// A sync failed. This is the last input, and no responses follow it.
     DiskFailed,
-    /// The time that `wakeup` named has come.
+    /// The time returned by `wakeup` has come.
     Woke,
 }
 
-/// What a shard wants done.
+/// An action that a shard asks its driver to perform.
 #[derive(Clone, Debug, Hash)]
 pub enum ShardEffect {
-    /// Write this to the disk and sync it; `Stored` answers.
+    /// Write and sync a batch. Completes with `Stored`.
     Store(Store),
-    /// Read messages from the disk; `ReadDone` answers.
+    /// Read messages from disk. Completes with `ReadDone`.
     Read {
-        /// Names the read in the answer.
+        /// The id to use in the completion.
         read: ReadId,
         /// The partition.
         partition: PartitionId,
-        /// The first message wanted; the read begins at the first one not below it.
+        /// The read starts at the first message at or above this offset.
         from: Offset,
-        /// Nothing below this index is there any more.
+        /// The first entry that is still on disk.
         first: EntryIndex,
-        /// Nothing at or above this index is wanted.
+        /// The entry before which the read stops.
         below: EntryIndex,
-        /// How many messages at most.
+        /// Maximum number of messages.
         count_max: usize,
-        /// How many bytes at most, but always one message.
+        /// Maximum bytes. One message is read even if it is larger.
         bytes_max: usize,
     },
-    /// Read entries from the disk as they are stored, for a follower; `ReadDone` answers.
+    /// Read raw entries from disk for another replica. Completes with `ReadDone`.
     Scan {
-        /// Names the read in the answer.
+        /// The id to use in the completion.
         read: ReadId,
         /// The partition.
         partition: PartitionId,
         /// The first entry.
         from: EntryIndex,
-        /// How many bytes at most, but always one entry.
+        /// Maximum bytes. One entry is read even if it is larger.
         bytes_max: usize,
     },
-    /// Find the first message that is not older than a time; `Sought` answers.
+    /// Find the first message at or after a time. Completes with `Sought`.
     Seek {
-        /// Names the search in the answer.
+        /// The id to use in the completion.
         read: ReadId,
         /// The partition.
         partition: PartitionId,
-        /// The time.
+        /// The time to search for.
         at: WallTime,
-        /// Nothing below this index is there any more.
+        /// The first entry that is still on disk.
         first: EntryIndex,
-        /// Nothing at or above this index is wanted.
+        /// The entry before which the search stops.
         below: EntryIndex,
     },
-    /// Do something in the object store; `Archived` answers.
+    /// Run an object store operation. Completes with `Archived`.
     Archive {
         /// The partition.
         partition: PartitionId,
-        /// Names the work in the answer.
+        /// The number to use in the completion.
         number: u64,
-        /// The cluster, whose objects are apart from those of others.
+        /// The cluster, whose id prefixes the object names.
         cluster: ClusterId,
-        /// What to do.
+        /// The operation.
         work: ArchiveWork,
     },
-    /// Read what is in the object store alone; `ReadDone` or `Sought` answers.
+    /// Read evicted entries from the object store. Completes with `ReadDone` or `Sought`.
     Recall {
-        /// Names the read in the answer.
+        /// The id to use in the completion.
         read: ReadId,
         /// The partition.
         partition: PartitionId,
-        /// Whose the object is: the partition's own, or what it was restored from.
+        /// The object's owner: this partition, or the one that it was restored from.
         home: Home,
-        /// Where it is.
+        /// The segment to read.
         segment: Segment,
-        /// What is wanted of it.
+        /// The part of the segment to read.
         wanted: Recalled,
     },
-    /// Forget a partition: its entries and its state.
+    /// Delete a partition's log and state from disk.
     Erase {
         /// The partition.
         partition: PartitionId,
     },
-    /// Carry a message to another shard, in order per pair of shards.
+    /// Send a message to another shard. Order is preserved per pair of shards.
     Send {
-        /// To whom.
+        /// The destination shard.
         to: ShardId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// Answer a request.
+    /// Respond to a client request.
     Reply {
-        /// The request.
+        /// The request's id.
         id: RequestId,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// Answer what another node asked.
+    /// Respond to another node's request.
     Answer {
-        /// The request.
+        /// The request's id.
         id: RequestId,
-        /// The answer.
+        /// The response.
         answer: Answer,
     },
-    /// Ask another node; `Called` answers, once, and not much later than `wait` from now.
+    /// Call another node. Completes with `Called` exactly once, at most shortly after `wait`.
     Call {
-        /// Names the call in the answer.
+        /// The id to use in the completion.
         call: RequestId,
-        /// Which node.
+        /// The destination node.
         to: DiskId,
-        /// Where it is reached.
+        /// The node's address.
         address: SocketAddr,
-        /// What it is asked.
+        /// The request.
         ask: Ask,
-        /// How long to wait for the answer.
+        /// The response timeout.
         wait: Duration,
     },
-    /// Carry a message to the same partition's replica on another node, or lose it.
+    /// Send a message to the partition's replica on another node. It may be lost.
     Tell {
-        /// Which node.
+        /// The destination node.
         to: DiskId,
-        /// Where it is reached.
+        /// The node's address.
         address: SocketAddr,
         /// The partition.
         partition: PartitionId,
-        /// What.
+        /// The message.
         message: ReplicaMessage,
     },
-    /// Tell control.
+    /// Send a report to the control machine.
     Report(Report),
 }
 
-/// What shards send one another.
+/// A message between shards of one node.
 #[derive(Clone, Debug, Hash)]
 pub enum Message {
-    /// A request that belongs to the receiver; it answers with `Answer` under the same id.
+    /// Forwards a request to the shard that owns it, which responds with `Answer`.
     Forward {
-        /// The sender's name for it.
+        /// The id to use in the response.
         id: RequestId,
-        /// The request, as the client made it.
+        /// The client's request, unchanged.
         request: Request,
     },
-    /// What became of a forwarded request.
+    /// The response to a forwarded request.
     Answer {
-        /// The receiver's name for it.
+        /// The id from `Forward`.
         id: RequestId,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// Tell me, once, when this subscription has something to deliver.
+    /// Asks for one `Ready` when the subscription has messages to deliver.
     Watch {
-        /// The sender's name for the wait.
+        /// The id to use in `Ready`.
         id: RequestId,
         /// The subscription.
         subscription: SubscriptionId,
-        /// How long the sender will wait, counted from the arrival.
+        /// The duration of the watch, counted from its arrival.
         lasts: Duration,
     },
-    /// The watched subscription has something to deliver.
+    /// The watched subscription has messages to deliver.
     Ready {
-        /// The receiver's name for the wait.
+        /// The id from `Watch`.
         id: RequestId,
     },
 }

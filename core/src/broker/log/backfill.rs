@@ -1,8 +1,9 @@
-//! A replica that was given its state before the entries that the state was made from: until it has
-//! those that are retained, or that the dedup window is read back from, its log has two parts. What
-//! follows the state goes on like any other log; what is older is filled, from its first entry on.
-//! It leads nothing, and counts as a tail at most. When all that is missing has been removed
-//! everywhere meanwhile it lacks nothing, once a state that says so is durable.
+//! The log of a replica that installed a snapshot and is still fetching the entries below it.
+//!
+//! Entries after the snapshot are replicated normally. Older entries that are retained, or needed
+//! for the dedup window, are backfilled oldest first. Until then the replica may be in the ISR, but
+//! cannot lead. If all missing entries are removed meanwhile, the backfill ends once a checkpoint
+//! that says so is durable.
 
 use super::dedup::Window;
 use super::delta::Step;
@@ -13,29 +14,28 @@ use crate::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// What an entry has led to: its epoch, the end of the log behind it, and its time.
+/// The log's position after an entry: its epoch, the next offset, and its time.
 pub(super) type Reached = (Epoch, Offset, WallTime);
 
-/// How far the older part of such a log is.
+/// The progress of a backfill.
 #[derive(Clone, Debug)]
 pub(super) struct Filling {
-    /// The entry that comes next.
+    /// The next entry to backfill.
     next: EntryIndex,
-    /// What it must not be before.
+    /// The position that the next entry must continue from.
     follows: Option<Reached>,
-    /// The last entry that the state was made from, and what it has led to.
+    /// The snapshot's last entry, and the position after it.
     until: (EntryIndex, Reached),
-    /// The last entry that is durable; the one before the first where there is none.
+    /// The last durable backfilled entry; initially the index before the first.
     durable: EntryIndex,
-    /// What the older entries bring to the dedup window.
+    /// The dedup window built from the backfilled entries.
     window: Window,
-    /// Nothing of it is retained on the disks any more, nor remembered: no more of it is wanted.
+    /// Whether the missing entries have left both the disks and the dedup window.
     is_outlived: bool,
 }
 
 impl Filling {
-    /// The older part of a log, which has everything from where it begins to before `next`, under
-    /// the state that it is to lead to; `window` is what is remembered of it.
+    /// Starts a backfill from `next` up to `state`. `window` covers the entries before `next`.
     pub(super) fn new(
         next: EntryIndex,
         follows: Option<Reached>,
@@ -59,7 +59,7 @@ impl Filling {
 }
 
 impl Replica {
-    /// A replica that was given its state and nothing else: its log is to begin at `begins`.
+    /// Creates a replica from a snapshot alone. Its log is to start at `begins`.
     pub(crate) fn installed(id: PartitionId, mut state: State, begins: EntryIndex) -> Self {
         let lacks_some = begins <= state.applied && !planted(Bug::RetainedNotCopied);
         state.is_hollow = lacks_some;
@@ -67,48 +67,48 @@ impl Replica {
         Self::recovered(id, state, Vec::new(), None, filling)
     }
 
-    /// The state to give to a replica that is to have it first.
+    /// Builds a snapshot to send to another replica.
     pub(crate) fn image(&self) -> Checkpoint {
         Checkpoint { from: self.begins(), ..self.state.hollow(self.id) }
     }
 
-    /// The first entry that is not durable below the state that was given, if one is not.
+    /// The first entry below the snapshot that is not durable yet, while backfilling.
     #[must_use]
     pub fn lacks(&self) -> Option<EntryIndex> {
         self.filling.as_ref().map(|filling| filling.durable.next())
     }
 
-    /// Whether the log lacks entries that the state was made from.
+    /// Whether the replica is backfilling.
     #[must_use]
     pub fn is_filling(&self) -> bool {
         self.filling.is_some()
     }
 
-    /// Whether this entry is one that is to be filled in.
+    /// Whether this entry has yet to be backfilled.
     pub(crate) fn is_wanted(&self, index: EntryIndex) -> bool {
         let wants = |filling: &Filling| (filling.next..=filling.until.0).contains(&index);
         self.filling.as_ref().is_some_and(wants)
     }
 
-    /// The last older entry that is there or on its way to the disk, while some are missing.
+    /// While backfilling, the last backfilled entry that is durable or being written.
     pub(crate) fn filled(&self) -> Option<EntryIndex> {
         self.filling.as_ref().map(|filling| EntryIndex(filling.next.0 - 1))
     }
 
-    /// The first entry that a replica has that lacks nothing: what is retained, and what the dedup
-    /// window is read back from.
+    /// The first entry that a complete replica has: the first one that is retained on disk or
+    /// needed to rebuild the dedup window.
     #[must_use]
     pub fn begins(&self) -> EntryIndex {
         self.state.begins()
     }
 
-    /// Takes the next entry that the state was made from. The leader has no other; what somebody
-    /// else has is known by its epoch.
+    /// Accepts the next backfilled entry. It is verified by its epoch; if that epoch is no longer
+    /// remembered, the entry is accepted only from the leader.
     ///
     /// # Errors
     ///
-    /// [`BadEntry`] when it does not follow the last one, or is not what the state was made from;
-    /// then nothing was taken.
+    /// Returns [`BadEntry`], and changes nothing, if the entry does not follow the previous one or
+    /// does not match the snapshot.
     pub(crate) fn fill(&mut self, record: &Record, of_leader: bool) -> Result<(), BadEntry> {
         let malformed = |what| Err(BadEntry::Malformed(format!("{:?}: {what}", record.header())));
         let Some(filling) = &mut self.filling else { return malformed("nothing is missing") };
@@ -134,13 +134,13 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether its state is one of which the log has only the newer part.
+    /// Whether entries below the snapshot are missing and still needed.
     pub(super) fn is_partial(&self) -> bool {
         self.filling.as_ref().is_some_and(|filling| !filling.is_outlived)
     }
 
-    /// Looks whether anything that is missing is still retained on the disks, or remembered. If
-    /// nothing is, the next state that is stored is that of a whole log.
+    /// Ends the backfill if no missing entry is still retained on disk or in the dedup window. The
+    /// next checkpoint then marks the log as complete.
     pub(super) fn outlive(&mut self) {
         let Some(filling) = &mut self.filling else { return };
         let (until, _) = filling.until;
@@ -151,7 +151,7 @@ impl Replica {
         }
     }
 
-    /// So much of the older part is durable: whole is what has all of it.
+    /// Records that the backfill is durable up to `index`, and completes it at the snapshot.
     pub(crate) fn filled_to(&mut self, index: EntryIndex) {
         let Some(filling) = &mut self.filling else { return };
         filling.durable = index.max(filling.durable);
@@ -163,7 +163,7 @@ impl Replica {
         self.state.window.extend(newer);
         self.state.is_hollow = false;
         self.filling = None;
-        // The next start is not to look for what is missing.
+        // Checkpoint, so that recovery does not look for missing entries.
         self.checkpointed.due = true;
     }
 }
@@ -176,7 +176,7 @@ mod tests {
 
     const PARTITION: PartitionId = PartitionId(7);
 
-    /// A note of the first epoch.
+    /// A control record in epoch 1.
     fn note(index: u64, note: Note) -> Record {
         let header = Header {
             epoch: Epoch(1),
@@ -201,7 +201,7 @@ mod tests {
         replica.take(&note(4, trim())).expect("it follows");
         replica.persist(EntryIndex(4));
         replica.apply_to(EntryIndex(4));
-        // It could store none: this would be asked again and again.
+        // No checkpoint can be written now, so a due one would be requested endlessly.
         assert!(replica.is_filling() && !replica.store_due());
         for at in [2, 3] {
             replica.fill(&note(at, trim()), true).expect("it follows");

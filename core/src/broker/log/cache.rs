@@ -1,4 +1,4 @@
-//! The newest entries of a partition, kept in memory for readers until the budget needs the room.
+//! An in-memory cache of a partition's newest entries, evicted under the shard's memory budget.
 
 use std::collections::VecDeque;
 
@@ -7,10 +7,10 @@ use crate::broker::status::Held;
 use crate::ids::{EntryIndex, Offset};
 use crate::time::WallTime;
 
-/// Among how many entries the first message is looked for, to say how old it is.
+/// Maximum number of entries scanned to find the time of the oldest cached message.
 const FIRST_WITHIN: usize = 1_024;
 
-/// Consecutive entries up to the newest one of the log.
+/// Consecutive entries up to the end of the log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory {
     records: VecDeque<Record>,
@@ -18,23 +18,23 @@ pub(crate) struct Memory {
     bytes: usize,
 }
 
-/// What memory can say to a reader.
+/// The result of a cache read.
 #[derive(Debug)]
 pub(crate) enum Found {
-    /// The messages from the wanted offset on.
+    /// The messages from the requested offset on.
     Here(Vec<Record>),
-    /// The wanted offset lies before what is kept: read the disk.
+    /// The requested offset is not cached, and must be read from disk.
     Below,
 }
 
-/// What became of the oldest entry.
+/// The result of trying to evict the oldest entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evicted {
-    /// It is gone; so many bytes are free.
+    /// The entry was evicted, which freed this many bytes.
     Entry(usize),
-    /// There is none.
+    /// The cache is empty.
     Nothing,
-    /// It is not committed, or pinned there, and stays.
+    /// The entry is uncommitted or pinned.
     Stays,
 }
 
@@ -48,7 +48,7 @@ impl Memory {
         self.records.push_back(record);
     }
 
-    /// An entry is kept no more; gives its footprint.
+    /// Accounts for a removed entry, and returns its footprint.
     fn dropped(&mut self, record: &Record) -> usize {
         self.messages -= u64::from(record.header().is_message);
         self.bytes -= record.footprint();
@@ -64,15 +64,15 @@ impl Memory {
         first.map_or(Evicted::Stays, |record| Evicted::Entry(self.dropped(&record)))
     }
 
-    /// Drops the entries behind this one; gives their footprint.
+    /// Drops the entries after `last`, and returns their footprint.
     pub(crate) fn cut_after(&mut self, last: EntryIndex) -> usize {
         let stay = self.records.partition_point(|record| record.header().index <= last);
         let behind = self.records.split_off(stay);
         behind.iter().map(|record| self.dropped(record)).sum()
     }
 
-    /// Entries from `from` on, at least one if there is one; `None` where they lie before what is
-    /// kept.
+    /// Returns entries from `from` on, up to `bytes_max` but at least one if there are any. Returns
+    /// `None` if the cache is empty or starts after `from`.
     pub(crate) fn entries(&self, from: EntryIndex, bytes_max: usize) -> Option<Vec<Record>> {
         let first = self.records.front()?.header().index;
         let skipped = from.0.checked_sub(first.0)? as usize;
@@ -85,29 +85,29 @@ impl Memory {
         Some(wanted.cloned().collect())
     }
 
-    /// The time of the oldest entry that is kept.
+    /// The time of the oldest cached entry.
     pub(crate) fn since(&self) -> Option<WallTime> {
         self.records.front().map(|record| record.header().time)
     }
 
-    /// How many entries are kept.
+    /// The number of cached entries.
     pub(crate) fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// How many bytes are kept.
+    /// The total footprint of the cached entries.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How much is kept, where `newest` is the time of the last message.
+    /// Statistics of the cache. `newest` is the time of the latest message.
     pub(crate) fn held(&self, newest: Option<WallTime>) -> Held {
         let first = self.records.iter().take(FIRST_WITHIN).find(|one| one.header().is_message);
         let oldest = first.or(self.records.front()).map(|record| record.header().time);
         Held { messages: self.messages, bytes: self.bytes as u64, oldest, newest }
     }
 
-    /// Messages from `from` on, at or below `commit`.
+    /// Reads messages from offset `from` on, up to entry `commit`.
     pub(crate) fn read(
         &self,
         from: Offset,

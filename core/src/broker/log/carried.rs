@@ -14,9 +14,9 @@ use super::range_set::Runs;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority};
 use crate::time::WallTime;
 
-/// The most bytes of delayed messages that one partition carries outside its log.
+/// Maximum bytes of delayed messages that one partition carries outside its log.
 pub const CARRIED_BYTES_MAX: usize = 16 << 20;
-/// The least that a carried message counts for, which bounds their number.
+/// Minimum size that a carried message counts as, which bounds their number.
 const MESSAGE_BYTES_MIN: usize = 512;
 
 /// A copy of a delayed message, with its position in the log.
@@ -43,7 +43,7 @@ impl CarriedMessage {
         Self { epoch, index, offset, time, due, expires, priority, envelope, payload }
     }
 
-    /// Its share of [`CARRIED_BYTES_MAX`].
+    /// The size that the message counts towards [`CARRIED_BYTES_MAX`].
     pub(crate) fn bytes(&self) -> usize {
         self.draft().bytes_about().max(MESSAGE_BYTES_MIN)
     }

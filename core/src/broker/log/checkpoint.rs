@@ -1,8 +1,8 @@
 //! Checkpoints: the stored form of a partition's state.
 //!
-//! A checkpoint is a frame, a mark of eight bytes and a CRC32C. Frame format 1 holds the fixed
-//! fields. Format 2 adds tagged parts, and is written only when there are some, because checkpoints
-//! also travel to peers and to the object store.
+//! A checkpoint is a frame, an eight-byte backfill marker and a CRC32C. Frame format 1 holds the
+//! fixed fields. Format 2 adds tagged parts, and is written only when there are any, because
+//! checkpoints are also sent to peers and to the object store.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,14 +33,14 @@ const CARRIED_PART: u32 = 15;
 /// Additional state, by tag. The feature that owns a tag encodes its part; a tag is never reused.
 pub(crate) type Parts = BTreeMap<u32, Bytes>;
 
-/// A partition's state in its stored form, with a checksum of its own.
+/// A partition's encoded state, with its own checksum.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Checkpoint {
-    /// The last entry whose consequences it contains.
+    /// The last entry applied to the state.
     pub applied: EntryIndex,
-    /// The first entry that recovery wants beside it.
+    /// The first log entry that recovery needs in addition to the checkpoint.
     pub from: EntryIndex,
-    /// The stored form.
+    /// The encoded state.
     pub bytes: Bytes,
 }
 
@@ -50,7 +50,7 @@ impl Versioned for Checkpoint {
     }
 }
 
-/// The stored form of [`State`]: all but the window, which is read back from the log.
+/// The stored form of the state. It omits the dedup window, which is rebuilt from the log.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     applied: EntryIndex,
@@ -70,37 +70,37 @@ struct Stored {
     archive: Archive,
 }
 
-/// What stands behind a stored state: whether its log may lack entries that it was made from. The
-/// log alone does not say, so this is to be read even where the state does not verify.
+/// The marker after the frame, which says whether the log may lack entries below the checkpoint.
+/// The log alone cannot show that, so the marker must be readable even if the checksum fails.
 const MARK_WHOLE: [u8; 8] = [0; 8];
 const MARK_HOLLOW: [u8; 8] = [0xff; 8];
 
-/// Splits a stored state into what its checksum is of, the mark at its end, and the checksum.
+/// Splits a checkpoint into the checksummed bytes, the marker at their end, and the checksum.
 fn split(bytes: &[u8]) -> Option<(&[u8], &[u8; 8], u32)> {
     let (sealed, checksum) = bytes.split_last_chunk::<4>()?;
     let (_, mark) = sealed.split_last_chunk::<8>()?;
     Some((sealed, mark, u32::from_le_bytes(*checksum)))
 }
 
-/// Whether a state that does not verify was most likely stored as a hollow one, by most of the bits
-/// of its mark.
+/// Whether a corrupt checkpoint was probably written during a backfill, by the majority of its
+/// marker's bits.
 pub(super) fn seems_hollow(bytes: &[u8]) -> bool {
     let ones = |mark: &[u8; 8]| u64::from_le_bytes(*mark).count_ones();
     split(bytes).is_none_or(|(_, mark, _)| ones(mark) > 32)
 }
 
 impl Stored {
-    /// The first entry that is retained on the disks.
+    /// The first entry that is retained on disk.
     fn first_kept(&self) -> Option<EntryIndex> {
         first_kept(&self.blocks, &self.archive)
     }
 
-    /// The first entry that recovery wants.
+    /// The first entry that recovery needs.
     fn from(&self) -> EntryIndex {
         self.window_first.unwrap_or(self.applied.next())
     }
 
-    /// Checks what the rest of the program relies on and would end at, were it not so.
+    /// Checks the invariants whose violation would make other code panic.
     fn check(&self) -> Result<(), String> {
         let begins = [self.window_first, self.blocks.first(), self.epochs.first()];
         let (next, seam) = (self.applied.next(), self.archive.seam());
@@ -125,12 +125,12 @@ impl Stored {
 }
 
 impl State {
-    /// The stored form, sealed for its partition.
+    /// Encodes the state as a checkpoint whose checksum is bound to the partition.
     pub(crate) fn checkpoint(&self, partition: PartitionId) -> Checkpoint {
         self.sealed(partition, self.is_hollow)
     }
 
-    /// The stored form for a replica that has no entry of it yet.
+    /// Encodes the state as a snapshot for a replica that has yet to backfill the log.
     pub(crate) fn hollow(&self, partition: PartitionId) -> Checkpoint {
         self.sealed(partition, true)
     }
@@ -166,8 +166,8 @@ impl State {
         Checkpoint { applied: self.applied, from, bytes: bytes.into() }
     }
 
-    /// Reads a stored form back, and from which entry on the log completes it: that is where the
-    /// window begins, and where it is to be seen what is missing, the first one that is retained.
+    /// Decodes a checkpoint. Also returns the first entry that recovery must read: the start of the
+    /// dedup window or, during a backfill, the first retained entry if that is earlier.
     pub(crate) fn open(
         partition: PartitionId,
         bytes: &[u8],
@@ -238,7 +238,7 @@ fn decode(frame: &[u8]) -> Result<(Stored, Parts), BadFrame> {
     }
 }
 
-/// Why stored bytes are not a partition's state. The log replaces it where it is whole.
+/// Error for a corrupt checkpoint. If the log is complete, recovery rebuilds the state from it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadCheckpoint {
     #[error("checksum mismatch: the state is not the one that was stored")]

@@ -1,7 +1,7 @@
-//! Compaction by key: of the messages with one key the newest stays.
+//! Compaction by key: keeps only the newest message of each key.
 //!
-//! It is Kafka's log compaction (KIP-4, `cleanup.policy=compact`) for the archived part of a log.
-//! Offsets stay what they were; where a message was that gave way there is none.
+//! This is Kafka's log compaction (`cleanup.policy=compact`), applied to the archived part of a
+//! log. Offsets do not change; a removed message leaves a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,42 +10,42 @@ use crate::ids::{IdHash, Offset};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// On which terms archived messages give way.
+/// The parameters of one compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CompactionTerms {
-    /// Whether any do. Else all messages stay, and small segments become a larger one.
+    /// Whether to compact by key. Otherwise all messages are kept, and small segments are merged.
     pub by_key: bool,
-    /// The offset that follows the last message: that one always stays, so that whoever reads from
-    /// anywhere before it finds something.
+    /// The offset after the last message. That message is always kept, so that a read from any
+    /// earlier offset finds one.
     pub end: Offset,
-    /// Cluster time: what is due later is nobody's yet, and stays beside what it will replace.
+    /// Cluster time. A message that is not due yet is kept, and supersedes nothing.
     pub now: WallTime,
-    /// Deletions up to this time go too, and what had expired by then; `None` where something older
-    /// is left, which would be the newest of its key again.
+    /// Tombstones written and messages expired by this time are removed too. `None` if older
+    /// segments remain, because a key's older value would then reappear.
     pub forgets: Option<WallTime>,
 }
 
-/// Decides which messages stay. First [`Compaction::see`] is shown all of them, in order.
+/// Decides which messages to keep. First pass every entry to [`Compaction::see`], in order.
 #[derive(Debug)]
 pub struct Compaction {
     terms: CompactionTerms,
     newest: BTreeMap<IdHash, Offset>,
-    /// The keys of messages that are due later.
+    /// The keys of messages that are not due yet.
     later: BTreeSet<IdHash>,
 }
 
 impl Compaction {
-    /// One that has seen nothing.
+    /// Starts a compaction.
     #[must_use]
     pub fn new(terms: CompactionTerms) -> Self {
         Self { terms, newest: BTreeMap::new(), later: BTreeSet::new() }
     }
 
-    /// Takes note of an entry.
+    /// Records an entry's key in the first pass.
     ///
     /// # Errors
     ///
-    /// [`BadEntry`] where its body does not read.
+    /// Returns [`BadEntry`] if the body cannot be decoded.
     pub fn see(&mut self, record: &Record) -> Result<(), BadEntry> {
         match key(record)? {
             Some((key, _)) if self.is_later(record) => drop(self.later.insert(key)),
@@ -55,11 +55,11 @@ impl Compaction {
         Ok(())
     }
 
-    /// Whether an entry stays. What says something of the partition alone does not.
+    /// Whether to keep an entry. Control records are never kept.
     ///
     /// # Errors
     ///
-    /// [`BadEntry`] where its body does not read.
+    /// Returns [`BadEntry`] if the body cannot be decoded.
     pub fn keeps(&self, record: &Record) -> Result<bool, BadEntry> {
         let header = record.header();
         let CompactionTerms { by_key, end, forgets, .. } = self.terms;
@@ -71,20 +71,20 @@ impl Compaction {
             return Ok(!is_over);
         };
         let is_newest = self.newest.get(&key) == Some(&header.offset);
-        // What comes later may be older than a deletion.
+        // Keep a tombstone while its key has a delayed message, which may be older.
         let is_forgotten = deletes
             && forgets.is_some_and(|until| header.time <= until)
             && !self.later.contains(&key);
         Ok(is_newest && !is_over && !is_forgotten)
     }
 
-    /// Whether a message is nobody's yet.
+    /// Whether a message is not due yet.
     fn is_later(&self, record: &Record) -> bool {
         record.header().timing.due > self.terms.now
     }
 }
 
-/// The key of a message, and whether it deletes what had that key: it has no payload.
+/// Returns a message's key hash, and whether the message is a tombstone (has no payload).
 fn key(record: &Record) -> Result<Option<(IdHash, bool)>, BadEntry> {
     if !record.header().is_message {
         return Ok(None);
@@ -127,7 +127,7 @@ mod tests {
         Record::seal(PartitionId(1), header, &Body::Message(Draft { envelope, payload }))
     }
 
-    /// The offsets that are left.
+    /// The offsets that survive compaction.
     fn left(records: &[Record], forgets: Option<u64>) -> Vec<u64> {
         let (end, now) = (Offset(records.len() as u64), WallTime(1_000));
         let terms = CompactionTerms { by_key: true, end, now, forgets: forgets.map(WallTime) };

@@ -1,4 +1,4 @@
-//! What a subscription has acknowledged of a partition.
+//! A subscription's acknowledged position in one partition.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,21 @@ use super::range_set::Runs;
 use crate::ids::{ChangeIndex, Offset};
 use crate::time::WallTime;
 
-/// The number of acknowledged ranges above a cursor's floor from which on its subscription is
-/// served in log order, regardless of priority.
+/// Number of acknowledged ranges above a cursor's floor at which its subscription is served in log
+/// order, regardless of priority.
 pub const CURSOR_RUNS_MAX: usize = 1_000_000;
 
-/// Everything below `floor`, and the runs above it, are acknowledged.
+/// The acknowledged offsets: everything below `floor`, and the ranges in `above`.
 ///
-/// Invariants, checked by [`Cursor::check`]: (1) the runs lie above the floor and do not touch it;
-/// (2) attempts are kept only of messages not acknowledged.
+/// Invariants, checked by [`Cursor::check`]: (1) the ranges lie above the floor and do not touch
+/// it; (2) attempts are kept only for unacknowledged messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Cursor {
-    /// The change that made the subscription.
+    /// The metadata change that created the subscription.
     created: ChangeIndex,
     floor: Offset,
     above: Runs,
-    /// The number of the delivery that is due or was the last, where it is not the first, and
-    /// since when it is due.
+    /// For redelivered messages: the number of the pending or latest attempt, and its due time.
     attempts: BTreeMap<Offset, (u32, WallTime)>,
     /// The leases that a leader wrote for its successor. They are stored in a part of the
     /// checkpoint.
@@ -34,28 +33,28 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// A cursor that has acknowledged all below `floor`.
+    /// Creates a cursor with everything below `floor` acknowledged.
     pub(crate) fn at(created: ChangeIndex, floor: Offset) -> Self {
         Self { created, floor, ..Self::default() }
     }
 
-    /// The change that made the subscription.
+    /// The metadata change that created the subscription.
     pub(crate) fn created(&self) -> ChangeIndex {
         self.created
     }
 
-    /// Everything below is acknowledged.
+    /// The first unacknowledged offset.
     pub(crate) fn floor(&self) -> Offset {
         self.floor
     }
 
-    /// How many messages below `end` are not acknowledged.
+    /// The number of unacknowledged messages below `end`.
     pub(crate) fn open_below(&self, end: Offset) -> u64 {
         let done: u64 = self.above.iter().map(|(first, its_end)| its_end.0 - first.0).sum();
         end.0.saturating_sub(self.floor.0 + done)
     }
 
-    /// How many runs there are.
+    /// The number of acknowledged ranges above the floor.
     pub(crate) fn runs_len(&self) -> usize {
         self.above.len()
     }
@@ -65,25 +64,25 @@ impl Cursor {
         offset < self.floor || self.above.at(offset).is_some()
     }
 
-    /// Whether the message before it or the one after it is acknowledged.
+    /// Whether the previous or the next message is acknowledged.
     pub(crate) fn touches(&self, offset: Offset) -> bool {
         offset <= self.floor
             || self.contains(offset.next())
             || self.contains(Offset(offset.0.saturating_sub(1)))
     }
 
-    /// The first offset not below `from` that is not acknowledged.
+    /// The first unacknowledged offset at or above `from`.
     pub(crate) fn first_open(&self, from: Offset) -> Offset {
         let from = from.max(self.floor);
         self.above.at(from).map_or(from, |(_, end)| end)
     }
 
-    /// How many attempts at the message are committed; 1 where none is.
+    /// The message's committed attempt number; 1 if none is recorded.
     pub(crate) fn attempts(&self, offset: Offset) -> u32 {
         self.attempts.get(&offset).map_or(1, |&(number, _)| number)
     }
 
-    /// The messages that were tried before, each with its next delivery.
+    /// The messages that were delivered before, each with its next attempt.
     pub(crate) fn tried(&self) -> impl Iterator<Item = Attempt> {
         let tried = self.attempts.iter();
         tried.map(|(&offset, &(number, due))| Attempt { offset, number, due })
@@ -94,7 +93,7 @@ impl Cursor {
         self.cover(offset, offset.next());
     }
 
-    /// Notes that a message will be delivered again.
+    /// Records that a message will be redelivered.
     pub(crate) fn attempt(&mut self, attempt: &Attempt) {
         let &Attempt { offset, number, due } = attempt;
         if !self.contains(offset) && number >= self.attempts(offset) {
@@ -147,7 +146,7 @@ impl Cursor {
         self.leases.extract_if(first..end, |_, _| true).for_each(drop);
     }
 
-    /// What is left of it where the log ends at `end`, for the subscription that goes on with it.
+    /// Copies the cursor, truncated at `end`, for the subscription of a restored partition.
     pub(crate) fn inherit(&self, created: ChangeIndex, end: Offset) -> Self {
         let mut left = Self::at(created, self.floor.min(end));
         self.above.iter().for_each(|(first, its_end)| left.cover(first, its_end.min(end)));
@@ -155,7 +154,7 @@ impl Cursor {
         left
     }
 
-    /// Breaks the first invariant.
+    /// Violates invariant (1).
     #[cfg(test)]
     pub(crate) fn contradict(&mut self) {
         self.above.cover(self.floor, self.floor.next());
@@ -191,7 +190,7 @@ mod tests {
             ..Config::default()
         })]
 
-        /// A cursor is a set of offsets, whatever the order of the acknowledgements.
+        /// A cursor behaves as a set of offsets, in any order of acknowledgements.
         #[test]
         fn a_cursor_is_a_set(
             start in 0u64..5,

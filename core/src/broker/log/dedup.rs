@@ -1,4 +1,4 @@
-//! The dedup window: which ids a partition still remembers, decided by its entries alone.
+//! The dedup window: the message ids that a partition remembers, derived from its entries alone.
 
 use super::delta::{Step, What};
 use super::entry::Note;
@@ -7,51 +7,50 @@ use crate::ids::{EntryIndex, IdHash, Offset};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// How many ids a window holds at most.
+/// Maximum number of ids in the dedup window.
 pub const WINDOW_IDS_MAX: usize = 1_000_000;
-/// For how long an id is remembered, in milliseconds that leaders have counted.
+/// Time for which an id is remembered, in milliseconds during which the partition had a leader.
 pub const WINDOW_MILLIS_MAX: u64 = 120_000;
-/// For how many ids a window keeps room that it does not need.
+/// Capacity that the window keeps when it shrinks.
 const ROOM_KEPT: usize = 256;
 
-/// The ids of the newest messages, with the offsets that they got.
+/// The ids and offsets of the newest messages.
 ///
-/// An id grows old while somebody leads, by the times of the entries. What passes between the last
-/// entry of a reign and the first one of the next does not count: nobody could repeat a message
-/// then, and where all have started anew, cluster time may have gone on from other clocks.
+/// Ids age by entry times, and only within a leader epoch. The time between the last entry of one
+/// epoch and the first of the next does not count: no client could retry then, and after a full
+/// restart cluster time may follow different clocks.
 ///
-/// Invariant, checked by [`Window::check`]: neither bound above is exceeded.
+/// Invariant, checked by [`DedupWindow::check`]: neither limit above is exceeded.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
     ids: IdQueue<Remembered, ROOM_KEPT>,
     /// The time of the newest entry.
     time: WallTime,
-    /// How much leaders have counted since the window began, in milliseconds.
+    /// Milliseconds of leadership since the window was created.
     counted: u64,
 }
 
-/// What is known of a message whose id is remembered.
+/// A message in the dedup window.
 #[derive(Clone, Copy, Debug)]
 struct Remembered {
     offset: Offset,
-    /// What leaders had counted when it came.
+    /// The window's `elapsed` when the message was added.
     counted: u64,
     at: EntryIndex,
 }
 
 impl Window {
-    /// The window behind an entry of this time, while nothing is known of what was before.
+    /// Creates an empty window that starts after an entry with this time.
     pub(crate) fn after(time: WallTime) -> Self {
         Self { time, ..Self::default() }
     }
 
-    /// The offset of the message with this id, if the window remembers it.
+    /// The offset of the message with this id, if it is in the window.
     pub(crate) fn find(&self, id: IdHash) -> Option<Offset> {
         self.ids.find(id).map(|known| known.offset)
     }
 
-    /// Counts a committed entry, forgets what is now too old, and remembers its message, if it is
-    /// one.
+    /// Applies a committed entry: advances the time, expires old ids, and adds a message's id.
     pub(super) fn remember(&mut self, step: &Step) {
         let begins = matches!(step.what, What::Note(Note::Start { .. }));
         if !begins || planted(Bug::IdsAgeWhileNobodyLeads) {
@@ -64,7 +63,7 @@ impl Window {
         }
     }
 
-    /// Remembers what a window does that begins where this one ends.
+    /// Appends a window that starts where this one ends.
     pub(super) fn extend(&mut self, newer: Self) {
         let before = self.counted;
         for (id, Remembered { offset, counted, at }) in newer.ids {
@@ -94,22 +93,22 @@ impl Window {
         }
     }
 
-    /// The entry of the oldest id that is remembered: recovery must read from here.
+    /// The entry of the oldest id in the window. Recovery must read from here.
     pub(crate) fn first(&self) -> Option<EntryIndex> {
         self.ids.front().map(|first| first.at)
     }
 
-    /// Whether leaders have counted so much since it began that no older id is remembered.
+    /// Whether the window has run long enough for all ids from before its start to have expired.
     pub(crate) fn is_complete(&self) -> bool {
         self.counted > WINDOW_MILLIS_MAX
     }
 
-    /// How many ids are remembered.
+    /// The number of ids in the window.
     pub(crate) fn len(&self) -> usize {
         self.ids.len()
     }
 
-    /// Checks the invariant, and that some of the ids are found.
+    /// Checks the size limit, and that a sample of the ids can be found.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.ids.len() > WINDOW_IDS_MAX {
             return Err(format!("{} ids, the bound is {WINDOW_IDS_MAX}", self.ids.len()));
@@ -128,7 +127,7 @@ mod tests {
         IdHash::of(&number.to_le_bytes())
     }
 
-    /// What an entry of a time does: a message of this id, or the first entry of a reign.
+    /// The delta of a message with this id, or of a `Start` entry for `None`.
     fn step(index: u64, time: u64, message: Option<u64>) -> Step {
         let what = match message {
             Some(number) => What::Message(id(number), Timing::default(), None),
@@ -149,7 +148,7 @@ mod tests {
         let mut window = remembered(&[step(2, 1_000, Some(1))], 0);
         window.remember(&step(3, 1_000 + WINDOW_MILLIS_MAX, Some(2)));
         assert_eq!(window.find(id(1)), Some(Offset(2)));
-        // Hours pass until somebody leads again.
+        // Hours pass without a leader.
         window.remember(&step(4, 1_000 + 99 * WINDOW_MILLIS_MAX, None));
         assert_eq!(window.find(id(1)), Some(Offset(2)));
         window.remember(&step(5, 1_001 + 99 * WINDOW_MILLIS_MAX, Some(3)));

@@ -4,8 +4,8 @@ use super::entry::{BadEntry, Body, Note, Record, Timing};
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
 
-/// What an entry does to the state when it is committed; made without the payload, so that the
-/// entries that wait for their commit cost little.
+/// An entry's effect on the state once it is committed. It omits the payload, so that uncommitted
+/// entries use little memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) index: EntryIndex,
@@ -17,7 +17,7 @@ pub(crate) struct Step {
     pub(crate) what: What,
 }
 
-/// The part of a [`Step`] that differs between messages and notes.
+/// The part of a [`StateDelta`] that differs between messages and control records.
 #[derive(Clone, Debug)]
 pub(crate) enum What {
     Message(IdHash, Timing, Option<Sequence>),
@@ -25,7 +25,7 @@ pub(crate) enum What {
 }
 
 impl Step {
-    /// The step of an entry that came from a disk or from another node.
+    /// Decodes the delta of an entry read from disk or received from another node.
     pub(crate) fn read(record: &Record) -> Result<Self, BadEntry> {
         let what = match record.body()? {
             Body::Message(draft) => {
@@ -37,7 +37,7 @@ impl Step {
         Ok(Self::of(record, what))
     }
 
-    /// The offset that the message after this entry gets.
+    /// The offset of the next message after this entry.
     pub(crate) fn end(&self) -> Offset {
         match self.what {
             What::Message(..) => self.offset.next(),
@@ -45,7 +45,7 @@ impl Step {
         }
     }
 
-    /// The step of a sealed entry.
+    /// Builds the delta of an entry whose kind is already known.
     pub(crate) fn of(record: &Record, what: What) -> Self {
         let header = record.header();
         Self {

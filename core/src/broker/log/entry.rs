@@ -1,14 +1,13 @@
-//! One entry of a partition's log, and the bytes it is stored and sent as.
+//! Log entries and their encoding, which is the same on disk and on the wire.
 //!
 //! ```text
 //! 0      1     2        6        14       22       30      38    46       54        55
 //! format kind  CRC32C   epoch    index    offset   time    due   expires  priority  body …
 //! ```
 //!
-//! Numbers are little-endian. The CRC covers the partition and everything but itself, so that an
-//! entry that lies in the wrong place is as bad as one with a wrong bit. A message's body is the
-//! frame of its envelope, preceded by its length in four bytes, and then the payload as it came:
-//! reading slices it out without copying.
+//! Numbers are little-endian. The CRC covers the partition id and all other bytes, so it also
+//! detects a misplaced entry. A message's body is a four-byte length, the envelope's frame, and the
+//! raw payload, which readers slice out without copying.
 
 use std::time::Duration;
 
@@ -25,37 +24,36 @@ use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
 
-/// The largest payload, in bytes; a server may be configured for less.
+/// Maximum payload size in bytes. A server may be configured with a lower limit.
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
-/// The largest encoded entry: a payload, its envelope and the header.
+/// Maximum size of an encoded entry: payload, envelope and header.
 pub const RECORD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
 /// The length of an entry's header, in bytes.
 pub const HEADER_BYTES: usize = 55;
 
-/// What an entry in memory takes beside its bytes: its header, its handles, the allocator's part.
+/// Memory overhead of an entry beyond its bytes: header, handles and allocator.
 const FOOTPRINT_BYTES: usize = 176;
 
-/// What a note takes in memory while it is written, about.
+/// Estimated size of an encoded control record.
 const NOTE_BYTES_ABOUT: usize = 128;
-/// What the frame of an envelope has beside its texts, at most: its version, lengths, numbers, and
-/// for each header two lengths.
+/// Maximum fixed overhead of an envelope's frame: version, lengths and numbers.
 const ENVELOPE_BYTES: usize = 48;
 
 const FORMAT: u8 = 1;
 const KIND_MESSAGE: u8 = 1;
 const KIND_NOTE: u8 = 2;
 
-/// A message as a client hands it in.
+/// A message as published by a client, before it is appended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Draft {
-    /// What names the message and makes it idempotent, and what it carries beside the payload.
+    /// The message's id, key and other metadata.
     pub envelope: Envelope,
-    /// The payload; empty is legal.
+    /// The payload, which may be empty.
     pub payload: Bytes,
 }
 
 impl Draft {
-    /// How many bytes its entry takes, at most about.
+    /// An upper estimate of the encoded entry's size.
     pub(crate) fn bytes_about(&self) -> usize {
         let Envelope { id, key, sequence, content_type, headers } = &self.envelope;
         let texts = [key, content_type].into_iter().flatten().map(String::len).sum::<usize>();
@@ -66,109 +64,109 @@ impl Draft {
     }
 }
 
-/// On which terms a message is to be stored and delivered.
+/// Per-message options for storage and delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Terms {
-    /// After how long it is not delivered any more; `None` is the topic's own.
+    /// Time to live; `None` uses the topic's default.
     pub ttl: Option<Duration>,
-    /// For how long subscriptions do not receive it.
+    /// Delay before subscriptions receive the message.
     pub delay: Duration,
-    /// How urgent it is to subscriptions.
+    /// Delivery priority.
     pub priority: Priority,
-    /// The only offset at which it is to be stored, if there is one.
+    /// If set, the message is stored only if it would get this offset.
     pub expected: Option<Offset>,
 }
 
-/// A message with where it is to go, and on which terms.
+/// A request to publish one message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Submission {
-    /// Who hands it in.
+    /// The publishing client.
     pub source: Source,
-    /// The topic; it is made when it does not exist.
+    /// The topic, which may be created automatically.
     pub topic: TopicName,
     /// The message.
     pub draft: Draft,
-    /// The terms.
+    /// The publish options.
     pub terms: Terms,
 }
 
-/// Everything of a message but its payload.
+/// A message's metadata: everything but its payload.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The same id again, within the window, is the same message.
+    /// The message id. A repeated id within the dedup window is a duplicate.
     pub id: MessageId,
-    /// Messages of one key stay in order; without a key the producer decides the partition, and
-    /// without one the id.
+    /// Messages with the same key stay in order. The partition is chosen by the key, else by the
+    /// producer, else by the id.
     pub key: Option<String>,
-    /// Its number, where its producer numbers its messages: the same again is the same message.
+    /// The producer's sequence number, if any. A repeated number is a duplicate.
     pub sequence: Option<Sequence>,
-    /// The media type of the payload, where the client said one.
+    /// The payload's media type, if the client gave one.
     pub content_type: Option<String>,
-    /// Headers in the order in which they came.
+    /// The headers, in their original order.
     pub headers: Vec<(String, String)>,
 }
 
-/// An entry that is not a message: what the partition's own log says about the partition.
+/// A log entry that is not a message, but a change to the partition's own state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Note {
-    /// A leader's first entry in its epoch; until it is committed nothing is acknowledged.
+    /// A leader's first entry in its epoch. Nothing is acknowledged until it is committed.
     Start {
         /// The leader.
         leader: DiskId,
-        /// The run of it.
+        /// The leader's boot.
         boot: Boot,
     },
-    /// Where a subscription begins in this partition.
+    /// Fixes a subscription's start offset in this partition.
     CursorFixed {
         /// The subscription.
         subscription: SubscriptionId,
-        /// The change that made it.
+        /// The metadata change that created the subscription.
         created: ChangeIndex,
-        /// The first offset that it is to receive.
+        /// The first offset to deliver.
         at: Offset,
     },
-    /// A subscription is gone, and its cursor with it.
+    /// Removes the cursor of a deleted subscription.
     CursorDropped {
         /// The subscription.
         subscription: SubscriptionId,
     },
-    /// What a subscription has acknowledged since the last time.
+    /// A subscription's new acknowledgements.
     Progress {
         /// The subscription.
         subscription: SubscriptionId,
-        /// Runs of messages, ascending, each from its first to before its last.
+        /// Half-open ranges of acknowledged offsets, ascending.
         acked: Vec<(Offset, Offset)>,
     },
-    /// Messages that will be delivered again, committed before they are.
+    /// Redeliveries, which are committed before they happen.
     Attempts {
         /// The subscription.
         subscription: SubscriptionId,
-        /// The messages.
+        /// The messages to redeliver.
         attempts: Vec<Attempt>,
     },
-    /// The oldest messages are gone.
+    /// Removes the oldest messages.
     Trim {
-        /// The first offset that stays.
+        /// The first offset to keep.
         below: Offset,
     },
-    /// Entries stand in the object store: that was read back.
+    /// Adds a segment that was uploaded to the object store and verified.
     Archived {
-        /// Which ones, in which object.
+        /// The segment.
         segment: Box<Segment>,
     },
-    /// Entries are not kept on the disks any more, as far as they are archived.
+    /// Evicts archived entries from the disks of all replicas.
     Released {
-        /// The first one that stays.
+        /// The first entry to keep on disk.
         below: EntryIndex,
     },
-    /// Segments take the place of those that they were made of: that was read back.
+    /// Replaces segments with their compacted form, which was uploaded and verified.
     Compacted {
-        /// Which ones, consecutive; they cover what those did.
+        /// The new segments: consecutive, and covering the same entries as the old ones.
         segments: Vec<Segment>,
     },
-    /// Objects are gone of which nothing is retained.
+    /// Records that the objects of retired segments were deleted.
     Forgotten {
-        /// Since when it was not, at the latest.
+        /// Covers the segments retired at or before this time.
         until: WallTime,
     },
     /// Removes the oldest messages like `Trim`, but keeps carried delayed messages.
@@ -177,10 +175,10 @@ pub enum Note {
         below: Offset,
         /// Delayed messages below that offset, which move into the state.
         carried: Vec<CarriedMessage>,
-        /// Delayed messages that are removed: carried ones whose time is over, and superseded ones.
+        /// Delayed messages to remove: carried ones that have expired, and superseded ones.
         dropped: Vec<Offset>,
     },
-    /// Changes of leases, for the next leader.
+    /// Lease changes, written for the next leader.
     Leases {
         /// The subscription.
         subscription: SubscriptionId,
@@ -190,7 +188,7 @@ pub enum Note {
 }
 
 impl Note {
-    /// A note that only advances the log and its time.
+    /// A control record that only advances the log and its time.
     pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
 }
 
@@ -212,56 +210,56 @@ impl Versioned for Note {
     }
 }
 
-/// A message that will be delivered again.
+/// A scheduled redelivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Attempt {
-    /// The message.
+    /// The message's offset.
     pub offset: Offset,
-    /// The number of the delivery that follows: 2 or more.
+    /// The number of the next delivery: 2 or more.
     pub number: u32,
-    /// Cluster time before which it does not come.
+    /// The earliest cluster time for the delivery.
     pub due: WallTime,
 }
 
-/// What an entry says.
+/// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
     /// A message.
     Message(Draft),
-    /// Something about the partition.
+    /// A control record.
     Note(Note),
 }
 
-/// Where and when an entry stands.
+/// An entry's position and time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Header {
-    /// The epoch of the leader that made it.
+    /// The epoch of the leader that appended the entry.
     pub epoch: Epoch,
-    /// Its position in the log.
+    /// The entry's position in the log.
     pub index: EntryIndex,
-    /// A message's offset; for a note, the offset that the next message will have.
+    /// A message's offset; for a control record, the offset of the next message.
     pub offset: Offset,
-    /// Cluster time when it was made, never less than the entry before.
+    /// Cluster time at the append, never less than that of the previous entry.
     pub time: WallTime,
-    /// Whether it is a message.
+    /// Whether the entry is a message.
     pub is_message: bool,
-    /// What decides when a message is delivered; a note has the defaults.
+    /// A message's delivery timing; the default for a control record.
     pub timing: Timing,
 }
 
-/// What decides when a message is delivered, in cluster time.
+/// The fields that decide when a message is delivered. Times are cluster time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Timing {
-    /// Subscriptions do not receive it before.
+    /// Subscriptions do not receive the message before this time.
     pub due: WallTime,
-    /// Nobody receives it from then on.
+    /// The message is not delivered at or after this time.
     pub expires: Option<WallTime>,
-    /// How urgent it is.
+    /// Delivery priority.
     pub priority: Priority,
 }
 
 impl Timing {
-    /// The timing of a message that is stored at `time`, on these terms in a topic with this TTL.
+    /// Computes the timing of a message stored at `time`, from its options and the topic's TTL.
     #[must_use]
     pub fn of(terms: &Terms, topic_ttl: Option<Duration>, time: WallTime) -> Self {
         let after = |span: Duration| {
@@ -272,27 +270,27 @@ impl Timing {
         Self { due, expires: terms.ttl.or(topic_ttl).map(after), priority: terms.priority }
     }
 
-    /// Whether its time is over.
+    /// Whether the message has expired.
     #[must_use]
     pub fn is_over(&self, now: WallTime) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
     }
 }
 
-/// Why bytes are not the entry that should stand there. They are not used.
+/// Error for bytes that are not the expected log entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
-    /// Fewer bytes than a header, or more than [`RECORD_BYTES_MAX`].
+    /// Shorter than a header, or longer than [`RECORD_BYTES_MAX`].
     #[error("an entry of {0} bytes")]
     Length(usize),
-    /// A newer version of the program wrote it.
+    /// The entry was written by a newer version of Sprawl.
     #[error("entry format {0}; this build reads up to format {FORMAT}")]
     Format(u8),
-    /// The checksum over partition, place and bytes does not match.
+    /// The checksum over the partition id and the entry does not match.
     #[error("checksum mismatch: the bytes are not the ones that were written here")]
     Checksum,
-    /// An unknown kind, a number beyond [`NUMBER_MAX`](crate::ids::NUMBER_MAX), or a body that
-    /// does not spell one.
+    /// An unknown kind, a number above [`NUMBER_MAX`](crate::ids::NUMBER_MAX), or an undecodable
+    /// body.
     #[error("malformed body: {0}")]
     Malformed(String),
 }
@@ -309,10 +307,10 @@ impl From<BadFrame> for BadEntry {
     }
 }
 
-/// An entry in its encoded form: sealed once, then shared by disk, memory and readers.
+/// An encoded entry: built once, then shared by the writer, the cache and readers.
 ///
-/// Invariants, checked by [`Record::open`] on every path from the disk: the header is that of the
-/// bytes, and the checksum holds for the partition that it was sealed for or opened under.
+/// Invariants, checked by [`Record::open`] on every read from disk: `header` matches the bytes, and
+/// the checksum is valid for the record's partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Record {
     header: Header,
@@ -321,7 +319,7 @@ pub struct Record {
 
 impl Versioned for Record {
     fn level(&self) -> u32 {
-        // Messages have one form, so only notes are decoded.
+        // Messages have one form, so only control records are decoded.
         match (!self.header.is_message).then(|| self.body()) {
             Some(Ok(Body::Note(note))) => note.level(),
             Some(Ok(Body::Message(_)) | Err(_)) | None => BASE_LEVEL,
@@ -330,18 +328,18 @@ impl Versioned for Record {
 }
 
 impl Record {
-    /// Encodes an entry for its place and seals it with the checksum. The one copy of a payload.
+    /// Encodes and checksums an entry. This is the only place that copies the payload.
     ///
     /// # Panics
     ///
-    /// When the entry exceeds [`RECORD_BYTES_MAX`]: requests are bounded long before.
+    /// Panics if the entry exceeds [`RECORD_BYTES_MAX`]; requests are limited much earlier.
     #[must_use]
     pub fn seal(partition: PartitionId, header: Header, body: &Body) -> Self {
         Self::seal_in(&mut BytesMut::new(), partition, header, body)
     }
 
-    /// Does the same in memory that entries share which are made together, and go together: as
-    /// long as one of them is held, so is the memory of all. What does not fit has its own.
+    /// Like `seal`, but uses a buffer shared by a batch of entries, which stays allocated while any
+    /// of them is held. An entry that does not fit gets its own allocation.
     pub(crate) fn seal_in(
         room: &mut BytesMut,
         partition: PartitionId,
@@ -359,7 +357,7 @@ impl Record {
         Self { header, bytes: bytes.split().freeze() }
     }
 
-    /// Writes an entry into memory that holds nothing else.
+    /// Writes an entry into an empty buffer.
     fn write(bytes: &mut BytesMut, partition: PartitionId, header: &Header, body: &Body) {
         let kind = if header.is_message { KIND_MESSAGE } else { KIND_NOTE };
         bytes.extend_from_slice(&[FORMAT, kind, 0, 0, 0, 0]);
@@ -390,12 +388,12 @@ impl Record {
         bytes[2..6].copy_from_slice(&checksum.to_le_bytes());
     }
 
-    /// Checks bytes that claim to be an entry of `partition`.
+    /// Verifies an encoded entry of `partition` and decodes its header.
     ///
     /// # Errors
     ///
-    /// [`BadEntry`]; whatever the bytes are, it does not panic and believes none of them before
-    /// the checksum holds.
+    /// Returns [`BadEntry`] for invalid bytes. Never panics, and checks the checksum before it
+    /// decodes any field.
     pub fn open(partition: PartitionId, bytes: Bytes) -> Result<Self, BadEntry> {
         if !(HEADER_BYTES + 4..=RECORD_BYTES_MAX).contains(&bytes.len()) {
             return Err(BadEntry::Length(bytes.len()));
@@ -430,7 +428,7 @@ impl Record {
         Ok(Self { header, bytes })
     }
 
-    /// The same entry in another partition, which goes on with what this one had.
+    /// Copies the entry with a checksum for another partition, which was restored from this one.
     #[must_use]
     pub fn moved_to(&self, partition: PartitionId) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);
@@ -439,7 +437,7 @@ impl Record {
         Self { header: self.header, bytes: bytes.freeze() }
     }
 
-    /// Where and when the entry stands.
+    /// The entry's header.
     #[must_use]
     pub fn header(&self) -> &Header {
         &self.header
@@ -451,34 +449,34 @@ impl Record {
         &self.bytes
     }
 
-    /// How many bytes the entry takes.
+    /// The encoded size in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// About how many bytes of memory the entry takes, with what keeps it there.
+    /// Approximate memory usage in bytes, including overhead.
     pub(crate) fn footprint(&self) -> usize {
         self.bytes.len() + FOOTPRINT_BYTES
     }
 
-    /// Whether the entry takes no bytes: never, it has a header.
+    /// Always false, because an entry has a header.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         false
     }
 
-    /// The checksum, which stands for the content in the hash chain.
+    /// The checksum, which represents the entry in the hash chain.
     #[must_use]
     pub fn checksum(&self) -> u32 {
         u32::from_le_bytes(array(&self.bytes, 2))
     }
 
-    /// Reads what the entry says; a payload is a slice of the entry's own bytes.
+    /// Decodes the body. A payload is a slice of the entry's bytes, not a copy.
     ///
     /// # Errors
     ///
-    /// [`BadEntry::Malformed`] when a sealed entry was not made by [`Record::seal`].
+    /// Returns [`BadEntry::Malformed`] if the entry was not encoded by [`Record::seal`].
     pub fn body(&self) -> Result<Body, BadEntry> {
         let frame_bytes = u32::from_le_bytes(array(&self.bytes, HEADER_BYTES)) as usize;
         let frame_start = HEADER_BYTES + 4;
@@ -496,9 +494,9 @@ impl Record {
     }
 }
 
-/// Where a message's offset stands in an encoded entry, for stores that seek by offset.
+/// Reads the offset of an encoded entry without verifying it, for storage that seeks by offset.
 ///
-/// `None` when the bytes cannot be an entry; the caller then reads it as damaged.
+/// Returns `None` if the bytes cannot be an entry; the caller then treats it as corrupt.
 #[must_use]
 pub fn peek_offset(bytes: &[u8]) -> Option<Offset> {
     let field = bytes.get(22..30)?;
@@ -511,7 +509,7 @@ fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 
 fn checksum(partition: PartitionId, bytes: &[u8]) -> u32 {
     if crate::zoo::planted(crate::zoo::Bug::PlaceNotSealed) {
-        // Without the partition, and without the index at 14.
+        // Omit the partition id, and the index at byte 14.
         let head = crc32c::crc32c_append(crc32c::crc32c(&bytes[..2]), &bytes[6..14]);
         return crc32c::crc32c_append(head, &bytes[22..]);
     }

@@ -1,5 +1,5 @@
-//! Where in a log each reign begins: by this two logs find the last entry that both have, without
-//! comparing entries.
+//! The first entry of each leader epoch, from which two replicas find where their logs diverge
+//! without comparing entries.
 
 use std::collections::VecDeque;
 
@@ -7,29 +7,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{EntryIndex, Epoch};
 
-/// How many reigns a log remembers the beginnings of.
+/// Maximum number of epoch starts that a log remembers.
 pub const EPOCHS_MAX: usize = 1_024;
 
-/// The first entry of each reign, ascending.
+/// The first entry of each leader epoch, ascending.
 ///
-/// Invariants, checked by [`Epochs::check`]: (1) epochs and indexes rise; (2) there are at most
-/// [`EPOCHS_MAX`], and the oldest give way.
+/// Invariants, checked by [`LeaderEpochCache::check`]: (1) epochs and indexes increase; (2) there
+/// are at most [`EPOCHS_MAX`]; the oldest are dropped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Epochs {
     starts: VecDeque<(Epoch, EntryIndex)>,
 }
 
-/// Where two logs part.
+/// The point at which two logs diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Common {
-    /// This is the last entry that both have; 0 where they have none.
+    /// The logs agree up to and including this entry; 0 if they share none.
     At(EntryIndex),
-    /// It is too long ago for what is remembered.
+    /// The divergence point is older than the remembered epochs.
     Forgotten,
 }
 
 impl Epochs {
-    /// An entry is appended that may be the first of its reign.
+    /// Records an entry if it is the first of its epoch.
     pub(crate) fn push(&mut self, epoch: Epoch, index: EntryIndex) {
         if self.starts.back().is_some_and(|&(last, _)| last >= epoch) {
             return;
@@ -40,12 +40,12 @@ impl Epochs {
         }
     }
 
-    /// What stands behind an entry is not there.
+    /// Removes the epochs that start after entry `last`.
     pub(crate) fn cut_after(&mut self, last: EntryIndex) {
         while self.starts.pop_back_if(|(_, start)| *start > last).is_some() {}
     }
 
-    /// The epoch of an entry, where it is remembered.
+    /// The epoch of an entry, if it is remembered.
     pub(crate) fn at(&self, index: EntryIndex) -> Option<Epoch> {
         let after = self.starts.partition_point(|&(_, start)| start <= index);
         after.checked_sub(1).map(|at| self.starts[at].0)
@@ -73,9 +73,9 @@ impl Epochs {
     }
 }
 
-/// The last entry that a log, with these `starts` and this `last` entry, shares with a leader's,
-/// with those. The leader's end with the start of its own reign, so that the end of every earlier
-/// one is known, and stays so however often and late this is asked.
+/// Finds the last entry that a log, given by its epoch `starts` and `last` entry, shares with the
+/// leader's. `leaders` ends with the leader's own epoch, so the end of every earlier epoch is
+/// fixed, and a late or repeated request gets a consistent result.
 pub(crate) fn common(
     starts: &[(Epoch, EntryIndex)],
     last: EntryIndex,
@@ -87,7 +87,7 @@ pub(crate) fn common(
     }
     let mut end = last;
     for &(epoch, start) in starts.iter().rev() {
-        // What this log has of the leader's own reign, the leader has sent.
+        // Entries of the leader's own epoch came from the leader.
         if epoch == reign {
             return Common::At(last);
         }
@@ -154,14 +154,14 @@ mod tests {
             ..Default::default()
         })]
 
-        /// Any two logs that grew out of common ones part where comparing entries says so.
+        /// For any two logs with a common prefix, epochs give the same result as comparing entries.
         #[test]
         fn epochs_find_what_comparing_entries_finds(
             shared in prop::collection::vec(0_u64..2, 0..8),
             mine in prop::collection::vec(0_u64..2, 0..8),
             others in prop::collection::vec(0_u64..2, 0..8),
         ) {
-            // Steps become epochs; from where the logs part, they have different ones.
+            // Turn the steps into epochs, which differ between the logs after the common prefix.
             let grow = |from: &[u64], steps: &[u64], odd: u64| {
                 let mut epochs = from.to_vec();
                 let mut last = epochs.last().copied().unwrap_or(0);
@@ -178,7 +178,7 @@ mod tests {
             let mut leaders = grow(&shared, &others, 1);
             let last = |epochs: &[u64]| epochs.last().copied().unwrap_or(0);
             leaders.push(last(&leaders).max(last(&mine)) + 1);
-            // A reign that both went on with is of one leader only: one of the logs is its own.
+            // An epoch has one leader, so at most one log may extend the last shared epoch.
             let one_leader = mine.len() == shared.len()
                 || mine[shared.len()] != before
                 || leaders[shared.len()] != before;

@@ -1,53 +1,53 @@
-//! A queue of ids in which each is found for one or two cache misses, however long it is.
+//! A FIFO queue of ids with lookups that cost one or two cache misses at any length.
 //!
-//! A table beside the queue says where in it an id stands. A place of the table is four bytes, the
-//! low bits of the entry's number and a few of its hash, in one of two buckets of a cache line
-//! each, which the id names. What left the queue is not taken out of the table: its number is out
-//! of bounds, and the next id that comes by takes the place. Ids are unkeyed hashes, so a client
-//! can choose many that name the same buckets: what finds both full goes into a tree, and so costs
-//! what every id would cost in one, and nobody else more. A table that becomes too small is
-//! replaced little by little: nothing waits until a million ids have moved.
+//! A hash table maps each id to its position in the queue. A slot is four bytes: the low bits of
+//! the entry's number and a tag from its hash. Each id has two candidate buckets of one cache line
+//! each. Popping leaves the table alone: the stale number is out of range, so a later id reuses the
+//! slot.
+//!
+//! Ids are unkeyed hashes, so a client can make many collide. An id whose buckets are both full
+//! spills into a tree, which bounds the cost and does not slow down other ids. The table grows
+//! incrementally, so no operation waits for a million ids to be rehashed.
 
 use std::collections::{BTreeMap, VecDeque, vec_deque};
 
 use crate::ids::IdHash;
 
-/// Places in a bucket: a cache line of them.
+/// Slots per bucket: one cache line.
 const BUCKET_PLACES: usize = 16;
-/// How many ids there are to a bucket when the table is doubled.
+/// Average ids per bucket at which the table doubles.
 const BUCKET_IDS: usize = 10;
-/// Up to how many ids are found by looking at all of them, without a table.
+/// Queue length up to which lookups scan linearly, without a table.
 const SCANNED_MAX: usize = 8;
-/// How many ids move into a new table with each that comes or goes.
+/// Ids migrated to a new table per push or pop.
 const MOVED_AT_ONCE: usize = 4;
-/// How many bits of an entry's number are in its place. The rest of it are the id's.
+/// Bits of a slot that hold the entry's number. The rest hold the id's tag.
 const NUMBER_BITS: u32 = 22;
 const NUMBER_MASK: u32 = (1 << NUMBER_BITS) - 1;
-/// How many entries can be told apart by that; what is further behind goes into the tree.
+/// Number of entries that those bits can distinguish. Further entries spill into the tree.
 const NUMBERED_MAX: usize = 1 << NUMBER_BITS;
-/// A queue that is this many times shorter than what it has room for gives the room back.
+/// The queue shrinks when its capacity exceeds its length by this factor.
 const SLACK: usize = 8;
 
-/// What no entry's place is: its bits of the id are never none.
+/// An unused slot. A used slot is never zero, because its tag is not.
 const EMPTY: u32 = 0;
 
-// A doubled table has taken in all of the one before long before it is full itself.
+// Migration must finish well before the new table fills up.
 const _: () = assert!(MOVED_AT_ONCE >= 2);
 
-/// Ids in the order in which they came, each once, with a value each. It keeps the room of `KEPT`
-/// entries when it becomes shorter.
+/// Unique ids in insertion order, each with a value. Shrinking keeps capacity for `KEPT` entries.
 ///
-/// Invariant, checked by [`IdQueue::check`]: each entry is found under its id.
+/// Invariant, checked by [`IdQueue::check`]: every entry can be found by its id.
 #[derive(Clone, Debug)]
 pub(crate) struct IdQueue<T, const KEPT: usize> {
     entries: VecDeque<Entry<T>>,
-    /// The number of the first entry; numbers rise by one.
+    /// The number of the first entry. Numbers are consecutive.
     first: u64,
-    /// Empty as long as there are few entries.
+    /// Empty while the queue is short.
     table: Table,
-    /// The table before, and the numbers of the entries that only it knows.
+    /// The previous table, and the range of entry numbers not yet migrated from it.
     before: Option<(Table, u64, u64)>,
-    /// The numbers of the entries for which no table had a place.
+    /// The numbers of the entries that found no free slot.
     spilled: BTreeMap<IdHash, u64>,
 }
 
@@ -60,14 +60,14 @@ impl<T, const KEPT: usize> IntoIterator for IdQueue<T, KEPT> {
     }
 }
 
-/// An id in two words, so that an entry needs no more alignment than its value.
+/// An id and its value. The id is two words, to avoid the alignment of `u128`.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry<T> {
     id: [u64; 2],
     value: T,
 }
 
-/// Buckets, each a cache line.
+/// A hash table of cache-line-sized buckets.
 #[derive(Clone, Debug, Default)]
 struct Table(Vec<Bucket>);
 
@@ -83,12 +83,12 @@ impl<T, const KEPT: usize> Default for IdQueue<T, KEPT> {
 }
 
 impl<T, const KEPT: usize> IdQueue<T, KEPT> {
-    /// How many ids there are.
+    /// The number of ids.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The value of an id, if it is there.
+    /// The value of an id, if present.
     pub(crate) fn find(&self, id: IdHash) -> Option<&T> {
         self.position(id).map(|at| &self.entries[at].value)
     }
@@ -98,7 +98,7 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         self.entries.front().map(|entry| &entry.value)
     }
 
-    /// Puts an id behind all others; one that is there stays as it is, and its value is given.
+    /// Appends an id. If it is already present, changes nothing and returns its value.
     pub(crate) fn push(&mut self, id: IdHash, value: T) -> Option<&mut T> {
         if let Some(at) = self.position(id) {
             return Some(&mut self.entries[at].value);
@@ -112,7 +112,7 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         None
     }
 
-    /// Takes the first id out.
+    /// Removes the first id.
     pub(crate) fn pop(&mut self) -> Option<T> {
         let entry = self.entries.pop_front()?;
         self.first += 1;
@@ -127,12 +127,12 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         Some(entry.value)
     }
 
-    /// Takes the first id out if it is this one.
+    /// Removes the first id if it equals `id`.
     pub(crate) fn pop_if(&mut self, id: IdHash) -> Option<T> {
         if self.entries.front()?.id == words(id) { self.pop() } else { None }
     }
 
-    /// Checks that each of the last entries is found.
+    /// Checks that the first, middle and last entries can be found.
     pub(crate) fn check(&self) -> Result<(), String> {
         let end = self.entries.len();
         for at in [0, end / 2, end.saturating_sub(1)] {
@@ -163,12 +163,12 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         })
     }
 
-    /// Where the entry of a place stands, if it is still there; behind the last one, if not.
+    /// The queue position that a slot refers to; past the end if the entry was popped.
     fn position_of(&self, place: u32) -> usize {
         (place.wrapping_sub(self.first as u32) & NUMBER_MASK) as usize
     }
 
-    /// Puts an entry into the table, if there is one.
+    /// Inserts an entry into the table, if there is one.
     fn place(&mut self, number: u64) {
         if self.table.0.is_empty() {
             return;
@@ -176,7 +176,7 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         let at = (number - self.first) as usize;
         let id = self.entries[at].id;
         let place = (number as u32 & NUMBER_MASK) | tag(id) << NUMBER_BITS;
-        // Free is also what belonged to an entry that is gone.
+        // The slot of a popped entry is free too.
         let is_free = |place: u32| place == EMPTY || self.position_of(place) >= self.entries.len();
         let [one, other] = self.table.buckets(id).map(|bucket| {
             let places = self.table.0[bucket].0;
@@ -192,21 +192,21 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         }
     }
 
-    /// Begins a table of twice the size, or the first one.
+    /// Starts a table of twice the size, or the first table.
     fn double(&mut self) {
         self.move_some(usize::MAX);
-        // The last one has no place yet.
+        // The last entry is not indexed yet.
         let end = self.first + self.entries.len() as u64 - 1;
         let doubled = Table::new(2 * self.table.0.len().max(1));
         let before = std::mem::replace(&mut self.table, doubled);
         self.before = Some((before, self.first, end));
         if self.entries.len() <= 2 * SCANNED_MAX {
-            // There was none.
+            // There was no previous table.
             self.move_some(usize::MAX);
         }
     }
 
-    /// Moves entries from the table before into the new one.
+    /// Migrates up to `count_max` entries from the previous table.
     fn move_some(&mut self, count_max: usize) {
         let Some((_, from, end)) = self.before else { return };
         let from = from.max(self.first);
@@ -224,7 +224,7 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         }
     }
 
-    /// Gives room back.
+    /// Releases unused capacity and rebuilds the table.
     fn shrink(&mut self) {
         let len = self.entries.len();
         self.entries.shrink_to((2 * len).max(KEPT));
@@ -243,20 +243,20 @@ impl Table {
         Self(vec![Bucket([EMPTY; BUCKET_PLACES]); buckets])
     }
 
-    /// For how many entries it is large enough; for a few, none is.
+    /// The number of ids that the table is sized for; at least `SCANNED_MAX`.
     fn ids_max(&self) -> usize {
         (self.0.len() * BUCKET_IDS).max(SCANNED_MAX)
     }
 
-    /// The two buckets of an id. The high half of a hash is alike in all ids of a partition, which
-    /// is a range of it; the low half is not.
+    /// The two candidate buckets of an id. Uses the low half of the hash, because a partition owns
+    /// a range of the high half.
     fn buckets(&self, id: [u64; 2]) -> [usize; 2] {
         let of = |hash: u64| (((hash & u64::from(u32::MAX)) * self.0.len() as u64) >> 32) as usize;
         [of(id[1]), of(id[1] >> 32)]
     }
 }
 
-/// The bits of an id that are in its place; never none, so that no place is [`EMPTY`].
+/// The bits of an id that are stored in its slot. Never zero, so that no used slot is [`EMPTY`].
 fn tag(id: [u64; 2]) -> u32 {
     (id[0] as u32 >> NUMBER_BITS).max(1)
 }
@@ -279,7 +279,7 @@ mod tests {
     const REGRESSIONS: &str =
         concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/id_queue.txt");
 
-    /// What an [`IdQueue`] is, at the price of a tree.
+    /// A reference model of [`IdQueue`], built on a tree.
     #[derive(Default)]
     struct Model {
         order: VecDeque<IdHash>,
@@ -288,7 +288,7 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// So many ids from this number on.
+        /// Pushes a range of ids, given as start and count.
         Push(u64, u64),
         Pop(usize),
         PopIf(u64),
@@ -305,7 +305,7 @@ mod tests {
         prop::collection::vec(step, 1..60)
     }
 
-    /// How numbers become ids: as hashes, or so that all of them want the same few buckets.
+    /// Maps a number to an id: either a random hash, or one that collides in a few buckets.
     fn id(number: u64, apart: bool) -> IdHash {
         let hash = IdHash::of(&number.to_le_bytes());
         if apart { hash } else { IdHash(hash.0 & !u128::from(u64::MAX) | u128::from(number % 3)) }

@@ -1,5 +1,5 @@
-//! What a replica does with its log when it does not lead: it takes what the leader sends, cuts
-//! what the leader does not have, and applies what the leader has committed.
+//! Log operations of a follower: appending the leader's entries, truncating divergent ones, and
+//! applying committed ones.
 
 use super::delta::{Step, What};
 use super::entry::{BadEntry, Record};
@@ -9,30 +9,30 @@ use super::{Replica, Role};
 use crate::ids::{EntryIndex, Epoch};
 
 impl Replica {
-    /// The last entry that this node's disk holds.
+    /// The last entry that is durable on this node.
     #[must_use]
     pub fn persisted(&self) -> EntryIndex {
         self.persisted
     }
 
-    /// The epoch of the last entry; 0 where there is none.
+    /// The epoch of the last entry, or 0 if there is none.
     #[must_use]
     pub fn last_epoch(&self) -> Epoch {
         self.last_epoch
     }
 
-    /// The reign is over.
+    /// Ends this replica's leadership. Corruption found while leading now takes effect.
     pub(crate) fn step_down(&mut self) {
         self.role = Role::Idle;
         self.wanted = None;
         self.damaged = self.damaged.take().or(self.found_damaged.take());
     }
 
-    /// Takes the next entry, as a leader sealed it; it is nowhere durable here yet.
+    /// Appends the leader's next entry in memory; it is not durable here yet.
     ///
     /// # Errors
     ///
-    /// [`BadEntry`] when it does not follow the last one; then nothing was taken.
+    /// Returns [`BadEntry`], and changes nothing, if the entry does not follow the last one.
     pub(crate) fn take(&mut self, record: &Record) -> Result<(), BadEntry> {
         let (index, offset, time) = self.next;
         let header = record.header();
@@ -54,7 +54,7 @@ impl Replica {
         Ok(())
     }
 
-    /// What is known of an entry that waits for its commit.
+    /// Records an uncommitted message's id and sequence number for duplicate checks.
     fn note_way(&mut self, step: &Step) {
         if let What::Message(id, _, sequence) = &step.what {
             if let Some(known) = self.overlay.push(*id, step.offset) {
@@ -64,11 +64,11 @@ impl Replica {
         }
     }
 
-    /// Forgets the entries behind `last`, which no leader has; gives what they took of the memory.
+    /// Truncates the log after `last`. Returns the bytes freed in the cache.
     ///
     /// # Panics
     ///
-    /// When one of them is known to be committed.
+    /// Panics if that would remove a committed entry.
     pub(crate) fn cut_after(&mut self, last: EntryIndex) -> usize {
         assert!(last >= self.commit(), "entry {last} is below commit {}", self.commit());
         let stay = self.steps.partition_point(|step| step.index <= last);
@@ -84,7 +84,7 @@ impl Replica {
         self.memory.cut_after(last)
     }
 
-    /// What is known of the entries that wait for their commit is what the log has.
+    /// Rebuilds the ids and sequence numbers of the uncommitted entries from the log.
     pub(super) fn note_ways(&mut self) {
         (self.overlay, self.numbered) = (IdQueue::default(), Producers::default());
         let steps = std::mem::take(&mut self.steps);
@@ -92,14 +92,14 @@ impl Replica {
         self.steps = steps;
     }
 
-    /// Applies what is committed up to `commit`, as far as this node's disk has it. Whoever leads
-    /// answers clients entry by entry instead.
+    /// Applies entries up to `commit`, as far as they are durable on this node. A leader instead
+    /// applies them one by one, to respond to clients.
     pub fn apply_to(&mut self, commit: EntryIndex) {
         let commit = commit.min(self.persisted);
         while self.advance_to(commit).is_some() {}
     }
 
-    /// The epoch of an entry, where the log or what is remembered of it says so.
+    /// The epoch of an entry, if it is known.
     #[must_use]
     pub fn epoch_at(&self, index: EntryIndex) -> Option<Epoch> {
         match index.0.checked_sub(self.commit().0 + 1) {
@@ -108,7 +108,7 @@ impl Replica {
         }
     }
 
-    /// Where each reign begins in the log, ascending.
+    /// The first entry of each leader epoch in the log, ascending.
     #[must_use]
     pub fn epochs(&self) -> Vec<(Epoch, EntryIndex)> {
         let mut starts = self.state.epochs.to_vec();

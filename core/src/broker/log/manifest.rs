@@ -1,29 +1,29 @@
-//! What a replica's committed entries say of the tiers, for whoever checks them from outside.
+//! A read-only view of a replica's tiered storage state, for external checkers.
 
 use super::state::State;
 use super::{Replica, Seam, Segment};
 use crate::cluster::origin::Home;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId};
 
-/// A partition's manifest as of one committed entry, but for its segments.
+/// A partition's manifest as of one committed entry, without its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The partition.
     pub partition: PartitionId,
-    /// The entry.
+    /// The last applied entry.
     pub applied: EntryIndex,
     /// The epoch of that entry.
     pub epoch: Epoch,
-    /// How often it has changed which segments are retained.
+    /// Incremented whenever the set of retained segments changes.
     pub version: u64,
-    /// The first offset that is retained.
+    /// The first retained offset.
     pub start: Offset,
-    /// Where the log begins on the disks, if something older is in the object store alone.
+    /// The local log start, if older entries are only in the object store.
     pub seam: Option<Seam>,
 }
 
 impl Replica {
-    /// Its manifest as of the last entry that it has applied.
+    /// The manifest as of the last applied entry.
     #[must_use]
     pub fn manifest(&self) -> Manifest {
         let State { applied, epoch, start, ref archive, .. } = self.state;
@@ -31,7 +31,7 @@ impl Replica {
         Manifest { partition: self.id(), applied, epoch, version, start, seam }
     }
 
-    /// The segments of that manifest from the oldest on, and whose each is that was inherited.
+    /// The manifest's segments, oldest first. An inherited segment comes with its location.
     pub fn segments(&self) -> impl Iterator<Item = (Segment, Option<Home>)> + Clone {
         let archive = &self.state.archive;
         archive.segments().map(|segment| (*segment, archive.home(segment)))

@@ -1,10 +1,9 @@
-//! One partition as this node holds it: a log of entries, and the state that the committed ones
-//! have led to.
+//! A partition's log on this node, and the state derived from its committed entries.
 //!
-//! An entry's life: appended (it has an index, an offset, a place in memory) → persisted (this
-//! node's disk has it, synced) → committed (every member of the set that counts has it) → applied.
-//! Only the last step answers anybody. State changes at commit alone; what is known before that
-//! (ids and offsets of entries under way) is the overlay, rebuilt by whoever leads.
+//! An entry is appended (it has an index and an offset, in memory), persisted (synced to this
+//! node's disk), committed (every ISR member has it), and then applied. Only committed entries
+//! change the state. The ids and offsets of uncommitted entries are tracked separately, and rebuilt
+//! from the log. The `replication` module decides what is committed.
 
 mod backfill;
 mod cache;
@@ -73,32 +72,31 @@ use crate::ids::{EntryIndex, Epoch, IdHash, Offset, PartitionId, Sequence};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// What this node is to a partition.
+/// This node's role for a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// It does not lead: no view has said that it does, or another node's reign has begun.
+    /// Not the leader: no view has named it, or another node's epoch has begun.
     Idle,
-    /// Its leader in `epoch`; it serves once the entry `start` is committed.
+    /// The leader in `epoch`. It serves once the entry `start` is committed.
     Leading { epoch: Epoch, start: EntryIndex },
 }
 
-/// What an id is to a partition.
+/// The result of a duplicate check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
-    /// The window remembers it: committed at this offset.
+    /// Committed at this offset.
     Committed(Offset),
-    /// It was appended at this offset and waits for its commit.
+    /// Appended at this offset, but not committed yet.
     UnderWay(Offset),
-    /// Never seen, or forgotten.
+    /// Never seen, or no longer in the dedup window.
     New,
 }
 
-/// One partition's log, and the state that it has led to.
+/// One partition's log and state.
 ///
-/// Invariants, checked by [`Replica::check`]: (1) `commit` ≤ `persisted` of this node ≤ the last
-/// entry; (2) the state is applied at `commit`; (3) `steps` are exactly the entries above `commit`;
-/// (4) the overlay holds exactly their ids; (5) what is filled in ends where the state begins that
-/// it was given.
+/// Invariants, checked by [`Replica::check`]: (1) `commit` ≤ `persisted` ≤ the last entry; (2) the
+/// state is applied up to `commit`; (3) `uncommitted` holds exactly the entries above `commit`; (4)
+/// `uncommitted_ids` holds exactly their ids; (5) a backfill ends at the installed snapshot.
 #[derive(Debug)]
 pub struct Replica {
     pub(crate) id: PartitionId,
@@ -106,55 +104,55 @@ pub struct Replica {
     pub(crate) state: State,
     pub(crate) memory: Memory,
     pub(crate) damaged: Option<Unreadable>,
-    /// What was found to be damaged while it leads: it goes on, because nobody may be there who
-    /// could, and is damaged when it leads no more.
+    /// Corruption found while leading. The leader continues, since there may be no successor, and
+    /// the replica is marked corrupt when it steps down.
     found_damaged: Option<Unreadable>,
-    /// The last entry that this node's disk holds.
+    /// The last entry that is durable on this node.
     persisted: EntryIndex,
-    /// Where the next entry goes: index, offset, and the least time that it may bear.
+    /// The next entry's index, offset and minimum time.
     next: (EntryIndex, Offset, WallTime),
     last_epoch: Epoch,
     steps: VecDeque<Step>,
     overlay: IdQueue<Offset, OVERLAY_ROOM_KEPT>,
-    /// The numbered messages among them.
+    /// Producer sequence numbers of the uncommitted messages.
     numbered: Producers,
     checkpointed: Checkpointed,
-    /// Entries below this index were given up.
+    /// Entries below this index were deleted from disk.
     pub(crate) cut: EntryIndex,
-    /// Where a follower reads that is given what it lacks: the log is not cut beyond it.
+    /// The first entry that a catching-up follower needs. The log is kept from here on.
     wanted: Option<EntryIndex>,
-    /// The state was given to this replica before the entries that it was made from.
+    /// Set while the entries below an installed snapshot are being backfilled.
     filling: Option<Filling>,
 }
 
-/// How long ago, in entries and bytes, the state was last stored.
+/// Tracks when the next checkpoint is due.
 #[derive(Clone, Copy, Debug, Default)]
 struct Checkpointed {
     at: EntryIndex,
     bytes_since: usize,
     /// The size of the last checkpoint that this process wrote.
     state_bytes: usize,
-    /// The state is wanted on the disk with whatever is written next.
+    /// Whether the next write must include a checkpoint.
     due: bool,
 }
 
-/// For how many ids under way a partition keeps room that it does not need.
+/// Capacity that `uncommitted_ids` keeps when it shrinks.
 const OVERLAY_ROOM_KEPT: usize = 2_048;
-/// After how many bytes of entries a state is stored again, at the latest.
+/// Bytes of entries after which a checkpoint is due.
 const CHECKPOINT_BYTES: usize = 16 << 20;
-/// A state above this size is stored only after about as many bytes of entries as it has itself.
+/// A state above this size is checkpointed only after about its own size in entries.
 const SMALL_STATE_BYTES: usize = 64 << 10;
-/// The size of a state from which its partition refuses publishes. It leaves room for the
-/// acknowledgements of the existing backlog below the limit for storing and sending a state.
+/// State size above which a partition rejects publishes. It leaves room for acknowledging the
+/// existing backlog within the limit for storing and sending a state.
 const STATE_BYTES_FULL: usize = crate::wire::STATE_BYTES_MAX / 4;
 
 impl Replica {
-    /// A partition without history.
+    /// Creates a replica with an empty log.
     pub(crate) fn empty(id: PartitionId) -> Self {
         Self::recovered(id, State::default(), Vec::new(), None, None)
     }
 
-    /// A partition as the disk held it.
+    /// Creates a replica from a state and the uncommitted entries that follow it.
     fn recovered(
         id: PartitionId,
         state: State,
@@ -199,25 +197,25 @@ impl Replica {
         }
     }
 
-    /// The partition that this is.
+    /// The partition's id.
     #[must_use]
     pub fn id(&self) -> PartitionId {
         self.id
     }
 
-    /// What is wrong with its log, if anything; then it leads nothing and serves nothing.
+    /// The corruption in the log, if any. A corrupt replica neither leads nor serves.
     #[must_use]
     pub fn damaged(&self) -> Option<&Unreadable> {
         self.damaged.as_ref()
     }
 
-    /// An entry of its log that is known not to be readable, whether it leads on or not.
+    /// A known unreadable entry, including one found while this replica still leads.
     #[must_use]
     pub(crate) fn damage(&self) -> Option<&Unreadable> {
         self.damaged.as_ref().or(self.found_damaged.as_ref())
     }
 
-    /// An entry of the log that it leads by cannot be read.
+    /// Records corruption found while leading.
     pub(crate) fn finds_damage(&mut self, damage: Unreadable) {
         self.found_damaged.get_or_insert(damage);
     }
@@ -234,28 +232,28 @@ impl Replica {
         self.next.2
     }
 
-    /// The last entry that is known here to be committed.
+    /// The last entry that this replica knows to be committed.
     #[must_use]
     pub fn commit(&self) -> EntryIndex {
         self.state.applied
     }
 
-    /// The offset that the next message to be appended gets.
+    /// The offset of the next message to be appended.
     pub(crate) fn log_end(&self) -> Offset {
         self.next.1
     }
 
-    /// Whether requests may be answered: it leads, and its Start entry is committed.
+    /// Whether this replica leads and its `Start` entry is committed, so it may serve requests.
     pub(crate) fn serving(&self) -> bool {
         matches!(self.role, Role::Leading { start, .. } if start <= self.commit())
     }
 
-    /// Whether entries may be appended.
+    /// Whether this replica leads, so it may append entries.
     pub(crate) fn leading(&self) -> bool {
         matches!(self.role, Role::Leading { .. })
     }
 
-    /// The epoch in which it acts.
+    /// The leader's epoch, or that of the last applied entry if this replica does not lead.
     pub(crate) fn epoch(&self) -> Epoch {
         match self.role {
             Role::Idle => self.state.epoch,
@@ -263,7 +261,7 @@ impl Replica {
         }
     }
 
-    /// Takes up the leadership that the view gives to this node: appends the Start entry.
+    /// Becomes the leader and appends the `Start` entry.
     pub(crate) fn lead(&mut self, partition: &Partition, note: Note, now: WallTime) -> Record {
         assert!(self.damaged.is_none(), "a damaged log leads nothing: {:?}", self.damaged);
         assert!(
@@ -277,7 +275,7 @@ impl Replica {
         self.append_note(note, now)
     }
 
-    /// What the partition knows of an id.
+    /// Looks up a message id in the dedup window and the uncommitted entries.
     pub(crate) fn find(&self, id: IdHash) -> Known {
         if let Some(offset) = self.state.window.find(id) {
             return Known::Committed(offset);
@@ -285,19 +283,18 @@ impl Replica {
         self.overlay.find(id).map_or(Known::New, |&offset| Known::UnderWay(offset))
     }
 
-    /// Whether a message with this id would be a repeat.
+    /// Whether a message with this id would be a duplicate.
     #[must_use]
     pub fn remembers(&self, id: IdHash) -> bool {
         self.find(id) != Known::New
     }
 
-    /// What the partition knows of a numbered message: a repeat of its producer's newest is known,
-    /// and what is above is new.
+    /// Looks up a sequence number: the producer's latest is a duplicate, and a higher one is new.
     ///
     /// # Errors
     ///
-    /// The newest number, when this one is below it: the message may be stored or was left out,
-    /// and nobody remembers which.
+    /// Returns the producer's latest number if this one is lower. It is then unknown whether the
+    /// message was stored or skipped.
     pub(crate) fn find_numbered(&self, sequence: &Sequence) -> Result<Known, u64> {
         let Sequence { producer, number } = sequence;
         let known = |newest: Newest, known: fn(Offset) -> Known| match newest.number.cmp(number) {
@@ -312,12 +309,12 @@ impl Replica {
         newest.map_or(Ok(Known::New), |newest| known(newest, Known::Committed))
     }
 
-    /// Gives a message its place in the log; it is nowhere durable yet. `id` is its id's hash, and
-    /// `room` the memory of the entries that are made with it.
+    /// Appends a message in memory; it is not durable yet. `id` is the hash of its id, and `buffer`
+    /// is shared by the entries that are appended together.
     ///
     /// # Panics
     ///
-    /// When this replica does not lead.
+    /// Panics if this replica is not the leader.
     pub fn append_message(
         &mut self,
         draft: Draft,
@@ -344,11 +341,11 @@ impl Replica {
         record
     }
 
-    /// Gives a note its place in the log; it is nowhere durable yet.
+    /// Appends a control record in memory; it is not durable yet.
     ///
     /// # Panics
     ///
-    /// When this replica does not lead.
+    /// Panics if this replica is not the leader.
     pub fn append_note(&mut self, note: Note, now: WallTime) -> Record {
         let what = What::Note(note.clone());
         self.append(&Body::Note(note), what, now, &mut BytesMut::new())
@@ -374,14 +371,14 @@ impl Replica {
         record
     }
 
-    /// This node's disk holds the log up to `index`.
+    /// Records that the log is durable on this node up to `index`.
     pub(crate) fn persist(&mut self, index: EntryIndex) {
         assert!(index <= self.last(), "persisted {index} beyond the last entry {}", self.last());
         assert!(index >= self.persisted, "persisted {index} after {}", self.persisted);
         self.persisted = index;
     }
 
-    /// Commits and applies the next entry that is not behind `commit`.
+    /// Applies and returns the next entry, if it is at or below `commit`.
     pub(crate) fn advance_to(&mut self, commit: EntryIndex) -> Option<Step> {
         let step = self.steps.pop_front_if(|step| step.index <= commit)?;
         self.state.apply(&step);
@@ -390,12 +387,12 @@ impl Replica {
                 let known = self.overlay.pop_if(*id);
                 sequence.iter().for_each(|one| self.numbered.remove(one, step.offset));
                 if known.is_some_and(|last| last != step.offset) {
-                    // It came again when the window had forgotten it, and is under way once more.
+                    // The id was reused after it left the dedup window, and is still uncommitted.
                     self.note_ways();
                 }
             }
             What::Note(note) if *note == Note::NO_OP => {}
-            // What was removed gives its room back soon.
+            // Checkpoint soon, so that the removed entries can be deleted from disk.
             What::Note(Note::Trim { .. } | Note::TrimCarrying { .. } | Note::Released { .. }) => {
                 self.checkpointed.due = true;
             }
@@ -403,13 +400,13 @@ impl Replica {
         }
         self.outlive();
         if self.owes_cut() && !self.is_held() && self.wanted.is_none() {
-            // The window has forgotten what it was held for.
+            // The dedup window no longer needs the removed entries.
             self.checkpointed.due = true;
         }
         Some(step)
     }
 
-    /// The state to store with the next entries, when enough has happened since the last time.
+    /// Returns a checkpoint to write with the next entries, if one is due.
     fn checkpoint(&mut self, entries_max: u64) -> Option<Checkpoint> {
         let Checkpointed { at, bytes_since, state_bytes, due } = self.checkpointed;
         let entries = self.commit().0 - at.0;
@@ -424,7 +421,7 @@ impl Replica {
         Some(checkpoint)
     }
 
-    /// The size of the state when it was last stored.
+    /// The size of the last checkpoint.
     pub(crate) fn state_bytes(&self) -> usize {
         self.checkpointed.state_bytes
     }
@@ -434,14 +431,14 @@ impl Replica {
         self.state_bytes() > STATE_BYTES_FULL && self.state.bytes_estimate() > STATE_BYTES_FULL
     }
 
-    /// Wraps entries, and the state when it is due, for the disk.
+    /// Builds a write batch of these entries, with a checkpoint if one is due.
     pub(crate) fn write(&mut self, records: Vec<Record>, checkpoint_entries: u64) -> Store {
         let checkpoint = self.checkpoint(checkpoint_entries);
         let cut = checkpoint.as_ref().and_then(|checkpoint| self.cut_at(checkpoint));
         Store { records, checkpoint, cut, ..Store::of(self.id) }
     }
 
-    /// Below which index the log may go beside this state, if that is more than before.
+    /// Advances the index below which `checkpoint` lets entries be deleted; `None` if unchanged.
     fn cut_at(&mut self, checkpoint: &Checkpoint) -> Option<EntryIndex> {
         let cut = self.first().min(checkpoint.from);
         let cut = self.wanted.map_or(cut, |wanted| cut.min(wanted));
@@ -452,32 +449,32 @@ impl Replica {
         Some(cut)
     }
 
-    /// From where on a follower needs the log, if one does that is given what it lacks.
+    /// Keeps the log from this entry on for a catching-up follower; `None` releases it.
     pub(crate) fn want(&mut self, wanted: Option<EntryIndex>) {
         self.wanted = wanted;
     }
 
-    /// Whether something that was removed still takes room on the disk.
+    /// Whether trimmed or evicted entries still take up disk space.
     pub(crate) fn owes_cut(&self) -> bool {
         self.first() > self.cut.max(EntryIndex(1))
     }
 
-    /// Whether the dedup window is read back from entries that were removed.
+    /// Whether recovery still needs trimmed or evicted entries to rebuild the dedup window.
     pub(crate) fn is_held(&self) -> bool {
         self.state.window.first().is_some_and(|first| first < self.first())
     }
 
-    /// The state is stored with whatever is written next.
+    /// Requests a checkpoint with the next write. Returns whether one was already requested.
     pub(crate) fn store_soon(&mut self) -> bool {
         std::mem::replace(&mut self.checkpointed.due, true)
     }
 
-    /// Whether the state is to be stored.
+    /// Whether a checkpoint is requested and can be written.
     pub(crate) fn store_due(&self) -> bool {
         self.checkpointed.due && !self.is_partial()
     }
 
-    /// What it means that the disk does not have this entry: damage, unless it was removed.
+    /// Classifies an entry that is not on disk: it is corruption unless the entry was removed.
     pub(crate) fn missing(&self, index: EntryIndex) -> Option<Unreadable> {
         let is_kept = (self.begins()..=self.persisted).contains(&index);
         (is_kept && !self.takes_itself_for_whole()).then(|| Unreadable {
@@ -487,33 +484,32 @@ impl Replica {
         })
     }
 
-    /// Whether it lacks older entries and acts as if they had been removed. That is never so: the
-    /// planted bug of it.
+    /// Whether a backfilling replica treats its missing entries as removed (a planted bug).
     pub(crate) fn takes_itself_for_whole(&self) -> bool {
         self.is_filling() && planted(Bug::TailMayLead)
     }
 
-    /// The first entry that reads of the disk may want.
+    /// The first entry that is retained on disk.
     pub(crate) fn first(&self) -> EntryIndex {
         self.state.first_kept().unwrap_or(EntryIndex(1))
     }
 
-    /// The first entry that is to go to the object store next.
+    /// The next entry to upload to the object store.
     pub(crate) fn next_archived(&self) -> EntryIndex {
         self.state.archive.next(self.state.blocks.first().unwrap_or(EntryIndex(1)))
     }
 
-    /// How many bytes of entries are retained on the disks, about.
+    /// Approximate bytes of entries retained on disk.
     pub(crate) fn kept_bytes(&self) -> u64 {
         self.state.blocks.bytes_from(self.first())
     }
 
-    /// Whether nothing that is retained is older.
+    /// Whether no retained entry is older than `at`.
     pub(crate) fn begins_at_or_after(&self, at: WallTime) -> bool {
         self.state.blocks.begins().is_none_or(|begins| at <= begins)
     }
 
-    /// Committed messages from `from` on, if memory holds them.
+    /// Reads committed messages from `from` on, if they are in memory.
     pub(crate) fn read(&self, from: Offset, count_max: usize, bytes_max: usize) -> Found {
         if from >= self.state.end {
             return Found::Here(Vec::new());
@@ -524,8 +520,7 @@ impl Replica {
         self.memory.read(from, self.commit(), count_max, bytes_max)
     }
 
-    /// What the committed entries have led to, in one number: equal on all replicas that know the
-    /// same to be committed.
+    /// A hash of the state, equal on all replicas with the same commit index.
     #[must_use]
     pub fn state_digest(&self) -> u64 {
         use std::hash::Hasher;

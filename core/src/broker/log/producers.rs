@@ -1,8 +1,8 @@
-//! The newest number of each producer, decided by the partition's entries alone.
+//! The latest sequence number of each producer, derived from the partition's entries alone.
 //!
-//! The window of ids ends after two minutes or a million messages. A producer that numbers its
-//! messages needs none: one number each tells a repeat from what is new, at any rate, for as long
-//! as the producer is among the newest ones.
+//! The dedup window covers only two minutes or a million messages. Sequence numbers need no window:
+//! one number per producer detects duplicates at any rate, for as long as the producer is among the
+//! most recently active.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Offset, ProducerId, Sequence};
 
-/// How many producers a partition remembers; beyond, the one is forgotten that stored the least
-/// lately.
+/// Maximum number of producers that a partition remembers. Beyond it, the least recently active one
+/// is dropped.
 pub const PRODUCERS_MAX: usize = 10_000;
 
-/// A producer's newest message.
+/// The sequence number and offset of a producer's latest message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Newest {
     pub(crate) number: u64,
     pub(crate) offset: Offset,
 }
 
-/// The newest message of each producer.
+/// The latest message of each producer.
 ///
-/// Invariant, checked by [`Producers::check`]: `order` and `newest` name the same producers, each
+/// Invariant, checked by [`Producers::check`]: `order` and `newest` hold the same producers, each
 /// once. A state holds at most [`PRODUCERS_MAX`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
@@ -32,25 +32,24 @@ pub(crate) struct Producers {
 }
 
 impl Producers {
-    /// As they were stored.
+    /// Rebuilds the table from its checkpoint form.
     pub(crate) fn from_stored(newest: BTreeMap<ProducerId, Newest>) -> Self {
         let of = |(producer, newest): (&ProducerId, &Newest)| (newest.offset, producer.clone());
         let order = newest.iter().map(of).collect();
         Self { newest, order }
     }
 
-    /// What is stored of them.
+    /// The checkpoint form.
     pub(crate) fn to_stored(&self) -> BTreeMap<ProducerId, Newest> {
         self.newest.clone()
     }
 
-    /// A producer's newest message.
+    /// A producer's latest message.
     pub(crate) fn find(&self, producer: &ProducerId) -> Option<Newest> {
         self.newest.get(producer).copied()
     }
 
-    /// A numbered message is stored at this offset. A number that is not above the newest one
-    /// changes nothing.
+    /// Records a sequence number stored at `offset`, unless it is not above the producer's latest.
     pub(crate) fn insert(&mut self, sequence: &Sequence, offset: Offset) {
         let Sequence { producer, number } = sequence;
         let before = self.newest.get(producer);
@@ -64,7 +63,7 @@ impl Producers {
         self.order.insert(offset, producer.clone());
     }
 
-    /// Forgets those that are too many.
+    /// Drops the least recently active producers beyond [`PRODUCERS_MAX`].
     pub(crate) fn forget(&mut self) {
         while self.newest.len() > PRODUCERS_MAX
             && let Some((_, oldest)) = self.order.pop_first()
@@ -73,21 +72,21 @@ impl Producers {
         }
     }
 
-    /// Forgets a message, if it is its producer's newest.
+    /// Removes a producer if this message is its latest.
     pub(crate) fn remove(&mut self, sequence: &Sequence, offset: Offset) {
         if self.order.remove(&offset).is_some() {
             self.newest.remove(&sequence.producer);
         }
     }
 
-    /// Forgets the messages from `end` on.
+    /// Removes the producers whose latest message is at or above `end`.
     pub(crate) fn cut(&mut self, end: Offset) {
         for gone in self.order.split_off(&end).into_values() {
             self.newest.remove(&gone);
         }
     }
 
-    /// How many are remembered.
+    /// The number of producers.
     pub(crate) fn len(&self) -> usize {
         self.newest.len()
     }

@@ -1,4 +1,5 @@
-//! A set of offsets, kept as runs: what is acknowledged lies together.
+//! A set of offsets stored as ranges, which is compact because acknowledgements are mostly
+//! contiguous.
 
 use std::collections::BTreeMap;
 
@@ -6,25 +7,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Offset;
 
-/// Runs of offsets, each from its first to before its last.
+/// Half-open ranges of offsets.
 ///
-/// Invariant, checked by [`Runs::check`]: no run is empty, and no two touch.
+/// Invariant, checked by [`RangeSet::check`]: no range is empty, and no two touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Runs(BTreeMap<Offset, Offset>);
 
 impl Runs {
-    /// How many runs there are.
+    /// The number of ranges.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// The run that holds an offset.
+    /// The range that contains `offset`.
     pub(crate) fn at(&self, offset: Offset) -> Option<(Offset, Offset)> {
         let (&first, &end) = self.0.range(..=offset).next_back()?;
         (offset < end).then_some((first, end))
     }
 
-    /// Adds `first..end` and joins what touches.
+    /// Adds `first..end`, merging it with overlapping and adjacent ranges.
     pub(crate) fn cover(&mut self, mut first: Offset, mut end: Offset) {
         if first >= end {
             return;
@@ -42,13 +43,13 @@ impl Runs {
         self.0.insert(first, end);
     }
 
-    /// Takes the lowest run if it begins at or below `offset`; gives its end.
+    /// Removes the lowest range if it starts at or below `offset`, and returns its end.
     pub(crate) fn take_from(&mut self, offset: Offset) -> Option<Offset> {
         let first = self.0.first_entry()?;
         (*first.key() <= offset).then(|| first.remove())
     }
 
-    /// The runs, ascending.
+    /// The ranges, ascending.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Offset, Offset)> {
         self.0.iter().map(|(&first, &end)| (first, end))
     }

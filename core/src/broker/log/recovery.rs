@@ -1,4 +1,4 @@
-//! How a partition comes back from the disk: its stored state, then the entries after it.
+//! Recovers a partition from disk: loads its checkpoint, then replays the log.
 
 use bytes::Bytes;
 
@@ -14,29 +14,29 @@ use crate::error::Unreadable;
 use crate::ids::{EntryIndex, IdHash, PartitionId};
 use crate::zoo::{Bug, planted};
 
-/// A recovery under way: feed it the entries from [`Recovery::from`] on, then take the result.
+/// A recovery in progress. Feed it the entries from [`Recovery::from`] on, then call `finish`.
 ///
-/// It reads a little before the state's applied index, because the dedup window is not stored but
-/// read back from the entries that it remembers. Entries above the applied index are kept as not
-/// yet committed: the leader that comes next decides, with its Start entry.
+/// It starts before the checkpoint's applied index, because the dedup window is not stored but
+/// rebuilt from the log. Entries above the applied index stay uncommitted until the next leader's
+/// `Start` entry decides them.
 #[derive(Debug)]
 pub struct Recovery {
     partition: PartitionId,
     state: State,
     next: EntryIndex,
-    /// What the entry behind the state must follow: an epoch and a time, and its offset.
+    /// The position that the next entry above the checkpoint must continue from.
     follows: Reached,
-    /// The last entry's, where that is one that the state was made from.
+    /// The position after the last entry read at or below the checkpoint.
     filled: Option<Reached>,
-    /// The first entry that is missing below the state, where the log goes on behind it.
+    /// The first missing entry below the checkpoint, if a backfill was interrupted.
     lacks: Option<EntryIndex>,
     steps: Vec<Step>,
     damaged: Option<Unreadable>,
 }
 
 impl Recovery {
-    /// Begins with the stored state. One that does not verify is replaced by the whole log, where
-    /// that was not given the state first: then nothing else knows what it lacks.
+    /// Starts from a checkpoint. If it is corrupt, the state is rebuilt from the whole log, unless
+    /// the replica was backfilling: only the checkpoint knew what the log lacks.
     #[must_use]
     pub fn begin(partition: PartitionId, checkpoint: Option<&[u8]>) -> Self {
         let opened = checkpoint.map(|bytes| (State::open(partition, bytes), seems_hollow(bytes)));
@@ -54,25 +54,25 @@ impl Recovery {
         Self { partition, state, next, follows, filled, lacks, steps, damaged }
     }
 
-    /// The first entry that is wanted next.
+    /// The next entry to feed.
     #[must_use]
     pub fn from(&self) -> EntryIndex {
         self.next
     }
 
-    /// The disk does not give the next entry; what lies behind it is not wanted any more.
+    /// Records that the next entry cannot be read. Later entries are ignored.
     pub fn damage(&mut self, unreadable: Unreadable) {
         self.damaged.get_or_insert(unreadable);
     }
 
-    /// Takes the next entry; says whether more are wanted, which ends with the first damaged one.
+    /// Processes the next entry. Returns `false` once a corrupt entry has been found.
     pub fn feed(&mut self, index: EntryIndex, bytes: Bytes) -> bool {
         if self.damaged.is_some() {
             return false;
         }
         let applied = self.state.applied;
         if self.state.is_hollow && self.next <= applied && index == applied.next() {
-            // What follows the state is there, and some of what is older is not yet.
+            // An interrupted backfill: the log skips to the entries after the checkpoint.
             (self.lacks, self.next) = (Some(self.next), index);
         }
         let step = if index == self.next {
@@ -102,7 +102,7 @@ impl Recovery {
         let mut step = Step::read(&record)?;
         if let What::Message(id, _, sequence) = &mut step.what {
             if planted(Bug::WindowNotRebuilt) {
-                // An id that no client uses stands for one that was not read back.
+                // Simulate a lost id by substituting one that no client uses.
                 *id = IdHash(self.next.0.into());
             }
             if planted(Bug::ProducersNotRebuilt) {
@@ -112,7 +112,7 @@ impl Recovery {
         Ok(step)
     }
 
-    /// Checks that the entry continues the state, or the entries behind it.
+    /// Checks that an entry above the checkpoint continues the log.
     fn follows(&self, header: &Header) -> Result<(), BadEntry> {
         let (epoch, offset, time) = self.follows;
         let follows = header.epoch >= epoch && header.offset == offset && header.time >= time;
@@ -136,14 +136,14 @@ impl Recovery {
         self.state.window.remember(&step);
     }
 
-    /// The partition as the disk holds it, with no role until a view gives it one.
+    /// Returns the recovered replica, which has no role until a view assigns one.
     #[must_use]
     pub fn finish(mut self) -> Replica {
         let ends_before = self.next <= self.state.applied && self.damaged.is_none();
         if ends_before && self.state.is_hollow {
             self.lacks = Some(self.next);
         } else if ends_before {
-            // The log ends before the state that was made from it.
+            // The log ends before the checkpoint.
             let reason = format!("the log ends before entry {}", self.state.applied);
             let (partition, index) = (self.partition, self.next);
             self.damaged = Some(Unreadable { partition, index, reason });
@@ -170,7 +170,7 @@ mod tests {
 
     const PARTITION: PartitionId = PartitionId(7);
 
-    /// What is said about a log of two notes, each of this epoch, offset and time.
+    /// Recovers two control records, each given as (epoch, offset, time), and returns any error.
     fn damage(entries: [(u64, u64, u64); 2]) -> Option<String> {
         let mut recovery = Recovery::begin(PARTITION, None);
         for (epoch, offset, time) in entries {

@@ -1,7 +1,7 @@
-//! What of a partition's log stands in the object store, and from where on it is on the disks.
+//! Tracks which part of a partition's log is in the object store, and where the local log starts.
 //!
-//! Both are decided by entries of the log itself, so that every replica expects the same entries on
-//! its disk and knows the same objects, and a new leader goes on where the one before it ended.
+//! Control records in the log decide both. Every replica therefore expects the same entries on its
+//! disk and knows the same objects, and a new leader continues where its predecessor stopped.
 
 use std::collections::VecDeque;
 
@@ -14,65 +14,64 @@ use crate::ids::{EntryIndex, Epoch, Offset};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// How many objects a partition has at most; beyond, its log stays on the disks.
+/// Maximum number of objects per partition. Beyond it, the log stays on disk.
 pub const SEGMENTS_MAX: usize = 16_384;
-/// How much is compacted at a time: so many messages, whose keys are in memory meanwhile, and so
-/// many bytes.
+/// Maximum messages (their keys are held in memory) and bytes per compaction.
 const COMPACTED_MAX: (u64, u64) = (1_000_000, 1 << 30);
-/// How many segments are made into one, at least, where all messages stay.
+/// Minimum number of segments to merge when not compacting by key.
 const MERGED_MIN: usize = 16;
-/// So many that never were compacted are, however few bytes they have beside those that were.
+/// Number of uncompacted segments that triggers compaction, however small their share of bytes.
 const MANY: usize = SEGMENTS_MAX / 16;
-/// From how many on the room in them is used up, two by two.
+/// Segment count from which small neighbours are merged in pairs.
 const CROWDED: usize = SEGMENTS_MAX / 4 * 3;
-/// How many the disks give up at a time, and how many bytes in more than one: they are read before.
+/// Maximum segments and bytes (but at least one segment) per eviction; each is verified first.
 const RELEASED_MAX: (usize, u64) = (64, 256 << 20);
-/// How many places are left to compaction.
+/// Number of segment slots reserved for compaction.
 const SPARE: usize = SEGMENTS_MAX / 16;
 
-/// Where the log begins on the disks, when its beginning is in the object store alone.
+/// The start of the log on disk, when earlier entries are only in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Seam {
-    /// The first entry there.
+    /// The first entry on disk.
     pub first: EntryIndex,
-    /// The offset of the first message there.
+    /// The offset of the first message on disk.
     pub offset: Offset,
-    /// The time of the entry before it.
+    /// The time of the entry before `first`.
     pub time: WallTime,
 }
 
 /// The archived part of a partition's log.
 ///
-/// Invariants, checked by [`Archive::check`]: (1) segments follow one another without a gap; (2)
-/// the seam is where one of them ended; (3) there are at most [`SEGMENTS_MAX`].
+/// Invariants, checked by [`RemoteLog::check`]: (1) segments are contiguous; (2) the local log
+/// starts at the end of a segment; (3) there are at most [`SEGMENTS_MAX`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Archive {
     segments: VecDeque<Segment>,
-    /// The last entry that was ever archived, and how many bytes the committed ones behind it have.
+    /// The last entry ever archived. `waiting_bytes` is the size of the committed entries after it.
     last: EntryIndex,
     waiting_bytes: u64,
     seam: Option<Seam>,
-    /// Segments of which nothing is retained, and since when: readers may be at them.
+    /// Segments awaiting deletion, and when they were retired. Reads may still be using them.
     retired: VecDeque<(Segment, WallTime)>,
-    /// Whose the segments are that this partition began with, up to which entry, ascending: they
-    /// are read there, and nobody here removes one.
+    /// For each source that this partition was restored from, its last entry and location,
+    /// ascending. Inherited segments are read in place and never deleted by this partition.
     inherited: Vec<(EntryIndex, Home)>,
-    /// How often it has changed which segments are retained.
+    /// Incremented whenever the set of retained segments changes.
     version: u64,
 }
 
 impl Archive {
-    /// The next entry to be archived, where `retained` is the first one that is retained at all.
+    /// The next entry to archive, given the first retained entry.
     pub(crate) fn next(&self, retained: EntryIndex) -> EntryIndex {
         self.last.next().max(retained)
     }
 
-    /// The offset of the message that follows what is archived, if anything that is retained is.
+    /// The offset after the last retained segment, or 0 if there is none.
     pub(crate) fn end(&self) -> Offset {
         self.segments.back().map_or(Offset(0), |last| last.end)
     }
 
-    /// Whether more is to be archived. The last places are for what makes fewer of many.
+    /// Whether another segment may be uploaded without using the slots reserved for compaction.
     pub(crate) fn takes_more(&self) -> bool {
         self.has_room_for(1 + SPARE)
     }
@@ -81,14 +80,14 @@ impl Archive {
         self.segments.len() + self.retired.len() + more <= SEGMENTS_MAX
     }
 
-    /// Where the log begins on the disks, if something older is elsewhere.
+    /// The local log start, if older entries were evicted.
     pub(crate) fn seam(&self) -> Option<Seam> {
         self.seam
     }
 
-    /// An entry of this epoch names a segment. One that another reign put there is not believed:
-    /// whoever leads now may have removed it. What is retained may begin later by now than when it
-    /// was made; then nothing older is archived.
+    /// Applies an `Archived` record of `epoch`. Ignores a segment uploaded in another epoch,
+    /// because the current leader may have deleted it. Retention may have advanced since the
+    /// upload; in that case nothing older is archived.
     pub(crate) fn add(&mut self, segment: &Segment, epoch: Epoch, retained: EntryIndex) {
         let Segment { first, last, .. } = *segment;
         let goes_on = first == self.last.next() || self.segments.is_empty() && first > self.last;
@@ -102,8 +101,8 @@ impl Archive {
         }
     }
 
-    /// An entry of this epoch names what was made of consecutive segments. These are retired at
-    /// `time`; where one of them is gone meanwhile, what was made of them is.
+    /// Applies a `Compacted` record of `epoch`: replaces consecutive segments with `by`, and
+    /// retires them at `time`. If one of them was removed meanwhile, retires `by` instead.
     pub(crate) fn replace(&mut self, by: &[Segment], epoch: Epoch, time: WallTime) {
         let (Some(first), Some(last)) = (by.first(), by.last()) else { return };
         let from = self.segments.partition_point(|one| one.last < first.first);
@@ -123,10 +122,9 @@ impl Archive {
         self.version += 1;
     }
 
-    /// The segments to compact next, all off the disks: the newest, as many as are compacted at a
-    /// time, if at least half of their bytes never were, or they are many. So each is written again
-    /// a few times, and not for each that is new. Where all messages stay they are many that have
-    /// room in one.
+    /// Selects the evicted segments to compact next: the newest, up to the input limit, if at least
+    /// half of their bytes or `UNCOMPACTED_MAX` of them are uncompacted. This bounds how often data
+    /// is rewritten. Unless `by_key`, selects many small segments that fit into one.
     pub(crate) fn compactable(&self, by_key: bool, segment_bytes: u64) -> Vec<Segment> {
         let (bytes_max, least) =
             if by_key { (COMPACTED_MAX.1, 1) } else { (segment_bytes, MERGED_MIN) };
@@ -158,8 +156,7 @@ impl Archive {
         }
     }
 
-    /// The two neighbours among the oldest that have the fewest bytes, if they have room in one
-    /// object.
+    /// The smallest adjacent pair among the first `among` segments, if it fits into one object.
     fn neighbours(&self, among: usize, bytes_max: u64) -> Vec<Segment> {
         let (ones, others) = (self.segments.range(..among), self.segments.range(..among).skip(1));
         let are_own =
@@ -171,19 +168,19 @@ impl Archive {
         least.map_or_else(Vec::new, |(one, other)| vec![*one, *other])
     }
 
-    /// Whether nothing that is retained is older than this segment.
+    /// Whether this is the oldest retained segment.
     pub(crate) fn begins_with(&self, segment: &Segment) -> bool {
         self.segments.front() == Some(segment)
     }
 
-    /// The last entry of the newest segment of which something gave way.
+    /// The last entry of the newest segment from which compaction removed messages.
     pub(crate) fn compacted(&self) -> EntryIndex {
         let newest = self.segments.iter().rev().find(|one| one.is_sparse());
         newest.map_or(EntryIndex(0), |one| one.last)
     }
 
-    /// How many bytes the committed entries have that are retained from `start` on, here or there,
-    /// without those that gave way: of a segment that is retained in part, about as large a part.
+    /// Bytes of committed entries retained from `start` on, on disk or archived, excluding
+    /// superseded messages. A partly retained segment counts proportionally.
     pub(crate) fn retained_bytes(&self, start: Offset) -> u64 {
         let part = |one: &Segment| {
             let (all, left) = (one.end.0 - one.start.0, one.end.0 - one.start.max(start).0);
@@ -193,17 +190,17 @@ impl Archive {
         self.segments.iter().map(part).sum::<u64>() + self.waiting_bytes
     }
 
-    /// An entry of so many bytes is committed.
+    /// Accounts for a committed entry of this size.
     pub(crate) fn committed(&mut self, bytes: u64) {
         self.waiting_bytes += bytes;
     }
 
-    /// How many bytes of entries are not archived.
+    /// Bytes of committed entries that are not archived yet.
     pub(crate) fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes
     }
 
-    /// What lies below an entry is not kept on the disks any more, as far as it is archived.
+    /// Evicts from disk the archived segments that end before `below`.
     pub(crate) fn release(&mut self, below: EntryIndex) {
         let archived = self.segments.iter().rev().find(|segment| segment.last < below);
         if let Some(&segment) = archived {
@@ -211,7 +208,7 @@ impl Archive {
         }
     }
 
-    /// The disks need not keep a segment, and nothing before it.
+    /// Moves the local log start to just after this segment.
     pub(crate) fn begin_behind(&mut self, Segment { last, end, to, .. }: &Segment) {
         let first = if planted(Bug::SeamOffByOne) { last.next().next() } else { last.next() };
         self.begin_at(Seam { first, offset: *end, time: *to });
@@ -223,7 +220,7 @@ impl Archive {
         }
     }
 
-    /// From `time` on messages below `start` are not retained; entries of so many bytes are.
+    /// Retires at `time` the segments below `start`. `bytes` is the size of the retained log.
     pub(crate) fn trim(&mut self, start: Offset, time: WallTime, bytes: u64) {
         self.waiting_bytes = self.waiting_bytes.min(bytes);
         while let Some(gone) = self.segments.pop_front_if(|first| first.end <= start) {
@@ -236,27 +233,26 @@ impl Archive {
         self.inherited.retain(|(last, _)| oldest.is_some_and(|oldest| oldest <= *last));
     }
 
-    /// What was retired at or before this time is removed.
+    /// Drops the segments retired at or before `until`, whose objects have been deleted.
     pub(crate) fn forget(&mut self, until: WallTime) {
         while self.retired.pop_front_if(|(_, since)| *since <= until).is_some() {}
     }
 
-    /// The segment that holds a message which is not on the disks any more.
+    /// The segment that holds `offset`, if that message was evicted from disk.
     pub(crate) fn holder(&self, offset: Offset) -> Option<&Segment> {
         self.seam.filter(|seam| offset < seam.offset)?;
         let at = self.segments.partition_point(|segment| segment.end <= offset);
         self.segments.get(at).filter(|segment| segment.start <= offset)
     }
 
-    /// The first segment with an entry that is not older, where that is not on the disks any more.
+    /// The first segment with an entry at or after `at`, if it was evicted from disk.
     pub(crate) fn since(&self, at: WallTime) -> Option<&Segment> {
         let seam = self.seam.filter(|seam| at <= seam.time)?;
         let first = self.segments.partition_point(|segment| segment.to < at);
         self.segments.get(first).filter(|segment| segment.last < seam.first)
     }
 
-    /// The oldest segments that are still on the disks, of those that have ended at or before this
-    /// time.
+    /// The oldest segments still on disk that end at or before `until`, up to `EVICTION_MAX`.
     pub(crate) fn releasable(&self, until: WallTime) -> Vec<Segment> {
         let (mut bytes, (count_max, bytes_max)) = (0, RELEASED_MAX);
         let ended = self.kept().take(count_max).take_while(|segment| {
@@ -267,18 +263,18 @@ impl Archive {
         ended.copied().collect()
     }
 
-    /// When the oldest segment that is still on the disks has ended.
+    /// The end time of the oldest segment that is still on disk.
     pub(crate) fn oldest_kept(&self) -> Option<WallTime> {
         self.kept().next().map(|segment| segment.to)
     }
 
-    /// The segments that are still on the disks.
+    /// The segments that are still on disk.
     fn kept(&self) -> impl Iterator<Item = &Segment> {
         let below = self.seam.map_or(EntryIndex(0), |seam| seam.first);
         self.segments.range(self.segments.partition_point(|segment| segment.last < below)..)
     }
 
-    /// Since when the oldest retired segment is that.
+    /// The time at which the oldest retired segment was retired.
     pub(crate) fn oldest_retired(&self) -> Option<WallTime> {
         self.retired.front().map(|(_, since)| *since)
     }
@@ -289,31 +285,31 @@ impl Archive {
         old.map(|(segment, _)| *segment).collect()
     }
 
-    /// All objects of the partition that an entry names and none has forgotten.
+    /// All of the partition's own objects that the log references, including retired ones.
     pub(crate) fn named(&self) -> Vec<Segment> {
         let retired = self.retired.iter().map(|(segment, _)| segment);
         let own = self.segments.iter().filter(|segment| self.home(segment).is_none());
         retired.chain(own).copied().collect()
     }
 
-    /// Whose a segment is, if it is not the partition's own.
+    /// The location of an inherited segment; `None` for the partition's own.
     pub(crate) fn home(&self, segment: &Segment) -> Option<Home> {
         let holds = |(last, _): &&(EntryIndex, Home)| segment.last <= *last;
         self.inherited.iter().find(holds).map(|(_, home)| *home)
     }
 
-    /// How often it has changed which segments are retained.
+    /// A counter that changes whenever the set of retained segments does.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
-    /// The segments that are retained, from the oldest on.
+    /// The retained segments, oldest first.
     pub(crate) fn segments(&self) -> impl DoubleEndedIterator<Item = &Segment> + Clone {
         self.segments.iter()
     }
 
-    /// What it is to a partition that begins with it and goes on behind the seam, where nothing is
-    /// left but the object store.
+    /// Marks the segments as inherited from `home`, for a restored partition whose own log begins
+    /// at the given local log start.
     pub(crate) fn inherit(&mut self, home: Home, seam: Seam) {
         self.last = EntryIndex(seam.first.0 - 1);
         self.inherited.push((self.last, home));
@@ -322,7 +318,7 @@ impl Archive {
         self.version += 1;
     }
 
-    /// How much is archived of what is retained from `start` on.
+    /// Statistics of the archived messages that are retained from `start` on.
     pub(crate) fn held(&self, start: Offset) -> Held {
         let (first, last) = (self.segments.front(), self.segments.back());
         let retained = |one: &Segment| one.messages.min(one.end.0 - one.start.max(start).0);
@@ -334,7 +330,7 @@ impl Archive {
         }
     }
 
-    /// How many messages from `start` on gave way to newer ones.
+    /// The number of messages from `start` on that compaction removed.
     pub(crate) fn superseded(&self, start: Offset) -> u64 {
         let sparse = self.segments.iter().filter(|one| one.is_sparse());
         let offsets = |one: &Segment| one.end.0 - one.start.max(start).0;
@@ -361,7 +357,7 @@ mod tests {
     use super::*;
     use crate::ids::{ClusterId, PartitionId};
 
-    /// Three segments of ten entries, each with as many messages.
+    /// Three segments of ten messages each.
     fn archive() -> Archive {
         let mut archive = Archive::default();
         for number in 0..3 {
@@ -508,7 +504,7 @@ mod tests {
         let half = segment(7, 2);
         archive.add(&half, Epoch(7), half.first.next());
         assert_eq!((archive.segments.len(), archive.check()), (1, Ok(())));
-        // What it was compacted to names what was removed meanwhile.
+        // The compacted segment covers entries that were trimmed meanwhile.
         let made = Segment { compaction: 5, first: gone.first, ..half };
         archive.replace(&[made], Epoch(7), WallTime(600));
         assert_eq!((archive.segments.front(), archive.named().len()), (Some(&half), 3));

@@ -1,58 +1,57 @@
-//! A part of a log in the object store, as the manifest knows it, and what its object is called.
+//! The metadata and object names of log segments in the object store.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterId, EntryIndex, Epoch, Offset, PartitionId};
 use crate::time::WallTime;
 
-/// Consecutive committed entries of a partition that stand together in one object.
+/// Consecutive committed entries of a partition, stored as one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Segment {
-    /// The reign that put it there.
+    /// The leader epoch in which the segment was uploaded.
     pub epoch: Epoch,
-    /// Its first entry.
+    /// The first entry.
     pub first: EntryIndex,
-    /// Its last entry.
+    /// The last entry.
     pub last: EntryIndex,
-    /// The offset of its first message, or of the next one where it has none.
+    /// The offset of the first message, or of the next one if the segment has none.
     pub start: Offset,
-    /// The offset of the message that follows.
+    /// The offset after the last message.
     pub end: Offset,
-    /// The time of its first entry.
+    /// The time of the first entry.
     pub from: WallTime,
-    /// The time of its last entry.
+    /// The time of the last entry.
     pub to: WallTime,
-    /// How many bytes its entries have.
+    /// The uncompressed size of the entries, in bytes.
     pub log_bytes: u64,
-    /// How many bytes the object has.
+    /// The size of the object, in bytes.
     pub object_bytes: u64,
-    /// How many messages it has: not one for each offset, where some gave way to newer ones of
-    /// their keys.
+    /// The number of messages. After compaction it may be less than the number of offsets.
     pub messages: u64,
-    /// Which compaction of its reign made it of others; 0 where it is as the log was.
+    /// The number, within the epoch, of the compaction that wrote the segment; 0 if uncompacted.
     pub compaction: u64,
 }
 
 impl Segment {
-    /// Whether some of its messages gave way to newer ones.
+    /// Whether compaction has removed some of its messages.
     pub(crate) fn is_sparse(&self) -> bool {
         self.messages < self.end.0 - self.start.0
     }
 
-    /// What the names of a cluster's segments begin with; behind it stands the partition.
+    /// The name prefix of all of a cluster's segments. The partition id follows it.
     #[must_use]
     pub fn folder(cluster: ClusterId) -> String {
         format!("{cluster}/log/")
     }
 
-    /// What the names of a partition's objects begin with.
+    /// The name prefix of a partition's segments.
     #[must_use]
     pub fn prefix(cluster: ClusterId, partition: PartitionId) -> String {
         format!("{}{:016x}/", Self::folder(cluster), partition.0)
     }
 
-    /// What its object is called: no two reigns use one name, and none names other entries, nor
-    /// the same without others of them.
+    /// The object's name. It includes the epoch, the entry range and the compaction, so different
+    /// contents never share a name.
     #[must_use]
     pub fn name(&self, cluster: ClusterId, partition: PartitionId) -> String {
         let Self { epoch, first, last, compaction, .. } = self;
@@ -61,7 +60,7 @@ impl Segment {
         if *compaction == 0 { name } else { format!("{name}-{compaction:x}") }
     }
 
-    /// The reign that an object of this name is of; `None` where it is none of a partition's.
+    /// Parses the epoch from an object name; `None` if it is not a segment's name.
     #[must_use]
     pub fn epoch_of(name: &str) -> Option<Epoch> {
         let (_, name) = name.rsplit_once('/')?;

@@ -1,4 +1,4 @@
-//! What a partition's committed entries have led to.
+//! The partition state that results from applying committed entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -20,47 +20,47 @@ use crate::ids::{EntryIndex, Epoch, Offset, Priority, SubscriptionId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// How many messages of a partition wait for their delay at most; publishes beyond are refused.
+/// Maximum number of delayed messages per partition. Further ones are rejected.
 pub const DELAYED_MAX: usize = 1_000_000;
-/// For how long a message stays from when it is due, though it is too old or too much: so that it
-/// also reaches who was busy at that moment.
+/// Time for which retention spares a delayed message after it becomes due, so that busy consumers
+/// still receive it.
 pub const DUE_KEPT: Duration = Duration::from_secs(600);
-/// Of how many messages that have come due a partition knows when that was: of the newest.
+/// Maximum number of recently due messages that a partition tracks; the newest are kept.
 const LATELY_MAX: usize = DELAYED_MAX;
-/// How many messages a partition knows the priority of; beyond, the oldest are as any other.
+/// Maximum number of message priorities that a partition tracks. Beyond it, the oldest messages get
+/// normal priority.
 pub const RANKED_MAX: usize = 1_000_000;
-/// The most bytes that a range of offsets, an attempt or a delay takes in a checkpoint.
+/// Maximum bytes that a range of offsets, an attempt or a delay takes in a checkpoint.
 const ITEM_BYTES_MAX: usize = 24;
 
-/// The state of a partition: changed by committed entries alone, each once, in order.
+/// A partition's state. Only committed entries change it, each exactly once and in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct State {
     pub(crate) applied: EntryIndex,
     pub(crate) epoch: Epoch,
-    /// Where each reign begins, up to `applied`.
+    /// The first entry of each leader epoch, up to `applied`.
     pub(crate) epochs: Epochs,
     pub(crate) time: WallTime,
-    /// The first offset that is retained.
+    /// The first retained offset.
     pub(crate) start: Offset,
-    /// The offset that the next message gets.
+    /// The offset of the next message.
     pub(crate) end: Offset,
     /// The hash chain over all entries up to `applied`.
     pub(crate) chain: u64,
     pub(crate) cursors: BTreeMap<SubscriptionId, Cursor>,
     pub(crate) window: Window,
     pub(crate) producers: Producers,
-    /// Messages that are not due at `time`, by the time when they are.
+    /// Messages that are not due at `time`, ordered by due time.
     pub(crate) delayed: BTreeSet<(WallTime, Offset)>,
-    /// Messages that have come due by `time` and not long before, in the order in which they did.
+    /// Messages that became due shortly before `time`, in that order.
     pub(crate) lately: VecDeque<(WallTime, Offset)>,
     /// Delayed messages below `start` that subscriptions still receive.
     pub(crate) carried: Carried,
-    /// Messages that are not of normal priority, and that some cursor has yet to pass.
+    /// Priorities other than normal, for messages that some cursor has yet to pass.
     pub(crate) ranked: BTreeMap<Offset, Priority>,
     pub(crate) blocks: Blocks,
     pub(crate) archive: Archive,
-    /// Entries that it was made from are missing in the log: it was given to this replica before
-    /// them.
+    /// Whether the state came from a snapshot and the entries below it are still missing.
     pub(crate) is_hollow: bool,
     /// State of features above the base level. It is empty until the cluster allows them.
     pub(crate) parts: Parts,
@@ -156,9 +156,9 @@ impl State {
         match note {
             Note::Start { .. } => {}
             Note::CursorFixed { subscription, created, at } => {
-                // What it was to begin with may have been removed before this was committed.
-                // Whoever leads knows which subscription there is: after a cluster has gone on
-                // without a majority that may be an older one.
+                // The start offset may have been trimmed before this record was committed. The
+                // leader decides which subscription is current: after an unsafe recovery it may be
+                // an older one.
                 let fixed = || {
                     let mut cursor = Cursor::at(*created, *at);
                     let removed = self.carried.gaps(*at, self.start);
@@ -196,7 +196,7 @@ impl State {
             Note::TrimCarrying { below, carried, dropped } => {
                 self.trim_carrying(*below, carried, dropped);
             }
-            // What a new segment holds may have been removed while it was put there.
+            // The segment's messages may have been trimmed during the upload.
             Note::Archived { segment } => {
                 let retained = self.blocks.first().unwrap_or(EntryIndex(1));
                 self.archive.add(segment, self.epoch, retained);
@@ -278,7 +278,7 @@ impl State {
         items * ITEM_BYTES_MAX + self.carried.bytes()
     }
 
-    /// Forgets the priority of what every cursor has passed.
+    /// Drops the priorities of messages that every cursor has passed.
     fn unrank(&mut self) {
         let Some(&first) = self.ranked.keys().next() else { return };
         // Progress is written in the order of the ids, so the last cursor is the last to move.
@@ -289,7 +289,7 @@ impl State {
         }
     }
 
-    /// How many bytes of the entries that are retained gave way to newer messages, about.
+    /// Approximate bytes of retained entries that compaction has removed.
     pub(crate) fn superseded_bytes(&self) -> u64 {
         if self.archive.compacted() == EntryIndex(0) {
             return 0;
@@ -297,18 +297,18 @@ impl State {
         self.blocks.bytes().saturating_sub(self.archive.retained_bytes(self.start))
     }
 
-    /// The first entry that is retained on the disks.
+    /// The first entry that is retained on disk.
     pub(crate) fn first_kept(&self) -> Option<EntryIndex> {
         first_kept(&self.blocks, &self.archive)
     }
 
-    /// The offset of the first message that is retained on the disks, or of the next one.
+    /// The offset of the first message retained on disk, or of the next message if there is none.
     pub(crate) fn start_kept(&self) -> Offset {
         self.archive.seam().map_or(self.start, |seam| seam.offset.max(self.start))
     }
 
-    /// The first entry that a replica has that lacks nothing: what is retained on the disks, and
-    /// what the window is read back from.
+    /// The first entry that a complete replica has: the first one that is retained on disk or
+    /// needed to rebuild the dedup window.
     pub(crate) fn begins(&self) -> EntryIndex {
         let first = [self.first_kept(), self.window.first()].into_iter().flatten().min();
         first.unwrap_or(self.applied.next())
@@ -325,7 +325,7 @@ impl State {
     }
 }
 
-/// The first entry that is retained and not in the object store alone.
+/// The first retained entry that has not been evicted from disk.
 pub(super) fn first_kept(blocks: &Blocks, archive: &Archive) -> Option<EntryIndex> {
     blocks.first().max(archive.seam().map(|seam| seam.first))
 }

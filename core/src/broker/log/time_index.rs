@@ -1,4 +1,4 @@
-//! Where in a log is which time, and how many bytes: what retention decides by.
+//! A sparse index of the log by time and size, used for retention.
 
 use std::collections::VecDeque;
 
@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{EntryIndex, NUMBER_MAX, Offset};
 use crate::time::WallTime;
 
-/// How many blocks a partition is divided into at most; then small neighbours become one.
+/// Maximum number of blocks per partition. Beyond it, small neighbours are merged.
 pub const BLOCKS_MAX: usize = 4_096;
-/// A block ends when it has so many bytes.
+/// Size at which a block is closed.
 const BLOCK_BYTES: u64 = 1 << 20;
-/// A block ends when its entries are so far apart, in milliseconds.
+/// Time range at which a block is closed, in milliseconds.
 const BLOCK_MILLIS: u64 = 10_000;
 
-/// Consecutive entries.
+/// A range of consecutive entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Block {
     first: EntryIndex,
@@ -27,21 +27,21 @@ struct Block {
     bytes: u64,
 }
 
-/// The retained log of a partition, in blocks.
+/// The retained log of a partition, divided into blocks.
 ///
-/// Invariants, checked by [`Blocks::check`]: (1) indexes, offsets and times do not fall from one
-/// block to the next; (2) `bytes` is the sum of the blocks'; (3) there are at most
+/// Invariants, checked by [`TimeIndex::check`]: (1) indexes, offsets and times never decrease from
+/// one block to the next; (2) `bytes` is the sum over the blocks; (3) there are at most
 /// [`BLOCKS_MAX`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Blocks {
     blocks: VecDeque<Block>,
     bytes: u64,
-    /// The time of the last message that there ever was.
+    /// The time of the latest message, even if it was trimmed.
     newest: Option<WallTime>,
 }
 
 impl Blocks {
-    /// An entry was committed; `offset` is its own, or that of the next message.
+    /// Adds a committed entry. For a control record, `offset` is that of the next message.
     pub(crate) fn add(&mut self, index: EntryIndex, offset: Offset, time: WallTime, bytes: u64) {
         self.bytes += bytes;
         if let Some(last) = self.blocks.back_mut()
@@ -58,9 +58,8 @@ impl Blocks {
         }
     }
 
-    /// Neighbours become one while they are small together, until there is room again. What is
-    /// small doubles only when that is not enough, so that no block has much more than its share:
-    /// only whole ones are removed.
+    /// Merges small neighbours until a quarter of the capacity is free. The size limit doubles only
+    /// when necessary, to keep blocks even: retention removes whole blocks only.
     fn join(&mut self) {
         for grain in (1..u64::BITS).map(|doubled| 1 << doubled) {
             let bytes_max = BLOCK_BYTES.saturating_mul(grain);
@@ -85,47 +84,47 @@ impl Blocks {
         }
     }
 
-    /// How many bytes are retained.
+    /// The retained size in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// How many bytes the entries from this one on have, about: of the block that it is in, all.
+    /// Approximate bytes from entry `first` on, counting the whole block that contains it.
     pub(crate) fn bytes_from(&self, first: EntryIndex) -> u64 {
         let before = self.blocks.partition_point(|block| block.first <= first).saturating_sub(1);
         let gone: u64 = self.blocks.iter().take(before).map(|block| block.bytes).sum();
         self.bytes - gone
     }
 
-    /// The time of an entry, or of one a little before it.
+    /// The start time of the block that contains this entry.
     pub(crate) fn time_at(&self, index: EntryIndex) -> Option<WallTime> {
         let behind = self.blocks.partition_point(|block| block.first <= index);
         self.blocks.get(behind.saturating_sub(1)).map(|block| block.from)
     }
 
-    /// The first entry that is retained, if there is one.
+    /// The first retained entry, if any.
     pub(crate) fn first(&self) -> Option<EntryIndex> {
         self.blocks.front().map(|block| block.first)
     }
 
-    /// The time of the first entry that is retained, if there is one.
+    /// The time of the first retained entry, if any.
     pub(crate) fn begins(&self) -> Option<WallTime> {
         self.blocks.front().map(|block| block.from)
     }
 
-    /// A message of this time was added.
+    /// Records the time of a committed message.
     pub(crate) fn has_message(&mut self, time: WallTime) {
         self.newest = Some(time);
     }
 
-    /// The time of the last message that there ever was.
+    /// The time of the latest message, even if it was trimmed.
     pub(crate) fn newest(&self) -> Option<WallTime> {
         self.newest
     }
 
-    /// The first offset that must stay, when what was stored at or before `oldest` need not and
-    /// more than `bytes_max` bytes need not. Whole blocks go; for its size, the newest that has a
-    /// message stays. `end` is the offset that the next message will have.
+    /// Returns the first offset to retain, if blocks can be removed because they end before
+    /// `oldest` or the log exceeds `bytes_max`. The size limit never removes the newest block with
+    /// a message. `end` is the offset of the next message.
     pub(crate) fn keep_from(
         &self,
         oldest: Option<WallTime>,
@@ -150,13 +149,13 @@ impl Blocks {
         Some(self.blocks.get(gone).map_or(end, |block| block.offset))
     }
 
-    /// When the oldest block is older than `age`, at the earliest.
+    /// The earliest time at which the oldest block is older than `age_millis`.
     pub(crate) fn oldest_until(&self, age_millis: u64) -> Option<WallTime> {
         let to = self.blocks.front()?.to;
         Some(WallTime(to.0.saturating_add(age_millis).saturating_add(1)))
     }
 
-    /// Messages below `below` are gone: blocks that hold nothing else go with them.
+    /// Removes the blocks whose messages are all below `below`.
     pub(crate) fn trim(&mut self, below: Offset) {
         while let Some(next) = self.blocks.get(1)
             && next.offset <= below
@@ -166,7 +165,7 @@ impl Blocks {
         }
     }
 
-    /// What stands behind an entry, which is of this time, is not there.
+    /// Truncates the index after entry `last`, whose time is `time`.
     pub(crate) fn cut_after(&mut self, last: EntryIndex, time: WallTime) {
         while let Some(gone) = self.blocks.pop_back_if(|block| block.first > last) {
             self.bytes -= gone.bytes;
@@ -236,7 +235,7 @@ mod tests {
     fn the_newest_messages_stay_whatever_is_younger() {
         let mut blocks = blocks(15, 1);
         for number in 0..3 {
-            // A reign begins, and nobody publishes.
+            // New epochs start, with no publishes.
             blocks.add(EntryIndex(16 + number), Offset(15), WallTime(20_000 * (number + 2)), 30);
         }
         assert_eq!(blocks.keep_from(None, Some(1), Offset(15)), Some(Offset(10)));

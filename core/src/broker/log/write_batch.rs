@@ -6,31 +6,30 @@ use super::{Checkpoint, Record};
 use crate::ids::{EntryIndex, Epoch, PartitionId};
 use crate::level::{BASE_LEVEL, Versioned};
 
-/// What is to be written for one partition, in one batch and in the order of these.
+/// An atomic write for one partition. Its parts are applied in field order.
 #[derive(Clone, Debug, Hash)]
 pub struct Store {
     /// The partition.
     pub partition: PartitionId,
-    /// Rises by one with each of the partition's; nothing is durable before what has a lower one.
+    /// Increases by one with each batch of the partition. Batches become durable in this order.
     pub number: u64,
-    /// The highest epoch that the replica has accepted, if that is new.
+    /// The highest epoch that the replica has accepted, if it changed.
     pub accepted: Option<Epoch>,
-    /// Entries behind this one are gone.
+    /// Truncates the log after this entry.
     pub cut_after: Option<EntryIndex>,
-    /// Consecutive entries, sealed; may be empty when only state is stored.
+    /// Consecutive encoded entries. May be empty.
     pub records: Vec<Record>,
-    /// The state at its applied index, from time to time.
+    /// A checkpoint, if one is due.
     pub checkpoint: Option<Checkpoint>,
-    /// Entries below this index are not wanted any more; only beside a state that does not need
-    /// them.
+    /// Deletes the entries below this index. Set only with a checkpoint that does not need them.
     pub cut: Option<EntryIndex>,
-    /// Whether somebody waits until it is durable. What nobody waits for may be synced some
-    /// milliseconds later, with what comes after it.
+    /// Whether anything waits for this batch to be durable. If not, its sync may be delayed by a
+    /// few milliseconds and shared with later batches.
     pub is_awaited: bool,
 }
 
 impl Store {
-    /// One that stores nothing.
+    /// Creates an empty batch.
     #[must_use]
     pub fn of(partition: PartitionId) -> Self {
         Self {
@@ -45,13 +44,13 @@ impl Store {
         }
     }
 
-    /// Whether a state takes the place of all that was stored of the partition.
+    /// Whether the batch replaces the partition's whole log and state with a snapshot.
     #[must_use]
     pub fn replaces_all(&self) -> bool {
         self.cut_after == Some(EntryIndex(0)) && self.checkpoint.is_some()
     }
 
-    /// Whether the disk has more room after it: it stores no entry, and a state that lets some go.
+    /// Whether the batch frees disk space: it deletes entries and adds only a checkpoint.
     #[must_use]
     pub fn makes_room(&self) -> bool {
         let cuts = self.cut.is_some() && self.checkpoint.is_some() && self.records.is_empty();

@@ -1,13 +1,13 @@
-//! Moving what is old to the object store: the leader has committed entries put there, says in the
-//! log where they are, and later, when it has seen that they are there still, that the disks need
-//! not keep them.
+//! Tiered storage: the leader uploads committed entries to the object store as segments, and
+//! records each segment in the log. Later it verifies that they still exist and lets replicas evict
+//! them.
 //!
-//! An object counts from the entry on that names it, and only objects of the entry's own reign are
-//! named. So a leader may remove what earlier reigns have left there and no entry names, as soon as
-//! its own first entry is committed: no later entry can name it.
+//! An object is live once a log entry references it, and an entry references only objects of its
+//! own leader epoch. So once its first entry is committed, a leader may delete the unreferenced
+//! objects of earlier epochs: no later entry can reference them.
 //!
-//! Beside them stands the partition's state, put there anew whenever other segments are retained
-//! and before any is removed: with it the partition begins anew where everything else is lost.
+//! The leader also uploads the partition's state whenever the set of segments changes, and before
+//! it deletes any. The partition is restored from that state if everything else is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,67 +28,63 @@ use crate::state_machine::DiskSpace;
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// The pause until what cannot be done now is looked at again.
+/// The interval at which blocked work is checked again, and the first backoff after a failure.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
-/// The longest pause after a failure.
 const FAILED_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// How many objects a shard puts there that are not full while the first message of one waits:
-/// where more partitions are quiet they take turns, and each of them waits for longer.
+/// The maximum partial segments that a shard uploads per `segment_age`. If more partitions have
+/// one, they take turns and each waits longer.
 const SMALL_MAX: u32 = 60;
-/// The longest pause after a compaction that failed: an object may be gone or damaged for good, and
-/// others are read each time.
+/// Longer than `BACKOFF_MAX`: an object may be lost or corrupt for good, and each attempt reads the
+/// other objects again.
 const COMPACTION_PAUSE_MAX: Duration = Duration::from_secs(3_600);
-/// While the pause after such a failure is no longer, a node that has left no sign may have started
-/// just now.
+/// A missing node marker is not reported up to this backoff: the node may have just started.
 const UNSEEN_PAUSE: Duration = Duration::from_secs(8);
-/// How many states of a shard's partitions are on their way to the object store at most.
+/// The maximum state uploads in flight per shard.
 const KEEPS_MAX: usize = 8;
-/// For how long what is pinned to the disks stays there, though it is archived: a thousand years.
+/// The local retention of archived entries of a topic that is pinned to memory or disk.
 const FOR_EVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
 
 const CROWDED: &str = "it has as many objects there as a partition may have: have it keep less, or \
                        nodes make larger ones (--segment-size)";
 
-/// What is under way in the object store.
+/// An object store operation in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UnderWay {
     Put,
     Sweep,
     Keep(Kept),
     Restore(Origin),
-    /// What the disks are about to give up, in the store of this mark.
+    /// Verifies segments before local eviction, in the store with this marker.
     Confirm(Option<StoreMark>),
-    /// By key, or so that small segments become a larger one.
+    /// Compacts by key, or merges small segments.
     Compact {
         by_key: bool,
     },
-    /// What was compacted by key when that was not wanted any more.
+    /// Deletes the output of a compaction by key that was disabled while it ran.
     Discard,
-    /// Up to this time of their retirement.
+    /// Deletes the segments that were retired up to this time.
     Remove(WallTime),
 }
 
-/// A partition's state in the object store.
+/// A copy of the partition's state in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Kept {
-    /// Of which version the archive is in it.
+    /// The version of the segment list in that state.
     version: u64,
     origin: Origin,
-    /// What marks the object store.
     store: Option<StoreMark>,
 }
 
-/// How an archive was: its version, what was off the disks, and whether it was compacted by key.
+/// The archive's version, the local log start, and whether compaction by key is enabled.
 type Looked = (u64, EntryIndex, bool);
 
-/// What is tried again when it has failed, ever more rarely: after a second at first, and then
-/// after twice the pause before.
+/// Exponential backoff for a failed operation, starting at `POLL_INTERVAL`.
 #[derive(Debug, Default)]
 struct Trial {
     not_before: Time,
     pause: Duration,
-    /// Why it failed last.
+    /// The error of the last attempt.
     problem: Option<String>,
 }
 
@@ -100,29 +96,28 @@ impl Trial {
     }
 }
 
-/// What a leader archives, and when.
+/// The leader's archiving progress and schedule.
 #[derive(Debug, Default)]
 pub(super) struct Archiving {
-    /// The number of what is under way.
+    /// The operation in flight, with its id.
     under_way: Option<(u64, UnderWay)>,
     /// The time of the first committed message that is not archived.
     waiting_since: Option<WallTime>,
-    /// The last entry that says something of the archive, committed or not.
+    /// The last control record about the archive, committed or not.
     noted: EntryIndex,
-    /// Whether what earlier reigns have left is removed.
+    /// Whether the unreferenced objects of earlier leader epochs have been deleted.
     is_swept: bool,
-    /// How the archive was when nothing in it was to be compacted.
+    /// The inputs for which the last check found nothing to compact.
     compacted: Option<Looked>,
-    /// The state that this reign has put there.
+    /// The state last uploaded in this leader epoch.
     kept: Option<Kept>,
-    /// When what is not enough for an object may be put there all the same, and when it may where
-    /// that is urgent.
+    /// The reserved upload slots for a partial segment: normal and urgent.
     turns: [Option<Time>; 2],
-    /// The place of a state on its way there.
+    /// Held during a state upload, to count towards `STATE_UPLOADS_MAX`.
     keeping: Option<Arc<()>>,
     look_at: Option<Time>,
-    /// Compactions, looks at what the disks are about to give up, and all else: what fails of one
-    /// kind keeps the others waiting for no longer than it takes.
+    /// Separate backoffs for compaction, verification and all other operations, so that failures of
+    /// one kind do not hold up the others.
     compactions: Trial,
     releases: Trial,
     others: Trial,
@@ -133,7 +128,6 @@ impl Archiving {
         self.look_at
     }
 
-    /// An entry is committed.
     pub(super) fn committed(&mut self, step: &Step) {
         if matches!(step.what, What::Message(..)) {
             self.waiting_since.get_or_insert(step.time);
@@ -150,7 +144,7 @@ fn minus(time: WallTime, span: Duration) -> WallTime {
 }
 
 impl Partition {
-    /// Finds out what is not archived: a reign begins to serve, or more is.
+    /// Finds the oldest unarchived message, when a leader starts serving or a segment is recorded.
     pub(super) fn count_unarchived(&mut self) {
         let state = &self.replica.state;
         let next = self.replica.next_archived();
@@ -158,16 +152,16 @@ impl Partition {
         self.archiving.waiting_since = state.blocks.time_at(next).filter(|_| is_behind);
     }
 
-    /// Whether a disk that has a copy is full. It says so in the metadata, and has room again when
-    /// all replicas keep less.
+    /// Whether the disk of any replica is full. The metadata reports this for followers, which can
+    /// free space only when all replicas evict.
     fn needs_room(&self, desk: &Desk<'_>) -> bool {
         let is_full = |disk: &DiskId| desk.bench.view.is_full(*disk);
         desk.bench.disk == DiskSpace::Full
             || !planted(Bug::FullFollowersForgotten) && self.view.replicas.iter().any(is_full)
     }
 
-    /// After what time less than a segment is archived, and whether that is urgent: it is where
-    /// room is needed, and then it comes much sooner.
+    /// The age at which a partial segment is uploaded, and whether the upload is urgent. It is
+    /// urgent, and much sooner, when a disk needs space.
     fn patience(&self, options: &ArchiveOptions, desk: &Desk<'_>) -> (Duration, bool) {
         match self.needs_room(desk) {
             true => (options.segment_age / SMALL_MAX, true),
@@ -175,7 +169,7 @@ impl Partition {
         }
     }
 
-    /// For how long the disks keep what is archived.
+    /// The time for which archived entries stay on local disks.
     fn keeps(&self, options: ArchiveOptions, desk: &Desk<'_>) -> Duration {
         match self.view.config.pinned {
             _ if self.needs_room(desk) => Duration::ZERO,
@@ -185,13 +179,13 @@ impl Partition {
         }
     }
 
-    /// What the partition begins with, as long as this node leads it and does not have that.
+    /// The archived state to restore the partition from, if this node leads and has yet to load it.
     fn awaited(&self) -> Option<Origin> {
         let leads = self.view.led_by() == Some(self.replication.me().0);
         self.view.origin.filter(|_| leads && is_to_restore(&self.view, &self.replica))
     }
 
-    /// Whether the state that is in the object store names other segments than are retained.
+    /// Whether the uploaded state is missing or lists other segments than the current ones.
     fn owes_state(&self, desk: &Desk<'_>) -> bool {
         let version = self.replica.state.archive.version();
         let is_kept = self.archiving.kept.is_some_and(|kept| {
@@ -201,7 +195,7 @@ impl Partition {
         version > 0 && !is_kept
     }
 
-    /// Decides when to look next; costs little, and so may be called often.
+    /// Schedules the next check for archive work. Cheap enough to call after every input.
     pub(in crate::broker) fn plan_archiving(&mut self, desk: &Desk<'_>) {
         self.archiving.look_at = None;
         if self.awaited().is_some() {
@@ -242,13 +236,14 @@ impl Partition {
         self.archiving.look_at = look_at.map(|at| at.max(not_before));
     }
 
-    /// Whether what is not archived is enough. Notes alone never are: one follows each segment.
+    /// Whether the unarchived entries fill a segment. Control records alone never do, because each
+    /// upload appends one.
     fn fills_a_segment(&self, options: &ArchiveOptions) -> bool {
         let waits = self.replica.state.archive.waiting_bytes() >= options.segment_bytes;
         waits && self.archiving.waiting_since.is_some()
     }
 
-    /// Whether what is not archived is to be: it is enough, or old, and has its turn.
+    /// Whether to upload a segment: it is full, or it is old and its upload slot has come.
     fn owes_segment(&mut self, options: &ArchiveOptions, desk: &mut Desk<'_>) -> bool {
         let (age, is_urgent) = self.patience(options, desk);
         let is_old =
@@ -261,7 +256,7 @@ impl Partition {
         *turn.get_or_insert_with(|| desk.bench.turn(is_urgent, now, age / SMALL_MAX)) <= now
     }
 
-    /// Does the next thing that is due.
+    /// Starts the next archive operation that is due.
     pub(super) fn archive(&mut self, desk: &mut Desk<'_>) {
         let now = desk.now.since_start;
         let (options, cluster) = (desk.bench.options.archive, desk.bench.view.cluster);
@@ -290,7 +285,7 @@ impl Partition {
         self.plan_archiving(desk);
     }
 
-    /// What the disks need not keep any more: it is looked at once more before they give it up.
+    /// The operation that verifies the segments that are due for local eviction, if there are any.
     fn release(&self, options: ArchiveOptions, desk: &Desk<'_>) -> Option<(UnderWay, ArchiveWork)> {
         let until = minus(desk.cluster_time, self.keeps(options, desk));
         let may = self.archiving.releases.not_before <= desk.now.since_start;
@@ -306,15 +301,15 @@ impl Partition {
         Some((UnderWay::Confirm(desk.bench.view.store), work))
     }
 
-    /// How the archive is, if it was not looked at like this for something to compact.
+    /// The compaction inputs, if they changed since the last check that found nothing to compact.
     fn owes_compaction(&self) -> Option<Looked> {
         let (archive, by_key) = (&self.replica.state.archive, self.view.config.compaction);
         let is = archive.seam().map(|seam| (archive.version(), seam.first, by_key));
         is.filter(|_| is != self.archiving.compacted)
     }
 
-    /// What is to be compacted. Deletions are kept for as long as the disks keep what is archived,
-    /// for whoever reads on from before them.
+    /// The next compaction, if any. Tombstones are kept for `options.keep`, so that readers that
+    /// are behind still see them.
     fn compaction(
         &self,
         options: &ArchiveOptions,
@@ -327,7 +322,8 @@ impl Partition {
         let is_oldest = archive.begins_with(segments.first()?);
         let forgets = is_oldest.then(|| minus(now, options.keep));
         let terms = CompactionTerms { by_key, end: segments.last()?.end, now, forgets };
-        // As many as they were have room, whatever the nodes before this one took for large.
+        // Do not produce more segments than the input has, even if they were written with a larger
+        // segment size.
         let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
         let bytes_max = options.segment_bytes.max(bytes / segments.len() as u64);
         let work = ArchiveWork::Compact { epoch, segments, terms, bytes_max };
@@ -393,8 +389,7 @@ impl Partition {
         may.then(|| self.compaction(options, desk.cluster_time)).flatten()
     }
 
-    /// What was wanted of the object store has its outcome. What is not done is tried again after a
-    /// while.
+    /// Handles the result of an object store operation. A failed one is retried after a backoff.
     pub(crate) fn archived(
         &mut self,
         number: u64,
@@ -402,7 +397,7 @@ impl Partition {
         desk: &mut Desk<'_>,
     ) {
         let is_it = |(known, _): &mut (u64, UnderWay)| *known == number;
-        // An earlier reign may have asked.
+        // Ignore the result of an operation from an earlier leader epoch.
         let Some((_, under_way)) = self.archiving.under_way.take_if(is_it) else { return };
         self.archiving.keeping = None;
         let is_unseen = matches!(result, Ok(ArchiveDone::Unseen(_)));
@@ -432,7 +427,7 @@ impl Partition {
     ) -> Result<(), String> {
         match (work, done) {
             (UnderWay::Put, ArchiveDone::Put(segment)) => {
-                // One that is still to come is kept: each partition has one at most.
+                // Keep a slot that is still in the future: a partition reserves at most one.
                 for turn in &mut self.archiving.turns {
                     turn.take_if(|at| *at <= desk.now.since_start);
                 }
@@ -441,7 +436,7 @@ impl Partition {
                 }
                 self.note_archive(Note::Archived { segment }, desk);
             }
-            // What was removed while this waited for its turn is no damage.
+            // An entry that was trimmed while the upload was queued is not corrupt.
             (UnderWay::Put, ArchiveDone::Unread(damage))
                 if self.replica.missing(damage.index).is_none() => {}
             (UnderWay::Put | UnderWay::Confirm(_), ArchiveDone::Unread(damage)) => {
@@ -482,7 +477,7 @@ impl Partition {
             {
                 return Err(CROWDED.to_owned());
             }
-            // Something was gone, and all is looked at again.
+            // Missing segments were replaced. Verification starts again once that is committed.
             (UnderWay::Confirm(_), ArchiveDone::Compacted(segments)) => {
                 self.note_archive(Note::Compacted { segments }, desk);
             }
@@ -497,14 +492,14 @@ impl Partition {
         Ok(())
     }
 
-    /// The state is here that the partition begins with, and the reign with it.
+    /// Restores the partition from its archived state, and starts the leader epoch.
     fn restore(
         &mut self,
         origin: &Origin,
         state: &Bytes,
         desk: &mut Desk<'_>,
     ) -> Result<(), String> {
-        // Another node may have led meanwhile, and this one got the state from it.
+        // Another node may have led meanwhile and sent the state to this one.
         if self.awaited() != Some(*origin) {
             return Ok(());
         }
@@ -518,8 +513,8 @@ impl Partition {
         Ok(())
     }
 
-    /// What [`Bug::SweepsBeforeStart`] does: it removes what no entry names before the last one of
-    /// the reign before is committed.
+    /// Implements [`Bug::SweepsBeforeStart`]: deletes unreferenced objects before the last entry of
+    /// the previous leader epoch is committed.
     pub(super) fn sweep_early(&mut self, desk: &mut Desk<'_>) {
         let (epoch, named) = (self.replica.epoch(), self.replica.state.archive.named());
         if let Some(cluster) = desk.bench.view.cluster.filter(|_| self.replica.leading())
@@ -532,12 +527,12 @@ impl Partition {
         }
     }
 
-    /// The reign is over; whoever leads next goes on from what the log says.
+    /// Resets the state on loss of leadership. The next leader resumes from the log.
     pub(super) fn stop_archiving(&mut self) {
         self.archiving = Archiving::default();
     }
 
-    /// The topic is gone, and what it had in the object store goes too.
+    /// Deletes the partition's objects after its topic was deleted.
     pub(super) fn abandon_archive(&mut self, desk: &mut Desk<'_>) {
         let partition = self.view.id;
         let has_some =
@@ -553,7 +548,6 @@ impl Partition {
         }
     }
 
-    /// What the object store holds of the partition, as its leader knows.
     pub(super) fn archive_status(&self) -> ArchiveStatus {
         let Archiving { others, releases, compactions, .. } = &self.archiving;
         let problem = [others, releases, compactions].iter().find_map(|one| one.problem.clone());

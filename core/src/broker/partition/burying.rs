@@ -1,5 +1,5 @@
-//! Dead letters: a message that cannot be delivered is stored in another topic, and done only
-//! when that is committed.
+//! Dead letters: an undeliverable message is published to another topic, and is acknowledged only
+//! after that publish is committed.
 
 use super::Partition;
 use crate::broker::context::{Desk, Grave, Reading};
@@ -9,9 +9,9 @@ use crate::cluster::topic::dead_letters;
 use crate::ids::{IdHash, MessageId, Source, TopicName};
 use crate::zoo::{Bug, planted};
 
-/// How many dead letters of a shard are being stored at most; the others wait.
+/// The maximum dead letters in flight per shard. Further ones wait.
 pub(in crate::broker) const BURIALS_MAX: usize = 1_024;
-/// The headers by which a dead letter says where it comes from.
+/// The headers that record the origin of a dead letter.
 const HEADERS: [&str; 7] = [
     "Sprawl-Dead-Reason",
     "Sprawl-Dead-Topic",
@@ -26,13 +26,13 @@ const HEADERS: [&str; 7] = [
 const ATTRIBUTES: [&str; 3] = ["Sprawl-Dead-Ttl", "Sprawl-Dead-Producer", "Sprawl-Dead-Sequence"];
 
 impl Partition {
-    /// Where this topic's dead letters go, if anywhere.
+    /// The topic that receives this topic's dead letters, if there is one.
     pub(super) fn dead_letter_topic(&self) -> Option<TopicName> {
         let own = dead_letters(&self.view.topic)?;
         Some(self.view.config.dead_letter_topic.clone().unwrap_or(own))
     }
 
-    /// Begins to store what is to be dead letters, as much as may be under way.
+    /// Starts storing queued dead letters, up to `DEAD_LETTERS_MAX`.
     pub(in crate::broker) fn start_burials(&mut self, desk: &mut Desk<'_>) {
         while desk.may_write()
             && let Some(burial) = self.deliveries.next_burial()
@@ -49,7 +49,7 @@ impl Partition {
         }
     }
 
-    /// Has a dead letter stored.
+    /// Queues a dead letter for publishing, or schedules a retry if `record` is not its original.
     pub(super) fn bury(&mut self, burial: Burial, record: Option<Record>, desk: &mut Desk<'_>) {
         let now = desk.now.since_start;
         let here = record.filter(|record| record.header().offset == burial.offset);
@@ -69,8 +69,8 @@ impl Partition {
         desk.bench.dead_letters.push(grave, message);
     }
 
-    /// The message as a dead letter. Its id follows from where it comes from, so that it is
-    /// stored once however often this is tried.
+    /// Builds the dead letter for a message. Its id is derived from its origin, so that retries are
+    /// deduplicated.
     fn dead_letter(&self, burial: &Burial, header: &Header, draft: Draft) -> Draft {
         let Draft { envelope, payload } = draft;
         let reason = if burial.rejected { "rejected" } else { "max_deliver" };
@@ -91,7 +91,7 @@ impl Partition {
         ];
         let id = self.dead_id(burial, header, &envelope.id);
         let mut headers = envelope.headers;
-        // What was a dead letter before says still where it came from first.
+        // A message that is already a dead letter keeps the headers of its first origin.
         if !headers.iter().any(|(name, _)| name == HEADERS[1]) {
             headers.retain(|(name, _)| HEADERS.iter().chain(&ATTRIBUTES).all(|own| own != name));
             headers.extend(HEADERS.map(str::to_owned).into_iter().zip(values));
@@ -101,8 +101,9 @@ impl Partition {
         Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload }
     }
 
-    /// Names are reused, so the id covers the subscription's creation and the partition's id. Both
-    /// start again in a cluster restored from an archive, so it covers the original's id and time.
+    /// Derives the id of a dead letter. Names can be reused, so the id covers the subscription's
+    /// creation and the partition's id. Both start again in a cluster restored from an archive, so
+    /// it also covers the original's id and time.
     fn dead_id(&self, burial: &Burial, header: &Header, original: &MessageId) -> MessageId {
         let Burial { subscription, created, offset, .. } = burial;
         let (created, partition, time) = (created.0, self.view.id, header.time.0);
@@ -114,7 +115,7 @@ impl Partition {
         format!("dead-{:032x}", hash.0).parse().expect("hexadecimal digits are an id")
     }
 
-    /// A dead letter is stored, or will not be by this try.
+    /// Handles the result of one attempt to store a dead letter.
     pub(in crate::broker) fn buried(&mut self, grave: &Grave, stored: bool, desk: &mut Desk<'_>) {
         desk.counters().dead_lettered += u64::from(stored);
         desk.counters().dead_letter_failures += u64::from(!stored);

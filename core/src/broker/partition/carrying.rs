@@ -20,7 +20,7 @@ const READ_MESSAGES_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Carrying {
     trim: Option<PendingTrim>,
-    /// The offset and size of a message that did not fit. It is not read again until it does.
+    /// The offset and size of a message that did not fit. It is not read again until it fits.
     blocked: Option<(Offset, usize)>,
 }
 

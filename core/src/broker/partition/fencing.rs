@@ -1,8 +1,8 @@
 //! Responses that only the current leader may give (rule R9).
 //!
-//! A leader that is cut off does not know that it was replaced, so its end offset may be old. A
-//! response that says "the log ends before your offset" therefore waits until an entry commits that
-//! was appended after the request arrived. A replaced leader cannot commit one.
+//! An isolated leader does not know that it was replaced, so its end offset may be stale. A
+//! response that says "the log ends before your offset" therefore waits for the commit of an entry
+//! that was appended after the request arrived. A replaced leader cannot commit such an entry.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::time::Time;
 
 /// The longest wait for the commit. After it, the request is refused as not ready.
 const FENCE_WAIT: Duration = Duration::from_secs(3);
-/// The most responses of one partition that wait.
+/// The maximum waiting responses per partition.
 const FENCED_MAX: usize = 16_384;
 
 /// Responses that wait for a commit, in arrival order.

@@ -12,7 +12,7 @@ use crate::ids::{EntryIndex, RequestId};
 use crate::level::SETTINGS_LEVEL;
 use crate::time::Time;
 
-/// A handover ends after this long if the controller leaves the leadership where it is.
+/// The timeout of a handover, for the case that the controller does not move the leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handover in progress.

@@ -1,4 +1,7 @@
-//! One partition in its shard: the replica, the requests that wait for it, the deliveries.
+//! A partition within its shard: its replica, its pending requests and its delivery state.
+//!
+//! Each submodule adds one area of behaviour to `Partition`. The shard calls it with a `Context`,
+//! through which it emits effects and responses.
 
 mod archiving;
 mod burying;
@@ -38,7 +41,7 @@ use crate::state_machine::DiskSpace;
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// A partition that lives in this shard.
+/// A partition that has a replica on this shard.
 #[derive(Debug)]
 pub(crate) struct Partition {
     view: Arc<metadata::Partition>,
@@ -46,21 +49,21 @@ pub(crate) struct Partition {
     deliveries: Deliveries,
     handover: Option<handover::Handover>,
     publishes: Publishes,
-    /// Readers, by the time when to answer them with nothing.
+    /// Waiting fetches, keyed by the deadline at which they get an empty response.
     fetches: BTreeMap<(Time, ReplyTo), Fetch>,
     replication: Replication,
-    /// Entries on their way to the disk, with their sizes.
+    /// Entries that are not yet durable, with their sizes.
     unsynced: VecDeque<(EntryIndex, usize)>,
-    /// Entries that are not known to be committed, and their bytes.
+    /// Entries that are not known to be committed, with their sizes.
     uncommitted: VecDeque<(EntryIndex, usize)>,
     uncommitted_bytes: usize,
     retention: retention::Retention,
     carrying: carrying::Carrying,
     fenced: fencing::Fenced,
     archiving: archiving::Archiving,
-    /// When to look again for where subscriptions begin: a search has failed.
+    /// The time at which to retry a failed seek for the start of a subscription.
     seeks_again: Option<Time>,
-    /// When the shard will wake it, at the latest when it wants to be woken.
+    /// The time for which the shard has set this partition's timer; never later than `wakeup`.
     pub(super) timer: Option<Time>,
 }
 
@@ -90,7 +93,7 @@ impl Partition {
         }
     }
 
-    /// Acts on what a view says.
+    /// Applies new metadata for this partition.
     pub(crate) fn adopt(
         &mut self,
         view: Arc<metadata::Partition>,
@@ -102,7 +105,7 @@ impl Partition {
         self.fix_cursors(desk);
     }
 
-    /// Makes sure that each subscription of the topic has a cursor here.
+    /// Creates the missing cursors of the topic's subscriptions.
     fn fix_cursors(&mut self, desk: &mut Desk<'_>) {
         let view = desk.bench.view.clone();
         let ids = view.subscribers.get(&self.view.topic).into_iter().flat_map(|ids| ids.iter());
@@ -111,15 +114,17 @@ impl Partition {
         }
     }
 
-    /// Makes sure that a subscription has a cursor here, where it is to begin.
+    /// Creates the subscription's cursor at its start position, unless the cursor exists.
     pub(crate) fn fix_cursor(&mut self, subscription: &Subscription, desk: &mut Desk<'_>) {
         if !self.replica.leading() || self.has_cursor(subscription) || !desk.may_write() {
             return;
         }
-        // What a restored partition begins with is older than whoever it knows nothing of.
+        // A restored partition never counts as later: its messages predate subscriptions that it
+        // has no cursor for.
         let is_later = self.view.created > subscription.created && self.view.origin.is_none();
         let at = match subscription.from {
-            // A partition that came later is read from its first message, whatever was asked.
+            // A partition created after the subscription is read from its first message, regardless
+            // of the requested start.
             _ if is_later => Offset(0),
             StartFrom::Latest if planted(Bug::LatestAtFirstPull) => {
                 return self.report_fixed(subscription, desk);
@@ -127,7 +132,7 @@ impl Partition {
             StartFrom::Latest => self.replica.log_end(),
             StartFrom::Earliest => Offset(0),
             StartFrom::Offset(offset) => offset,
-            // All that is retained is of this time or later: nothing is to be read for it.
+            // No message in the log is older than `at`, so no seek is needed.
             StartFrom::Time(at) if self.replica.begins_at_or_after(at) => {
                 let state = &self.replica.state;
                 state.carried.first_since(at).unwrap_or(state.start)
@@ -149,7 +154,7 @@ impl Partition {
         cursor.is_some_and(|cursor| cursor.created() == subscription.created)
     }
 
-    /// A subscription is pulled from whose beginning a planted bug left open.
+    /// Creates a missing cursor at the first pull. Only `Bug::LatestAtFirstPull` needs this.
     pub(crate) fn begin_late(&mut self, subscription: &Subscription, desk: &mut Desk<'_>) {
         if self.replica.serving() && !self.has_cursor(subscription) && desk.may_write() {
             self.begin_at(subscription, self.replica.log_end(), desk);
@@ -167,7 +172,7 @@ impl Partition {
         self.deliveries.update(subscription);
     }
 
-    /// A subscription is gone.
+    /// Removes the cursor of a deleted subscription.
     pub(crate) fn drop_cursor(&mut self, id: &SubscriptionId, desk: &mut Desk<'_>) {
         self.deliveries.forget(id);
         if self.replica.leading() {
@@ -210,8 +215,8 @@ impl Partition {
         }
     }
 
-    /// Memory still has what gave way when the archive was compacted, also while another replica
-    /// led.
+    /// Evicts cached entries that compaction of the archive may have superseded, including
+    /// compactions under another leader.
     fn drop_superseded(&mut self, desk: &mut Desk<'_>) {
         let last = self.replica.state.archive.compacted();
         while let Evicted::Entry(bytes) = self.replica.memory.evict(last) {
@@ -219,7 +224,7 @@ impl Partition {
         }
     }
 
-    /// The Start entry is committed: subscriptions go on from their cursors.
+    /// Resumes all subscriptions from their cursors, once this epoch's `Start` record is committed.
     fn begin_serving(&mut self, desk: &mut Desk<'_>) {
         self.drop_superseded(desk);
         self.begin_retention();
@@ -264,12 +269,13 @@ impl Partition {
         desk.effects.push(ShardEffect::Report(fixed));
     }
 
-    /// Takes a verdict; false when the token names nothing that it could be about.
+    /// Applies a settlement. Returns `false` if it is not accepted, as when the token matches no
+    /// delivery that it could apply to.
     ///
     /// # Errors
     ///
-    /// [`Refused::NotReady`] before this node serves the partition: until then it does not know
-    /// what of it is settled already.
+    /// [`Refused::NotReady`] until this node serves the partition, because it does not yet know
+    /// which messages are settled.
     pub(crate) fn settle(
         &mut self,
         id: &SubscriptionId,
@@ -287,7 +293,7 @@ impl Partition {
         let (taken, attempt) = self.deliveries.settle(id, token, verdict, end, now);
         if let Some(attempt) = attempt {
             let mut notes = attempt_notes(id, &[attempt]);
-            // The next leader must not take a rejection for an ordinary retry.
+            // The next leader must not mistake a rejection for an ordinary retry.
             if matches!(verdict, Verdict::Nack { dead_letter: true, .. })
                 && self.dead_letter_topic().is_some()
                 && desk.bench.view.level >= SETTINGS_LEVEL
@@ -308,8 +314,8 @@ impl Partition {
         Ok(taken)
     }
 
-    /// Does what is due: gives up waiting, ends leases, writes acknowledgements, removes what is
-    /// too old.
+    /// Runs all timed work that is due: request timeouts, lease expiry, acknowledgement flushes,
+    /// retention, archiving and replication.
     pub(crate) fn wake(&mut self, desk: &mut Desk<'_>) {
         let now = desk.now.since_start;
         self.publishes.give_up(desk);
@@ -337,7 +343,7 @@ impl Partition {
         self.replication_woke(desk);
     }
 
-    /// When to wake it.
+    /// The next time at which `on_timer` has work to do.
     pub(crate) fn wakeup(
         &self,
         now: Time,
@@ -368,12 +374,14 @@ impl Partition {
         self.deliveries.lease_holders()
     }
 
-    /// Whose messages have come or gone since the last look.
+    /// Returns the subscriptions whose availability changed since the last call, with the new
+    /// value.
     pub(crate) fn refresh(&mut self) -> Vec<(SubscriptionId, bool)> {
         self.deliveries.refresh(self.replica.state.end)
     }
 
-    /// The topic is gone: whoever waits is answered, and the budgets get back what it held.
+    /// Removes the partition from this shard: responds to all pending requests, returns its memory
+    /// to the budget, and erases its log.
     pub(crate) fn dissolve(mut self, desk: &mut Desk<'_>) {
         self.publishes.abandon(desk);
         self.fenced.abandon(desk);
@@ -394,17 +402,17 @@ impl Partition {
         desk.effects.push(ShardEffect::Erase { partition: self.view.id });
     }
 
-    /// The time of the oldest entry in memory.
+    /// The time of the oldest cached entry.
     pub(crate) fn has_cached_since(&self) -> Option<WallTime> {
         self.replica.memory.since()
     }
 
-    /// How many entries are in memory.
     pub(crate) fn cached_entries(&self) -> usize {
         self.replica.memory.len()
     }
 
-    /// Drops the oldest entry from memory if it may go; `spares` keeps what is pinned there.
+    /// Evicts the oldest cached entry if it is committed. With `keep_pinned`, evicts nothing from a
+    /// topic that is pinned to memory.
     pub(crate) fn evict(&mut self, spares: bool) -> Evicted {
         if spares && self.view.config.pinned == Some(Tier::Memory) {
             return Evicted::Stays;

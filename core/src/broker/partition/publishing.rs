@@ -1,4 +1,5 @@
-//! Storing messages: what is refused at once, what waits for its commit, what was there before.
+//! The leader's publish path: validates and deduplicates messages, appends them, and responds once
+//! they reach the topic's durability level.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,12 +17,12 @@ use crate::ids::{EntryIndex, IdHash, Offset, Source};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
-/// How long a publish waits for its commit before its client is told that nobody knows.
+/// The longest wait for a commit. After it, the client is told that the outcome is unknown.
 pub(in crate::broker) const PUBLISH_WAIT: Duration = Duration::from_secs(10);
-/// How many bytes entries share that are made together, at most: as long as readers or the cache
-/// hold one of them, they hold so much.
+/// The maximum size of a buffer shared by entries that are encoded together. The whole buffer stays
+/// allocated while a reader or the cache holds one of them.
 const ROOM_BYTES_MAX: usize = 16 << 10;
-/// How many repeats of ids under way wait in a partition at most.
+/// The maximum duplicates per partition that wait for their original to commit.
 pub(in crate::broker) const REPEATS_MAX: usize = 4_096;
 
 /// A publish that waits for the commit of its offset.
@@ -29,25 +30,25 @@ pub(in crate::broker) const REPEATS_MAX: usize = 4_096;
 struct Publish {
     reply: ReplyTo,
     offset: Offset,
-    /// When to give up and answer unknown.
+    /// The time at which to respond that the outcome is unknown.
     deadline: Time,
 }
 
-/// The publishes of a partition that are not answered.
+/// The publishes of a partition that wait for a response.
 #[derive(Debug, Default)]
 pub(super) struct Publishes {
-    /// First publishes of their ids, by the entries that they are, and so by deadline. They outlast
-    /// the reign in which they were appended: what the next leader commits is answered here.
+    /// Publishes that appended an entry, in log order and therefore in deadline order. They outlive
+    /// their leader epoch: this node still responds if the next leader commits the entry.
     firsts: VecDeque<(Place, Publish)>,
-    /// Repeats, which answer with the first one's offset.
+    /// Duplicates, by the offset of their original, which their response reports.
     repeats: BTreeMap<Offset, Vec<Publish>>,
     repeats_len: usize,
-    /// When to look for repeats that waited too long; not later than the first of them.
+    /// The next check for expired duplicates; never later than their earliest deadline.
     repeats_wake: Option<Time>,
 }
 
 impl Partition {
-    /// Stores messages, or finds that they are stored; each is answered for itself.
+    /// Appends the messages that are not duplicates. Each message gets its own response.
     pub(in crate::broker) fn publish(
         &mut self,
         messages: Vec<(ReplyTo, Submission)>,
@@ -76,7 +77,7 @@ impl Partition {
         }
     }
 
-    /// Gives one message its place; `None` when it waits for, or has, the place of its first try.
+    /// Appends one message and returns its record, or `None` if it is a duplicate.
     fn accept(
         &mut self,
         reply: ReplyTo,
@@ -130,7 +131,7 @@ impl Partition {
         }
     }
 
-    /// What the partition knows of a message, by its id or else by its number.
+    /// Looks for an earlier copy of a message: by id, and then by producer sequence number.
     fn known(&self, id: IdHash, draft: &Draft) -> Result<Known, Refused> {
         match (self.replica.find(id), &draft.envelope.sequence) {
             (Known::New, Some(sequence)) => self
@@ -141,7 +142,7 @@ impl Partition {
         }
     }
 
-    /// Whether a new message may be stored.
+    /// Checks whether a new message may be appended.
     fn acceptable(
         &self,
         source: Source,
@@ -149,7 +150,8 @@ impl Partition {
         terms: &Terms,
         desk: &Desk<'_>,
     ) -> Result<(), Refused> {
-        // The size limit is for clients: a rejected dead letter could never leave its subscription.
+        // Only clients are limited: an oversized dead letter would otherwise block its original
+        // forever.
         if let Some(max) = self.view.config.message_bytes_max
             && bytes > max as usize
             && source != Source::NODE
@@ -170,7 +172,7 @@ impl Partition {
             return Err(Refused::OffsetMoved { expected, end });
         }
         if self.view.frozen {
-            // It could not be committed, and its client would not know what became of it.
+            // The entry could not commit, and the client would get an unknown outcome.
             return Err(Refused::Frozen);
         }
         if !desk.may_write() {
@@ -194,7 +196,7 @@ impl Partition {
         Response::Published { partition: self.view.number, offset, duplicate }
     }
 
-    /// What is acknowledged before it is committed.
+    /// Responds before the commit, if the topic's durability level allows it.
     pub(super) fn answer_early(&mut self, desk: &mut Desk<'_>) {
         if self.publishes.firsts.is_empty() || !self.replica.serving() {
             return;
@@ -206,8 +208,8 @@ impl Partition {
         }
     }
 
-    /// Entries up to this one are what an acknowledgement waits for. Where another reign has put
-    /// something else in the place of one, that is stored nowhere.
+    /// Responds to the publishes whose entries are at or below `to`. A publish whose entry was
+    /// replaced in another leader epoch is not stored anywhere, and is rejected.
     pub(super) fn answer_firsts(&mut self, to: EntryIndex, desk: &mut Desk<'_>) {
         let firsts = &mut self.publishes.firsts;
         while let Some((place, first)) = firsts.pop_front_if(|(place, _)| place.index <= to) {
@@ -227,9 +229,9 @@ impl Partition {
         }
     }
 
-    /// Publishes of earlier reigns whose places lie behind what a later one has committed. Epochs
-    /// do not fall along a log: none has these entries from now on, and nobody need wait until
-    /// another one stands in their place.
+    /// Rejects publishes of earlier leader epochs whose entries lie beyond a committed entry of a
+    /// later epoch. Epochs never decrease along a log, so these entries can no longer commit, and
+    /// there is no need to wait until they are overwritten.
     pub(super) fn refuse_overtaken(&mut self, desk: &mut Desk<'_>) {
         let epoch = self.replica.state.epoch;
         let is_overtaken = |(place, _): &mut (Place, Publish)| place.epoch < epoch;
@@ -238,8 +240,9 @@ impl Partition {
         }
     }
 
-    /// Publishes of an earlier reign of which the entries were cut, because the log goes on here.
-    /// Before this reign has committed anything, another one may yet go on with them.
+    /// Fails publishes of an earlier leader epoch whose entries were truncated, because the log now
+    /// continues at `next`. Until this epoch commits an entry, another leader may still commit
+    /// them, so their outcome is unknown.
     fn refuse_cut(&mut self, next: EntryIndex, desk: &mut Desk<'_>) {
         let (firsts, serving) = (&mut self.publishes.firsts, self.replica.serving());
         while let Some((_, first)) = firsts.pop_back_if(|(place, _)| place.index >= next) {
@@ -252,7 +255,7 @@ impl Partition {
         }
     }
 
-    /// Repeats of what is committed are answered.
+    /// Responds to the duplicates whose original is committed.
     pub(super) fn answer_repeats(&mut self, desk: &mut Desk<'_>) {
         let waiting = self.publishes.repeats.split_off(&self.replica.state.end);
         let committed = std::mem::replace(&mut self.publishes.repeats, waiting);
@@ -271,7 +274,7 @@ impl Publishes {
         self.repeats.entry(publish.offset).or_default().push(publish);
     }
 
-    /// Leaves unknown what waited too long.
+    /// Responds with an unknown outcome to the publishes whose deadline has passed.
     pub(super) fn give_up(&mut self, desk: &mut Desk<'_>) {
         let now = desk.now.since_start;
         while let Some((_, publish)) = self.firsts.pop_front_if(|(_, one)| one.deadline <= now) {
@@ -291,7 +294,7 @@ impl Publishes {
         }
     }
 
-    /// Leaves all of them unknown: their partition is gone.
+    /// Responds with an unknown outcome to all publishes, because the partition is being removed.
     pub(super) fn abandon(&mut self, desk: &mut Desk<'_>) {
         for (_, publish) in self.firsts.drain(..) {
             desk.counters().unknown += 1;
@@ -300,7 +303,7 @@ impl Publishes {
         self.abandon_repeats(desk);
     }
 
-    /// Leaves the repeats unknown: another node leads, and answers them.
+    /// Responds with an unknown outcome to all duplicates, because this node no longer leads.
     pub(super) fn abandon_repeats(&mut self, desk: &mut Desk<'_>) {
         for publish in std::mem::take(&mut self.repeats).into_values().flatten() {
             desk.counters().unknown += 1;
@@ -309,7 +312,7 @@ impl Publishes {
         (self.repeats_len, self.repeats_wake) = (0, None);
     }
 
-    /// When to give something up.
+    /// The earliest deadline of a pull or of a wait for a topic.
     pub(super) fn wakeup(&self) -> Option<Time> {
         let first = self.firsts.front().map(|(_, publish)| publish.deadline);
         [first, self.repeats_wake].into_iter().flatten().min()

@@ -1,4 +1,4 @@
-//! Pulls of a subscription: reserves messages, reads them, and sends those that it wants.
+//! Pulls of a subscription: reserves messages, reads them, and sends those that pass its filter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,14 +9,15 @@ use crate::broker::log::{Found, Record};
 use crate::broker::request::{AckToken, Delivered, ReplyTo, Response};
 use crate::ids::SubscriptionId;
 
-/// How often one pull asks the disk at most.
+/// The maximum disk reads per round of a pull.
 const PULL_READS_MAX: usize = 16;
-/// A partition skips unwanted messages for one pull for this long. It then returns nothing, and the
-/// pull asks again if it may still wait.
+/// The longest time that one pull spends skipping messages in a partition. The partition then
+/// returns nothing, and the pull asks again if its deadline allows.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Partition {
-    /// Leases the next messages of a subscription and answers with them; false if there are none.
+    /// Leases the next messages of a subscription and responds with them. Returns `false`, without
+    /// responding, if there are none.
     pub(in crate::broker) fn pull(
         &mut self,
         reply: ReplyTo,
@@ -28,7 +29,7 @@ impl Partition {
         self.pull_rounds(reply, id, Round { count_max, read_max: count_max, until }, desk)
     }
 
-    /// Reads ever more messages at a time, until one is wanted or the disk is needed.
+    /// Reads growing batches until a message is deliverable or a disk read is needed.
     fn pull_rounds(
         &mut self,
         reply: ReplyTo,
@@ -64,8 +65,8 @@ impl Partition {
         }
     }
 
-    /// Reads the runs that are left, as far as memory holds them and the delivery has room. Gives
-    /// nothing when the disk was asked for the next one.
+    /// Reads the remaining ranges from the cache until the response is full. Returns `None` if it
+    /// had to start a disk read.
     pub(super) fn gather(
         &mut self,
         mut pulling: Box<Pulling>,
@@ -91,7 +92,7 @@ impl Partition {
         Some(pulling)
     }
 
-    /// Answers with what was read; looks for other messages when nothing of it is wanted.
+    /// Responds with the messages read, or starts another round if none of them is deliverable.
     pub(super) fn finish_pull(&mut self, pulling: Pulling, desk: &mut Desk<'_>) {
         let (reply, subscription) = (pulling.reply, pulling.subscription.clone());
         let next = pulling.round.next();
@@ -104,10 +105,10 @@ impl Partition {
         }
     }
 
-    /// Answers with what was read and is wanted; false when nothing is.
+    /// Responds with the deliverable messages among those read. Returns `false` if there are none.
     pub(super) fn pulled(&mut self, pulling: Pulling, desk: &mut Desk<'_>) -> bool {
         let Pulling { reply, subscription, runs, records, mut superseded, round, .. } = pulling;
-        // A message that left the log during the read is missing there, but not superseded.
+        // A message that a trim carried out of the log during the read is not superseded.
         superseded.retain(|offset| !self.replica.state.carried.contains(*offset));
         let (now, ttl_time) = (desk.moment(), desk.ttl_time());
         let read = (records, superseded);

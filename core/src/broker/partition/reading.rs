@@ -1,4 +1,5 @@
-//! Reading without a subscription, and the reads from the disk that all readers share.
+//! Fetches (reads without a subscription), and the disk and object store reads that fetches, pulls,
+//! dead letters and trims share.
 
 use std::time::Duration;
 
@@ -13,13 +14,13 @@ use crate::error::{Refused, Unreadable};
 use crate::ids::{Offset, ReadId};
 use crate::zoo::{Bug, planted};
 
-/// The pause before it is looked for again where a subscription begins.
+/// The backoff after a failed seek for the start of a subscription.
 const SEEK_PAUSE: Duration = Duration::from_secs(1);
-/// How many readers without subscription wait for a partition's next message at most.
+/// The maximum fetches per partition that wait for a new message.
 pub(in crate::broker) const FETCHES_MAX: usize = 16_384;
 
 impl Partition {
-    /// Reads without a subscription; waits when there is nothing yet.
+    /// Reads without a subscription. Waits for up to `wait` if there is no message yet.
     pub(in crate::broker) fn fetch(
         &mut self,
         reply: ReplyTo,
@@ -36,7 +37,7 @@ impl Partition {
                 Some(at) if at >= self.replica.state.start => {
                     self.fetch_now(fetch(at, 1, Some(id)), desk);
                 }
-                // What its log still holds is not known yet.
+                // The uncommitted end of the log may still hold the id.
                 None if !self.replica.serving() && !planted(Bug::UnservedKnowsNone) => {
                     desk.refuse(reply, self.not_serving());
                 }
@@ -82,14 +83,14 @@ impl Partition {
         }
     }
 
-    /// Nothing is there yet: waits, or answers so.
+    /// Handles a fetch at the end of the log: parks it, or responds with an empty page.
     fn fetch_later(&mut self, fetch: Fetch, desk: &mut Desk<'_>) {
         if !self.replica.serving() {
             return desk.refuse(fetch.reply, self.not_serving());
         }
         if fetch.from > self.replica.log_end() {
-            // Waiting would skip the messages up to an offset that this partition never gave out.
-            // The reader notices that the next offset lies below its own.
+            // This partition never assigned the offset, and waiting for it would skip messages. The
+            // client sees that the response's next offset is below its own.
             let response = self.page(&fetch, Vec::new());
             return self.answer_fenced(fetch.reply, response, desk);
         }
@@ -103,8 +104,8 @@ impl Partition {
         self.fetches.insert((fetch.until, fetch.reply), fetch);
     }
 
-    /// Answers with what was read and is not too old; false when nothing is left of it, and the
-    /// reader goes on behind it.
+    /// Responds with the records that have not expired. Returns `false` if all have expired; the
+    /// fetch then continues after them.
     fn fetched(&self, fetch: &mut Fetch, mut records: Vec<Record>, desk: &mut Desk<'_>) -> bool {
         if fetch.only.is_some() {
             records.retain(|record| record.header().offset == fetch.from);
@@ -138,7 +139,8 @@ impl Partition {
 
     fn page(&self, fetch: &Fetch, records: Vec<Record>) -> Response {
         let (start, readable) = (self.replica.state.start, self.replica.state.end);
-        // A damaged log goes on behind what can be read: its reader is to come back and be told.
+        // A corrupt log continues beyond the readable part. Report a later end, so that the client
+        // fetches again and gets the error.
         let end = if self.replica.damaged.is_some() { readable.next() } else { readable };
         // A publish may be acknowledged before it is committed, so its offset is valid already.
         let next = if fetch.from <= self.replica.log_end() { fetch.from } else { readable };
@@ -146,7 +148,7 @@ impl Partition {
         Response::Fetched { of, partition, records, next, start, end }
     }
 
-    /// Readers for whom there is something now.
+    /// Resumes the waiting fetches for which messages have been committed.
     pub(super) fn answer_fetches(&mut self, desk: &mut Desk<'_>) {
         let end = self.replica.state.end;
         let ready: Vec<_> = self.fetches.extract_if(.., |_, fetch| fetch.from < end).collect();
@@ -155,7 +157,7 @@ impl Partition {
         }
     }
 
-    /// Asks the disk.
+    /// Starts a read from the disk or the object store.
     pub(super) fn read(
         &mut self,
         from: Offset,
@@ -187,7 +189,8 @@ impl Partition {
         desk.effects.push(recall.unwrap_or_else(read));
     }
 
-    /// Asks the object store for something of a segment, if it is to be read there.
+    /// Builds the effect that reads from the object store, if an archived segment holds the
+    /// messages.
     fn recall(
         &self,
         read: ReadId,
@@ -202,7 +205,7 @@ impl Partition {
         Some(ShardEffect::Recall { read, partition, home, segment, wanted })
     }
 
-    /// Asks the disk, or the object store, for the first message that is not older.
+    /// Starts a search of the disk or the object store for the first message at or after `at`.
     pub(super) fn seek(
         &mut self,
         at: crate::time::WallTime,
@@ -219,13 +222,13 @@ impl Partition {
         Ok(())
     }
 
-    /// Too much is being read: who waits is told, and what was leased is given back.
+    /// Fails a read because `READS_MAX` reads are in flight.
     fn read_refused(&mut self, what: Reading, desk: &mut Desk<'_>) {
         let refused = Refused::Overloaded("too many reads of the disk");
         self.reading_ended(what, refused, desk);
     }
 
-    /// What was to be read is not there.
+    /// Handles a failed read: responds to its request and releases leases, or schedules a retry.
     fn reading_ended(&mut self, what: Reading, refused: Refused, desk: &mut Desk<'_>) {
         match what {
             Reading::Fetch(fetch) | Reading::FetchFrom(fetch, _) => {
@@ -238,7 +241,7 @@ impl Partition {
                 desk.refuse(reply, refused);
             }
             Reading::Pull(pulling) => {
-                // The next try would end like this one.
+                // Deliver what has been read, because a retry would fail at the same point.
                 let reply = pulling.reply;
                 if !self.pulled(*pulling, desk) {
                     desk.refuse(reply, refused);
@@ -253,7 +256,7 @@ impl Partition {
         }
     }
 
-    /// A read of the disk ended.
+    /// Handles the result of a read from the disk or the object store.
     pub(in crate::broker) fn read_done(
         &mut self,
         what: Reading,
@@ -284,8 +287,8 @@ impl Partition {
                     return;
                 }
                 match is_recalled {
-                    // The object store takes its time: whoever asks is not led over all that is too
-                    // old in one request.
+                    // Object store reads are slow, so one request does not scan a long range of
+                    // expired messages.
                     true => self.answer_fetch(&fetch, Vec::new(), desk),
                     false => self.fetch_now(fetch, desk),
                 }
@@ -305,7 +308,7 @@ impl Partition {
                 let is_there = |one: &Record| one.header().offset == burial.offset;
                 let is_carried = self.replica.state.carried.contains(burial.offset);
                 if is_sparse && !is_carried && !record.as_ref().is_some_and(is_there) {
-                    // It gave way to a newer one, and nothing is left to bury.
+                    // Compaction superseded the message, so there is nothing to dead-letter.
                     return self.deliveries.buried(&burial, true, desk.now.since_start);
                 }
                 self.bury(burial, record, desk);
@@ -317,7 +320,7 @@ impl Partition {
         }
     }
 
-    /// What was wanted left the disk while it was read there: the object store has it.
+    /// Repeats a read whose messages were evicted to the object store while it was in flight.
     fn read_again(&mut self, what: Reading, desk: &mut Desk<'_>) {
         match what {
             Reading::Fetch(fetch) => self.fetch_now(fetch, desk),
@@ -335,7 +338,7 @@ impl Partition {
         }
     }
 
-    /// The first message that a read was for, of those that are retained.
+    /// The first retained offset that a read asked for.
     fn wanted(&self, what: &Reading) -> Option<Offset> {
         let wanted = match what {
             Reading::Fetch(fetch) => Some(fetch.from),
@@ -344,20 +347,19 @@ impl Partition {
             Reading::Carry(from) => Some(*from),
             Reading::FetchFrom(..) | Reading::Begin(..) | Reading::Entries { .. } => None,
         };
-        // What lay before may have been removed meanwhile.
+        // Earlier messages may have been trimmed during the read.
         wanted.map(|wanted| wanted.max(self.replica.state.start))
     }
 
-    /// What was read, if it begins with the message that was wanted, or that one may have given way
-    /// to a newer one. Offsets are dense (P5); where the first entry of a log is lost, nothing else
-    /// shows that there was one.
+    /// Checks that the records start at the wanted offset, unless compaction may have removed it.
+    /// Offsets are dense (rule P5), and only this check detects the loss of a log's first entry.
     fn begins_there(
         &self,
         (wanted, is_sparse): (Option<Offset>, bool),
         records: Vec<Record>,
     ) -> Result<Vec<Record>, Unreadable> {
         let may_begin_later = is_sparse || self.replica.takes_itself_for_whole();
-        // Where nothing was found, nothing is there up to the end.
+        // An empty result means that everything up to the end of the log is missing.
         let found = records.first().map_or(self.replica.state.end, |first| first.header().offset);
         match wanted {
             Some(wanted) if found > wanted && !may_begin_later => {
@@ -369,7 +371,7 @@ impl Partition {
         }
     }
 
-    /// A search of the disk ended.
+    /// Handles the result of a seek by time.
     pub(in crate::broker) fn sought(
         &mut self,
         what: Reading,
@@ -381,7 +383,7 @@ impl Partition {
             && !was_recalled
             && self.replica.state.archive.since(at).is_some()
         {
-            // It left the disk while that was searched.
+            // The messages were evicted to the object store during the seek.
             if let Err(what) = self.seek(at, what, desk) {
                 self.read_refused(what, desk);
             }
@@ -393,7 +395,7 @@ impl Partition {
                 self.fetch_now(Fetch { from, ..fetch }, desk);
             }
             (Reading::Begin(id, created, end, _), Ok(at)) => {
-                // One that was made anew meanwhile begins elsewhere.
+                // Ignore the result if the subscription was recreated meanwhile.
                 let subscription = desk.bench.view.subscriptions.get(&id).cloned();
                 if let Some(subscription) = subscription.filter(|held| held.created == created) {
                     self.begin_at(&subscription, at.unwrap_or(end), desk);

@@ -1,5 +1,5 @@
-//! What joins a partition to its replication: entries go to the disk and to the other replicas by
-//! it, and what it has committed is applied and answered here.
+//! Connects a partition to its replication state machine: passes inputs to it, turns its actions
+//! into effects, and applies the entries that it commits.
 
 use super::Partition;
 use crate::broker::context::Desk;
@@ -15,11 +15,11 @@ use crate::ids::{Boot, DiskId, EntryIndex};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
-/// How many bytes of a partition wait for its followers at most; publishes beyond are refused.
+/// The maximum uncommitted bytes per partition. Further publishes are rejected.
 const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
 
 impl Partition {
-    /// Has the replication do something, and does what it wants done.
+    /// Calls into the replication state machine, and performs the actions that it returns.
     pub(super) fn replicate(
         &mut self,
         desk: &mut Desk<'_>,
@@ -43,7 +43,7 @@ impl Partition {
     fn perform(&mut self, duty: Duty, desk: &mut Desk<'_>) {
         match duty {
             Duty::Send { partition, to, message } => {
-                // Who is not known does not count either.
+                // A node that is not in the metadata is not in the ISR either, so drop the message.
                 let node = desk.bench.view.nodes.get(&to);
                 if let Some(address) = node.map(|node| node.address) {
                     desk.effects.push(ShardEffect::Tell { to, address, partition, message });
@@ -65,7 +65,7 @@ impl Partition {
         }
     }
 
-    /// Enters what goes to the disk into the shard's accounts.
+    /// Updates the memory budget for the truncation and the new entries of a write.
     fn account(&mut self, store: &Store, desk: &mut Desk<'_>) {
         if let Some(last) = store.cut_after {
             while let Some((_, bytes)) = self.unsynced.pop_back_if(|(at, _)| *at > last) {
@@ -76,7 +76,8 @@ impl Partition {
                 desk.bench.ledger.uncommitted -= bytes;
             }
         }
-        // What is older than a state that was given is kept nowhere but on the disk.
+        // Backfilled entries precede the snapshot. They go only to the disk, so they are not
+        // charged.
         let (commit, records) = (self.replica.commit(), store.records.iter());
         for record in records.filter(|record| record.header().index > commit) {
             let entry = (record.header().index, record.len());
@@ -87,7 +88,7 @@ impl Partition {
         }
     }
 
-    /// Hands entries of this leader's to the disk and to the followers.
+    /// Passes newly appended entries to the disk and the followers.
     pub(super) fn write(&mut self, records: Vec<Record>, desk: &mut Desk<'_>) {
         self.replicate(desk, |replication, scene| replication.appended(records, scene));
         self.answer_early(desk);
@@ -102,17 +103,17 @@ impl Partition {
         self.write(records, desk);
     }
 
-    /// Stores the state, when nothing else takes it along.
+    /// Writes a checkpoint on its own, when there is no other write to add it to.
     pub(super) fn store_state(&mut self, desk: &mut Desk<'_>) {
         self.replicate(desk, |replication, scene| replication.store_state(scene));
     }
 
-    /// Whether no more can wait for the followers.
+    /// Whether the partition or the shard has reached its limit of uncommitted bytes.
     pub(super) fn is_held_up(&self, desk: &Desk<'_>) -> bool {
         self.uncommitted_bytes >= UNCOMMITTED_BYTES_MAX || desk.is_held_up()
     }
 
-    /// A view may give this node another part, or another set to count with.
+    /// Applies new metadata, which may change this replica's role or the ISR.
     pub(super) fn follow_view(&mut self, (me, _): (DiskId, Boot), desk: &mut Desk<'_>) {
         let time = desk.cluster_time;
         self.replicate(desk, |replication, scene| replication.adopt(time, scene));
@@ -129,7 +130,7 @@ impl Partition {
         self.go_on(desk);
     }
 
-    /// The disk holds what was to be stored, up to this number.
+    /// Handles the completion of all writes up to `number`.
     pub(crate) fn stored(&mut self, number: u64, desk: &mut Desk<'_>) {
         self.replicate(desk, |replication, scene| replication.stored(number, scene));
         let persisted = self.replica.persisted();
@@ -139,7 +140,7 @@ impl Partition {
         self.go_on(desk);
     }
 
-    /// Another node's replica says something.
+    /// Handles a message from another replica.
     pub(crate) fn received(
         &mut self,
         from: (DiskId, Boot),
@@ -151,14 +152,14 @@ impl Partition {
             && !records.is_empty()
             && desk.is_flooded()
         {
-            // It comes again.
+            // Drop the entries. They will be sent again.
             return;
         }
         self.replicate(desk, |replication, scene| replication.received(from, message, scene));
         self.go_on(desk);
     }
 
-    /// Entries were read for a follower.
+    /// Handles the result of a read for a follower.
     pub(super) fn entries_read(
         &mut self,
         place: (DiskId, EntryIndex),
@@ -170,8 +171,8 @@ impl Partition {
         self.go_on(desk);
     }
 
-    /// An entry cannot be read: where another replica may lead, that one is to, and whoever asked
-    /// asks again.
+    /// Handles an unreadable entry, and returns the error for the client. If another replica can
+    /// lead, this one gives up leadership and the error is retryable.
     pub(super) fn finds_damage(&mut self, damage: Unreadable, desk: &mut Desk<'_>) -> Refused {
         desk.counters().unreadable += 1;
         let (view, (me, _)) = (&desk.bench.view, self.replication.me());
@@ -184,8 +185,8 @@ impl Partition {
             return Refused::NotReady;
         }
         if damage.index == EntryIndex(0) {
-            // Of no entry in particular: it did not read this time. A log that ends early may name
-            // what was removed from the object store since.
+            // The failure names no entry, so it may be transient. But a log that corruption cut
+            // short may reference objects that have since been deleted.
             return match self.replica.damage() {
                 Some(own) => Refused::Damaged(own.clone()),
                 None => Refused::Unread(damage.reason),
@@ -198,24 +199,24 @@ impl Partition {
         Refused::NotReady
     }
 
-    /// The time has come that the replication has named.
     pub(super) fn replication_woke(&mut self, desk: &mut Desk<'_>) {
         self.replicate(desk, |replication, scene| replication.woke(scene));
         self.go_on(desk);
     }
 
-    /// What this partition's log ends with here.
+    /// The end of this replica's log.
     pub(crate) fn log_end(&self) -> LogEnd {
         self.replication.log_end(&self.replica)
     }
 
-    /// Applies and answers what is committed, and begins what follows from it.
+    /// Applies committed entries, responds to their requests, and schedules follow-up work.
     fn go_on(&mut self, desk: &mut Desk<'_>) {
         if self.replication.leads() {
             self.apply(desk);
             self.answer_early(desk);
         } else {
-            // What was appended here in an earlier reign, and the leader has committed.
+            // The new leader may have committed entries that this node appended in an earlier
+            // epoch.
             self.answer_firsts(self.replica.commit(), desk);
         }
         self.refuse_overtaken(desk);
@@ -237,7 +238,8 @@ impl Partition {
         while let Some(step) = self.replica.advance_to(commit) {
             let begins = matches!(step.what, What::Note(Note::Start { .. }));
             self.committed(&step, desk);
-            // Before what comes after: it is judged by what was there before.
+            // Start serving before the next entry is applied, because it builds on the current
+            // state.
             if begins && self.replica.serving() {
                 self.begin_serving(desk);
             }
@@ -251,8 +253,9 @@ impl Partition {
         self.start_burials(desk);
     }
 
-    /// Another node leads, or nobody: what was appended here waits until that one has committed it
-    /// or something else in its place, and who waited for messages asks elsewhere.
+    /// Drops the leader's state. Publishes that appended an entry keep waiting until the next
+    /// leader commits or replaces it. Waiting fetches are rejected, so that they retry at the new
+    /// leader.
     fn stop_leading(&mut self, desk: &mut Desk<'_>) {
         self.publishes.abandon_repeats(desk);
         self.give_up_trims(Time(u64::MAX), desk);

@@ -1,5 +1,5 @@
-//! Removing the oldest messages: when they are too old, when they are too many, when a client
-//! says so. The removal is an entry of the log, so that every replica removes the same.
+//! Retention: trims the oldest messages by age, by size or at a client's request. A trim is a log
+//! entry, so every replica removes the same messages.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,32 +16,32 @@ use crate::level::SETTINGS_LEVEL;
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// How many clients wait for a removal in a partition at most.
+/// The maximum trim requests per partition that wait for their commit.
 const TRIMS_MAX: usize = 1_024;
-/// The shortest pause between two looks for what is too old or too much.
+/// The minimum interval between retention checks.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
-/// The pause until what was removed is looked at again, when its room is not given back yet.
+/// The delay before another attempt to reclaim the disk space of trimmed entries.
 const CUT_PAUSE: Duration = Duration::from_secs(10);
 /// The excess over `retention_bytes` that is tolerated before delayed messages are carried.
 const CARRY_SLACK_BYTES: u64 = 1 << 20;
-/// The bytes of state for which the pause between two trims grows by [`LOOK_PAUSE`].
+/// The interval between trims grows by `CHECK_INTERVAL` for each this many bytes of state.
 const STATE_BYTES_PER_PAUSE: usize = 4 << 20;
 
-/// What a partition removes, and when.
+/// The leader's retention progress and schedule.
 #[derive(Debug, Default)]
 pub(super) struct Retention {
-    /// When to look for what is too old or too much.
+    /// The time of the next retention check.
     look_at: Option<Time>,
-    /// Not before then.
+    /// The earliest time at which the next check may run.
     not_before: Time,
-    /// Up to where a removal is in the log, committed or not.
+    /// The offset of the latest trim in the log, committed or not.
     trimming: Offset,
     /// The last trim that carries messages. The next one waits for its commit, because it must know
     /// which messages are carried.
     carried_at: EntryIndex,
-    /// Up to where removed messages were counted.
+    /// The offset up to which trimmed messages have been counted in the metrics.
     counted: Offset,
-    /// Clients that wait for a removal, with its entry, and until when.
+    /// Trim requests that wait for a commit, each with its entry and deadline.
     waiting: VecDeque<(EntryIndex, ReplyTo, Time)>,
 }
 
@@ -53,7 +53,7 @@ impl Retention {
 }
 
 impl Partition {
-    /// Decides when to look next; costs nothing, and so may be called often.
+    /// Schedules the next retention check. Cheap enough to call after every input.
     pub(super) fn plan_retention(&mut self, desk: &Desk<'_>) {
         let (state, config) = (&self.replica.state, &self.view.config);
         self.retention.look_at = None;
@@ -87,13 +87,13 @@ impl Partition {
         desk.bench.options.due_kept.min(retention).as_millis() as u64
     }
 
-    /// Removes what is too old or too much.
+    /// Runs the retention check if it is due.
     pub(super) fn retain(&mut self, desk: &mut Desk<'_>) {
         let now = desk.now.since_start;
         if self.retention.look_at.is_none_or(|at| at > now) || !self.replica.serving() {
             return;
         }
-        // Each trim stores the state, so a partition with a large state is trimmed less often.
+        // Each trim writes a checkpoint, so a partition with a large state is trimmed less often.
         let pauses = 1 + self.replica.state_bytes() / STATE_BYTES_PER_PAUSE;
         self.retention.not_before = now + CUT_PAUSE.min(LOOK_PAUSE * pauses as u32);
         let last = self.replica.last();
@@ -102,7 +102,7 @@ impl Partition {
         }
         if self.replica.last() == last {
             if self.window_expiry().is_some_and(|at| at <= desk.cluster_time) {
-                // Only entries age the window (rule D3).
+                // The dedup window expires ids only when an entry is appended (rule D3).
                 self.write_notes(vec![Note::NO_OP], desk);
             } else if self.replica.owes_cut() {
                 self.give_room_back(desk);
@@ -122,7 +122,7 @@ impl Partition {
             let millis = time.0.checked_sub(age.as_millis() as u64)?;
             Some(WallTime(millis))
         });
-        // What is compacted away is no burden any more.
+        // Bytes that compaction removed do not count towards the limit.
         let bytes_max =
             config.retention_bytes.map(|max| max.saturating_add(state.superseded_bytes()));
         let start = state.start.max(self.retention.trimming);
@@ -167,8 +167,8 @@ impl Partition {
         self.write_notes(vec![Note::Trim { below }], desk);
     }
 
-    /// Appends a trim that carries these messages and drops the carried ones whose time is over,
-    /// unless it would change nothing.
+    /// Appends a trim that carries these messages and drops the carried ones that no longer need
+    /// protection. Does nothing if the trim would have no effect.
     pub(super) fn append_carrying_trim(
         &mut self,
         below: Offset,
@@ -185,21 +185,21 @@ impl Partition {
         }
     }
 
-    /// The disk still holds what was removed, because no state was stored since. Entries that the
-    /// dedup window is read back from stay until it has expired.
+    /// Writes a checkpoint so that trimmed entries can be deleted from the disk. Entries from which
+    /// the dedup window is rebuilt stay until the window has expired.
     fn give_room_back(&mut self, desk: &mut Desk<'_>) {
         if !self.replica.is_held() && !self.replica.store_soon() {
             self.store_state(desk);
         }
     }
 
-    /// Goes on from what was removed before this reign.
+    /// Initializes retention from the trims of earlier leader epochs.
     pub(super) fn begin_retention(&mut self) {
         let start = self.replica.state.start;
         (self.retention.trimming, self.retention.counted) = (start, start);
     }
 
-    /// A removal is committed, which also removed the `dropped` carried messages.
+    /// Applies a committed trim, which also removed the `dropped` carried messages.
     pub(super) fn trimmed(&mut self, dropped: &[Offset], desk: &mut Desk<'_>) {
         let state = &self.replica.state;
         let start = state.start;
@@ -212,7 +212,7 @@ impl Partition {
         self.retention.counted = start;
     }
 
-    /// A client removes messages.
+    /// Handles a client's request to remove the messages below `below`.
     pub(in crate::broker) fn trim(&mut self, reply: ReplyTo, below: Offset, desk: &mut Desk<'_>) {
         if !self.replica.serving() {
             return desk.refuse(reply, self.not_serving());
@@ -237,7 +237,7 @@ impl Partition {
         self.retention.waiting.push_back((self.replica.last(), reply, deadline));
     }
 
-    /// Answers whose removal is committed.
+    /// Responds to the trim requests whose entry is committed.
     pub(super) fn answer_trims(&mut self, desk: &mut Desk<'_>) {
         let (commit, start) = (self.replica.commit(), self.replica.state.start);
         let waiting = &mut self.retention.waiting;
@@ -246,7 +246,7 @@ impl Partition {
         }
     }
 
-    /// Leaves those unknown that have waited until now, or all: their partition is gone.
+    /// Responds with an unknown outcome to the trim requests whose deadline is `until` or earlier.
     pub(super) fn give_up_trims(&mut self, until: Time, desk: &mut Desk<'_>) {
         let waiting = &mut self.retention.waiting;
         while let Some((_, reply, _)) = waiting.pop_front_if(|(.., deadline)| *deadline <= until) {

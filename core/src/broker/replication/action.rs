@@ -10,64 +10,64 @@ use crate::cluster::metadata::{Adjustment, View};
 use crate::ids::{DiskId, EntryIndex, PartitionId};
 use crate::time::Time;
 
-/// What a replica wants done.
+/// An action that replication asks its shard to perform.
 #[derive(Clone, Debug, Hash)]
 pub enum Duty {
-    /// Carry a message to the same partition's replica on another node. It may be lost.
+    /// Send a message to the partition's replica on another node. It may be lost.
     Send {
         /// The partition.
         partition: PartitionId,
-        /// To whom.
+        /// The destination node.
         to: DiskId,
-        /// What.
+        /// The message.
         message: ReplicaMessage,
     },
-    /// Write this to the disk and sync it; [`Replication::stored`] answers.
+    /// Write and sync a batch, then call [`Replication::stored`].
     Store(Store),
-    /// Read entries for a follower; [`Replication::read_done`] answers.
+    /// Read entries for another replica, then call [`Replication::read_done`].
     Read {
         /// The partition.
         partition: PartitionId,
-        /// For whom.
+        /// The node that the entries are for.
         to: DiskId,
         /// The first entry.
         from: EntryIndex,
-        /// How many bytes at most, but always one entry.
+        /// Maximum bytes to read. One entry is read even if it is larger.
         bytes_max: usize,
-        /// Whether it is older than the state that the follower was given. Of one follower there is
-        /// one such read at a time, and one other.
+        /// Whether the read serves a backfill. Each follower has at most one backfill read and one
+        /// other read in progress.
         is_older: bool,
     },
-    /// Propose this change of the set that counts.
+    /// Propose an ISR change.
     Propose(Adjustment),
-    /// Tell the controller that something is wrong.
+    /// Report a slow or corrupt replica to the controller.
     Complain(Complaint),
 }
 
-/// What a replica is shown of the world while it handles something.
+/// The context in which replication handles one input.
 pub struct Scene<'a> {
-    /// The time.
+    /// The current time.
     pub now: Time,
-    /// The newest view.
+    /// The latest metadata view.
     pub view: &'a View,
     /// The partition's log and state.
     pub replica: &'a mut Replica,
-    /// What is to be done.
+    /// The output list of actions.
     pub duties: &'a mut Vec<Duty>,
-    /// What is under way to other copies and this one.
+    /// The shard's slots for snapshot and backfill transfers.
     pub images: &'a mut Images,
 }
 
-/// From when on a replica does what costs more the more there is of its log.
+/// Thresholds and limits for checkpoints, snapshots and backfill.
 #[derive(Clone, Copy, Debug)]
 pub struct Thresholds {
-    /// After how many committed entries the state is stored again.
+    /// Number of committed entries between checkpoints.
     pub checkpoint_entries: u64,
-    /// From how many retained bytes on a new copy is given the state and what follows it, and what
-    /// is older behind that.
+    /// Log size in bytes above which a new replica gets a snapshot and the newest entries first,
+    /// and backfills the rest.
     pub newest_first_bytes: u64,
-    /// How many bytes of what is older it asks for at a time.
+    /// Maximum bytes per backfill request.
     pub older_bytes: u32,
-    /// How many of these bytes the shard's partitions take a second; none for as many as come.
+    /// Backfill rate limit per shard, in bytes per second; `None` is unlimited.
     pub older_rate: Option<NonZeroU64>,
 }

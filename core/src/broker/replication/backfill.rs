@@ -1,9 +1,9 @@
-//! What a replica does for the entries that are older than the state it was given: it asks whoever
-//! has them for one piece after the other, the leader first. A shard asks for few at a time, and
-//! for so many bytes a second, so that what has just been published does not wait for what is old.
+//! Fetches the entries below an installed snapshot, one chunk at a time, and serves such requests
+//! from other replicas. Each shard limits concurrent requests and bytes per second, so that
+//! backfill does not delay new publishes.
 //!
-//! An entry is what it is by its epoch and index, and of what was committed the state knows both:
-//! so it may come from any copy, also while nobody leads.
+//! The leader is asked first, but any replica can serve a request, even while there is no leader:
+//! epoch and index identify an entry, and the snapshot records the epochs of committed entries.
 
 use std::time::Duration;
 
@@ -17,28 +17,27 @@ use crate::error::Unreadable;
 use crate::ids::{DiskId, EntryIndex};
 use crate::time::Time;
 
-/// How long it is from one look to the next whether it is this replica's turn to ask, at first and
-/// at most.
+/// Initial and maximum interval between attempts to get a transfer slot.
 const TURN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(1_600));
-/// After what silence somebody else is asked, at first and at most.
+/// Initial and maximum time to wait for a response before trying another replica.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(5));
 
-/// What this replica asks for.
+/// The request and retry state of a backfill.
 #[derive(Debug)]
 pub(crate) struct Older {
-    /// The first entry of the piece that is asked for, while a question is under way.
+    /// The first entry of the request in flight, if any.
     asked: Option<EntryIndex>,
-    /// When to ask next, if nothing comes before.
+    /// The time of the next request, or the deadline of the one in flight.
     at: Time,
-    /// How long an answer is waited for.
+    /// The current response timeout.
     wait: Duration,
-    /// Whether none has come in time since the last piece.
+    /// Whether a request has timed out since the last chunk arrived.
     is_late: bool,
-    /// How long it is to the next look whether it is its turn.
+    /// The current interval between attempts to get a transfer slot.
     turn: Duration,
-    /// How many have been asked in vain: the next in turn is asked then.
+    /// The number of failed requests, which selects the next source in rotation.
     in_vain: usize,
-    /// Held from the question on until what came is durable.
+    /// Held from the request until the received entries are durable.
     place: Option<Place>,
 }
 
@@ -50,15 +49,15 @@ impl Default for Older {
 }
 
 impl Older {
-    /// A piece came, and what comes next may be asked for when it is durable. Whoever is slow is
-    /// waited for longer from now on.
+    /// Handles a received chunk. The next request follows once it is durable. The timeout shrinks
+    /// only if no request timed out.
     fn came(&mut self, now: Time) {
         let wait = if self.is_late { self.wait } else { AGAIN.0.max(self.wait / 2) };
         (self.asked, self.at, self.wait, self.is_late) = (None, now, wait, false);
     }
 
-    /// It came to nothing: the next one is asked, at once as long as there is one that has not
-    /// been.
+    /// Handles an unusable response. Tries the next source at once, or backs off if all have
+    /// failed.
     fn failed(&mut self, others: usize, now: Time) {
         (self.asked, self.place) = (None, None);
         self.in_vain += 1;
@@ -69,7 +68,7 @@ impl Older {
         }
     }
 
-    /// Nobody has answered: others have their turn before the next one is asked.
+    /// Handles a timeout. Releases the slot so that other partitions can use it before the retry.
     fn nobody_answered(&mut self, now: Time) {
         (self.asked, self.place, self.is_late) = (None, None, true);
         self.in_vain += 1;
@@ -77,22 +76,21 @@ impl Older {
         self.at = now + TURN.0;
     }
 
-    /// It is not its turn. The longer that is so, the less often it looks.
+    /// Backs off because no slot or source is available.
     fn waits(&mut self, now: Time) {
         self.at = now + self.turn;
         self.turn = (2 * self.turn).min(TURN.1);
     }
 }
 
-/// The first entry that is to be asked for: of a log that verifies, when all that came before is
-/// durable.
+/// The next entry to request, if the log is intact and the previous chunk is durable.
 fn missing(replica: &Replica) -> Option<EntryIndex> {
     let is_durable = |next: &EntryIndex| replica.filled().map(EntryIndex::next) == Some(*next);
     replica.lacks().filter(is_durable).filter(|_| replica.damaged().is_none())
 }
 
 impl Replication {
-    /// Who may have what is missing: whoever leads, and then all others who are to have a copy.
+    /// The other live replicas, leader first.
     fn sources(&self, scene: &Scene<'_>) -> Vec<DiskId> {
         let Some(partition) = scene.view.partitions.get(&self.id) else { return Vec::new() };
         let is_there = |disk: &DiskId| *disk != self.me.0 && scene.view.is_up(*disk);
@@ -102,11 +100,11 @@ impl Replication {
         sources
     }
 
-    /// Asks for what is missing next, unless it is asked for, or is on its way to the disk.
+    /// Requests the next chunk, unless one is in flight or being written.
     pub(super) fn ask_older(&mut self, scene: &mut Scene<'_>) {
         let replica = &*scene.replica;
         if !replica.is_filling() || replica.damaged().is_some() || self.leads() {
-            // Whoever leads lacks nothing; and nothing goes behind what is damaged.
+            // A leader's log is complete, and a corrupt log cannot be extended.
             self.older = Older::default();
             return;
         }
@@ -128,13 +126,13 @@ impl Replication {
         scene.duties.push(Duty::Send { partition, to, message });
     }
 
-    /// When to ask again.
+    /// The time at which to call `poll_backfill` next.
     pub(super) fn asks_at(&self, replica: &Replica) -> Option<Time> {
         missing(replica).map(|_| self.older.at)
     }
 
-    /// Another replica lacks what is from there on. Whoever has some of it gives that, also from a
-    /// log that is damaged elsewhere, which may be the only one that has it.
+    /// Handles another replica's backfill request. Serves it even if this log is corrupt elsewhere,
+    /// because it may hold the only copy.
     pub(super) fn lacked(
         &mut self,
         to: DiskId,
@@ -155,7 +153,7 @@ impl Replication {
         scene.duties.push(Duty::Read { partition, to, from, bytes_max, is_older: true });
     }
 
-    /// What was read for another replica; `false` where it was not read for that.
+    /// Handles a completed disk read. Returns `false` if it was not for a backfill request.
     pub(super) fn older_read(
         &mut self,
         (to, from): (DiskId, EntryIndex),
@@ -191,7 +189,7 @@ impl Replication {
         scene.duties.push(Duty::Send { partition, to, message });
     }
 
-    /// Another replica's answer to what this one lacks, from some entry on.
+    /// Handles the response to this replica's backfill request.
     pub(super) fn take_older(
         &mut self,
         by: DiskId,
@@ -199,7 +197,7 @@ impl Replication {
         scene: &mut Scene<'_>,
     ) {
         if self.older.asked != Some(from) {
-            // Somebody was slow, and another one has answered meanwhile.
+            // A late response; another replica has responded meanwhile.
             return;
         }
         let partition = scene.view.partitions.get(&self.id);

@@ -1,5 +1,5 @@
-//! A follower's part in replication: it finds where its log parts from the leader's, cuts what
-//! follows, takes what it is sent, and says what is durable.
+//! The follower side of replication: finds where the log diverges from the leader's, truncates it
+//! there, appends the leader's entries, and reports what is durable.
 
 use bytes::Bytes;
 
@@ -15,18 +15,18 @@ use crate::cluster::topic::Durability;
 use crate::ids::{DiskId, EntryIndex, Epoch};
 use crate::zoo::{Bug, planted};
 
-/// How far a follower is with its leader.
+/// The state of a follower's log relative to its leader's.
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// What its log had beyond the leader's is being cut: durable with the store of this number.
+    /// Waiting for the write with this number, which truncates the log or installs a snapshot.
     Cutting(u64),
-    /// Its log is the beginning of the leader's.
+    /// The log is a prefix of the leader's.
     Matched,
-    /// It knows more to be committed than its leader has.
+    /// The follower has committed entries that the leader lacks.
     Ahead,
-    /// Its log is damaged, or what both had is too long ago.
+    /// The log is corrupt, or the divergence point is too old to find.
     Apart,
-    /// It is given the state, which is to take the place of its log.
+    /// Receiving a snapshot that will replace the log.
     Installing(Collecting),
 }
 
@@ -35,21 +35,21 @@ pub(super) enum Stage {
 pub(crate) struct Follower {
     pub(super) epoch: Epoch,
     pub(super) leader: DiskId,
-    /// The newest of the leader's rounds that it knows.
+    /// The leader's latest round known here.
     pub(super) round: u64,
     pub(super) stage: Stage,
-    /// How far the leader's log is committed, as far as it has said.
+    /// The highest commit index received from the leader.
     pub(super) commit: EntryIndex,
 }
 
 impl Follower {
-    /// Whether the leader's entries go behind the log as it is.
+    /// Whether the leader's entries can be appended to the log.
     pub(super) fn is_matched(&self) -> bool {
         matches!(self.stage, Stage::Matched)
     }
 }
 
-/// What a follower says of a question where the logs part.
+/// Builds the response to a `Match` request.
 pub(super) fn match_answer(
     (epoch, round): (Epoch, u64),
     matched: Matched,
@@ -58,7 +58,7 @@ pub(super) fn match_answer(
     ReplicaMessage::MatchAnswer { epoch, round, matched, lacks: replica.lacks() }
 }
 
-/// What a follower says that it holds.
+/// Builds an `AppendAnswer` that reports the follower's progress.
 pub(super) fn holds(follower: &Follower, gap: bool, replica: &Replica) -> ReplicaMessage {
     let (mut durable, last) = (replica.persisted(), replica.last());
     if planted(Bug::ReplicaAnsweredEarly) {
@@ -70,8 +70,8 @@ pub(super) fn holds(follower: &Follower, gap: bool, replica: &Replica) -> Replic
 }
 
 impl Replication {
-    /// What this replica is to a leader in this epoch and round; `None` where it has to say that it
-    /// is nothing, and `Some(None)` where a later round has begun.
+    /// Returns the follower state for this leader, epoch and round. `None` means that this replica
+    /// does not follow that leader in that epoch; `Some(None)`, that a later round has begun.
     fn follower_in(
         &mut self,
         leader: DiskId,
@@ -85,7 +85,7 @@ impl Replication {
         }
     }
 
-    /// A leader asks where the logs part.
+    /// Handles `Match`: finds where the logs diverge, and truncates there.
     pub(super) fn matching(
         &mut self,
         leader: DiskId,
@@ -101,7 +101,7 @@ impl Replication {
             return;
         }
         if self.leads() {
-            // What it has found meanwhile counts from now on.
+            // Stepping down marks the log as corrupt if corruption was found while leading.
             self.step_down(epoch, scene);
         }
         let partition = self.id;
@@ -110,9 +110,9 @@ impl Replication {
             scene.duties.push(Duty::Send { partition, to: leader, message });
         };
         match self.follower_in(leader, (epoch, round)) {
-            // It was asked long ago.
+            // The request belongs to an earlier round.
             Some(None) => return,
-            // What is asked again is answered by what is so now: nothing is cut twice.
+            // Respond to a repeated request with the current state; never truncate twice.
             Some(Some(follower)) => {
                 follower.round = round;
                 match follower.stage {
@@ -142,7 +142,7 @@ impl Replication {
                 tell(Matched::Ahead { commit });
                 self.follow(leader, (epoch, round), Stage::Ahead, scene);
                 if self.is_relied_on(scene) {
-                    // This log verifies up to what is committed.
+                    // This log is verified up to its commit index, so the leader's is at fault.
                     let complaint = Complaint::Damaged { partition, epoch, member: leader };
                     scene.duties.push(Duty::Complain(complaint));
                 }
@@ -159,7 +159,7 @@ impl Replication {
         }
     }
 
-    /// Whether this replica is in the set that counts, and not as one that is lost.
+    /// Whether this replica is in the ISR and not marked as lost.
     fn is_relied_on(&self, scene: &Scene<'_>) -> bool {
         let known = scene.view.partitions.get(&self.id);
         let member = known.and_then(|partition| partition.member(self.me.0));
@@ -180,11 +180,11 @@ impl Replication {
 
     pub(super) fn cut_after(&mut self, last: EntryIndex, scene: &mut Scene<'_>) {
         self.freed += scene.replica.cut_after(last);
-        // What is on its way to the disk is gone when it gets there.
+        // Pending writes no longer make the truncated entries durable.
         self.stores.iter_mut().for_each(|pending| pending.last = pending.last.min(last));
     }
 
-    /// A piece of the state that is to take the place of the log.
+    /// Handles `Install`: one chunk of a snapshot that will replace the log.
     pub(super) fn install(
         &mut self,
         from: DiskId,
@@ -203,13 +203,12 @@ impl Replication {
             None => return tell(ReplicaMessage::Unmatched { epoch, round }),
         };
         if round > follower.round {
-            // A state that ends below what is known to be committed would undo that, where what is
-            // known is whole.
+            // A snapshot below the commit index of an intact log would undo committed entries.
             let verifies = scene.replica.damaged().is_none();
             let would_undo = image.applied < commit && verifies;
             let is_late =
                 would_undo || verifies && counts || matches!(follower.stage, Stage::Ahead);
-            // With no room for it the leader asks again.
+            // If no transfer slot is free, the leader retries.
             let Some(collecting) = Collecting::begin(image, scene.images).filter(|_| !is_late)
             else {
                 self.ignored += u64::from(is_late);
@@ -233,8 +232,7 @@ impl Replication {
         }
     }
 
-    /// The state takes the place of all that this replica had, in one batch: an empty log with the
-    /// state before it.
+    /// Verifies a fully received snapshot, and replaces the log and state with it.
     fn put_in_place(&mut self, image: Image, bytes: Bytes, scene: &mut Scene<'_>) {
         let opened = State::open(self.id, &bytes);
         let Some((state, begins)) = opened.ok().filter(|(state, _)| state.applied == image.applied)
@@ -250,8 +248,8 @@ impl Replication {
         }
     }
 
-    /// A state takes the place of all that this replica had, whose log is to begin at `begins`;
-    /// gives the number of the store that does so.
+    /// Replaces the log and state in one batch, with a log that is to start at `begins`. Returns
+    /// the number of that write.
     pub(super) fn replace(
         &mut self,
         state: State,
@@ -262,7 +260,7 @@ impl Replication {
         let applied = state.applied;
         self.freed += scene.replica.memory.bytes();
         *scene.replica = Replica::installed(self.id, state, begins);
-        // What is on its way to the disk is gone when it gets there.
+        // Pending writes no longer make the replaced entries durable.
         let (last, filled) = (scene.replica.persisted(), scene.replica.filled());
         for pending in &mut self.stores {
             (pending.last, pending.filled) = (last, filled);
@@ -277,7 +275,7 @@ impl Replication {
         self.store(store, Vec::new(), scene)
     }
 
-    /// Entries of a leader.
+    /// Handles `Append`: entries and the commit index from the leader.
     pub(super) fn take(
         &mut self,
         from: DiskId,
@@ -289,7 +287,7 @@ impl Replication {
         let (partition, last) = (self.id, scene.replica.last());
         let mut tell = |message| scene.duties.push(Duty::Send { partition, to: from, message });
         let follower = match self.follower_in(from, (epoch, round)) {
-            // Of a round that has not begun here, the beginning was lost.
+            // If the round is newer, the `Match` or `Install` that started it was lost.
             Some(Some(follower)) if follower.round == round => follower,
             Some(None) => return,
             Some(Some(_)) | None => return tell(ReplicaMessage::Unmatched { epoch, round }),
@@ -311,7 +309,7 @@ impl Replication {
             let is_known = record.header().index <= scene.replica.last();
             if is_known { Ok(false) } else { scene.replica.take(record).map(|()| true) }
         });
-        // Nothing new, or nothing but how far it is committed.
+        // No write will trigger a response if there are no new entries.
         let is_answered = fresh.is_empty();
         if !fresh.is_empty() {
             self.store(Store::of(partition), fresh, scene);
@@ -329,7 +327,7 @@ impl Replication {
         self.apply(scene);
     }
 
-    /// Those entries that `take` takes, up to the first that it refuses.
+    /// Verifies entries and returns those that `take` accepts, stopping at the first error.
     pub(super) fn admit(
         &mut self,
         records: Vec<Bytes>,

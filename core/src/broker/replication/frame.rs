@@ -1,5 +1,5 @@
-//! What goes to the replicas of another node at once: messages, and behind them the entries, which
-//! whoever receives them does not copy.
+//! Batches replication messages for another node into one frame. The entries follow the messages,
+//! so the receiver can slice them out without copying.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -10,12 +10,12 @@ use crate::ids::PartitionId;
 use crate::wire;
 use crate::wire::BadFrame;
 
-/// About how many bytes are sent at once.
+/// Target size of a frame, in bytes.
 pub const FRAME_BYTES: usize = APPEND_BYTES_MAX;
-/// How many bytes a frame has at most: so many as are sent at once, and a message more.
+/// Maximum size of a frame: the target size plus one more message.
 pub const FRAME_BYTES_MAX: usize = 2 * FRAME_BYTES + RECORD_BYTES_MAX + 64 * EPOCHS_MAX;
 
-/// A message without its entries, and how long each of these is.
+/// A message without its entries, and the length of each entry.
 #[derive(Serialize, Deserialize)]
 struct Head {
     partition: PartitionId,
@@ -23,7 +23,7 @@ struct Head {
     lengths: Vec<u32>,
 }
 
-/// How many bytes a message takes, about.
+/// Estimates a message's encoded size.
 #[must_use]
 pub fn bytes_about(message: &ReplicaMessage) -> usize {
     match message {
@@ -68,7 +68,7 @@ pub fn encode(messages: Vec<(PartitionId, ReplicaMessage)>) -> Bytes {
 ///
 /// # Errors
 ///
-/// [`BadFrame`]: nothing of it was used.
+/// Returns [`BadFrame`] if any part of the frame is invalid.
 pub fn decode(mut frame: Bytes) -> Result<Vec<(PartitionId, ReplicaMessage)>, BadFrame> {
     let malformed = |what: &str| BadFrame::Malformed(what.to_owned());
     if frame.len() < 4 {

@@ -1,13 +1,13 @@
-//! What the replicas of a partition send one another.
+//! Messages between the replicas of a partition.
 //!
-//! Any of these may be lost, doubled, or come late and in another order. Each but two names the
-//! epoch that it belongs to, and whoever receives one of an epoch below the highest that it has
-//! accepted does nothing but say so.
+//! Any message may be lost, duplicated, delayed or reordered. All except `Lacks` and `Older` carry
+//! a leader epoch. A replica that receives a request from an epoch below the highest it has
+//! accepted only responds with `Stale`.
 //!
-//! Within an epoch the leader numbers what it begins with a follower: a *round* begins with a
-//! `Match` or an `Install`, its entries follow it, and every answer repeats its number. What an
-//! earlier round was answered says nothing: the log that it was said of may have been cut,
-//! replaced, or dropped and begun anew since.
+//! Within an epoch, the leader numbers its sessions with each follower. Such a *round* starts with
+//! a `Match` or an `Install`, and its appends and responses all carry its number. Responses from
+//! earlier rounds are ignored, because the follower's log may since have been truncated, replaced,
+//! or deleted and recreated.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,136 +15,134 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{EntryIndex, Epoch};
 use crate::level::{BASE_LEVEL, Versioned};
 
-/// An entry of a log: with its epoch its index names one content, whoever holds it.
+/// Identifies a log entry. The same epoch and index mean the same content on every replica.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Place {
-    /// The epoch of the leader that made it.
+    /// The epoch of the leader that appended the entry.
     pub epoch: Epoch,
-    /// Where it stands; 0 is before the first one.
+    /// The entry's index; 0 means before the first entry.
     pub index: EntryIndex,
 }
 
-/// The state of a partition in its stored form, as a leader gives it to a replica that lacks what
-/// was removed, or too much to have it all before it counts.
+/// Describes a snapshot. A leader sends one to a replica that needs removed entries, or that would
+/// take too long to copy the whole log before joining the ISR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Image {
-    /// The last entry whose consequences it contains.
+    /// The last entry applied to the snapshot.
     pub applied: EntryIndex,
-    /// How many bytes it has.
+    /// The snapshot's size in bytes.
     pub bytes: u64,
 }
 
 /// A message between two replicas of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaMessage {
-    /// From the leader: find the last entry that we both have, cut what follows, and tell me.
+    /// Asks a follower to find the last entry it shares with the leader, and to truncate there.
     Match {
         /// The leader's epoch.
         epoch: Epoch,
-        /// The version of the partition that the leader knows. A replica whose view is older waits:
-        /// its copy may have been dropped and placed again.
+        /// The partition's metadata version on the leader. A follower with an older view waits,
+        /// because its replica may have been removed and assigned again.
         version: u64,
-        /// The round that begins.
+        /// The round that this request starts.
         round: u64,
-        /// Where each reign begins in the leader's log, ascending; the last is its own.
+        /// The first entry of each epoch in the leader's log, ascending. The last is its own epoch.
         starts: Vec<(Epoch, EntryIndex)>,
     },
-    /// To the leader, when what it asked for is durable.
+    /// The response to `Match` or to a complete `Install`, sent once the result is durable.
     MatchAnswer {
-        /// The epoch that was asked in.
+        /// The request's epoch.
         epoch: Epoch,
-        /// The round that was asked in.
+        /// The request's round.
         round: u64,
-        /// What came of it.
+        /// The outcome.
         matched: Matched,
-        /// The first entry that the replica lacks below the state that it was given.
+        /// The first entry that the follower has yet to backfill, if any.
         lacks: Option<EntryIndex>,
     },
-    /// From the leader: entries, and how far the log is committed.
+    /// Sends entries and the commit index to a follower.
     Append {
         /// The leader's epoch.
         epoch: Epoch,
         /// The round.
         round: u64,
-        /// The entry before the first one.
+        /// The entry before the first one in `records`.
         previous: Place,
-        /// The entries, consecutive, as they are stored; none where only the commit index has
-        /// advanced.
+        /// Consecutive encoded entries. Empty if only the commit index has advanced.
         records: Vec<Bytes>,
         /// The last committed entry.
         commit: EntryIndex,
     },
-    /// To the leader: what this replica holds.
+    /// Reports a follower's progress to the leader.
     AppendAnswer {
-        /// The epoch that it was matched in.
+        /// The epoch in which the follower was reconciled.
         epoch: Epoch,
-        /// The round that it was matched in.
+        /// The round in which the follower was reconciled.
         round: u64,
-        /// The last entry that is durable here.
+        /// The last entry that is durable on the follower.
         durable: EntryIndex,
-        /// The last entry that has arrived here.
+        /// The last entry that the follower has received.
         last: EntryIndex,
-        /// How far the leader's log is committed, as far as it has said.
+        /// The highest commit index that the follower has received.
         commit: EntryIndex,
-        /// Whether what came did not follow it.
+        /// Whether the appended entries were rejected because earlier ones are missing.
         gap: bool,
-        /// The first entry that is not durable here below the state that was given.
+        /// The first entry that the follower has yet to backfill durably, if any.
         lacks: Option<EntryIndex>,
     },
-    /// To any replica: of what is older than the state that this one was given, it lacks what is
-    /// from there on. It and its answer are of no epoch: what they are about is committed.
+    /// A backfill request, sent to any replica. It and its response carry no epoch, because they
+    /// concern committed entries only.
     Lacks {
-        /// The first entry that it lacks.
+        /// The first missing entry.
         from: EntryIndex,
-        /// How many bytes it takes at a time, but always one entry.
+        /// Maximum bytes to return. One entry is returned even if it is larger.
         bytes_max: u32,
     },
-    /// The answer: entries from there on; none where there are none to be had.
+    /// The response to `Lacks`.
     Older {
-        /// The first entry that was asked for.
+        /// The first requested entry.
         from: EntryIndex,
-        /// The entries, consecutive, as they are stored.
+        /// Consecutive encoded entries. Empty if the first one is not available.
         records: Vec<Bytes>,
     },
-    /// From the leader: a piece of the state, which is to take the place of all that you have of
-    /// the partition.
+    /// Sends a follower one chunk of a snapshot, which will replace its log and state.
     Install {
         /// The leader's epoch.
         epoch: Epoch,
-        /// The round that begins.
+        /// The round that this transfer starts.
         round: u64,
-        /// What the piece is of.
+        /// The snapshot that the chunk belongs to.
         image: Image,
-        /// Where in it the piece begins, in bytes.
+        /// The chunk's byte position in the snapshot.
         at: u64,
-        /// The piece.
+        /// The chunk.
         piece: Bytes,
     },
-    /// To the leader: so much of the state is here. When it is in the place of the log, durably, a
-    /// `MatchAnswer` says so.
+    /// Acknowledges snapshot chunks. Once the snapshot is installed durably, the follower sends
+    /// `MatchAnswer`.
     InstallAnswer {
         /// The leader's epoch.
         epoch: Epoch,
         /// The round.
         round: u64,
-        /// How many bytes.
+        /// The number of bytes received.
         have: u64,
     },
-    /// To the leader: this replica does not know your round, or has not been matched in your epoch
-    /// since it started.
+    /// Tells the leader that the follower does not know the round, or has not been reconciled in
+    /// this epoch since it started.
     Unmatched {
         /// The leader's epoch.
         epoch: Epoch,
         /// The round.
         round: u64,
     },
-    /// To who leads no more: there is a later epoch than yours.
+    /// Tells a deposed leader that there is a later epoch.
     Stale {
-        /// The epoch that was refused.
+        /// The rejected epoch.
         epoch: Epoch,
-        /// The highest that this replica has accepted.
+        /// The highest epoch that the sender has accepted.
         accepted: Epoch,
     },
 }
@@ -168,20 +166,20 @@ impl Versioned for ReplicaMessage {
     }
 }
 
-/// What came of a `Match`.
+/// The outcome of a `Match`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Matched {
-    /// This is the last entry of the replica's log now, durably, and the leader has it.
+    /// The follower's log now durably ends with this entry, which the leader also has.
     At(EntryIndex),
-    /// The reigns that were named are all too young for the replica's log.
+    /// The follower cannot find a common entry: its log is older than the listed epochs, or
+    /// corrupt.
     Forgotten,
-    /// The replica would have to cut what it knows to be committed. It has cut nothing: the
-    /// leader's log lacks that.
+    /// The leader lacks entries that the follower knows to be committed. Nothing was truncated.
     Ahead {
-        /// The last entry that it knows to be committed.
+        /// The follower's commit index.
         commit: EntryIndex,
     },
 }
 
-/// How many bytes of entries one message carries at most; always one entry.
+/// Maximum bytes of entries per `Append`. A larger entry is sent alone.
 pub const APPEND_BYTES_MAX: usize = 1 << 20;

@@ -1,8 +1,11 @@
-//! The replication of one partition on one node: which part the node has in it, and what it does
-//! with what comes in.
+//! Leader-based partition replication with an in-sync replica set (ISR).
 //!
-//! It stands beside the [`Replica`], whose log it reads and, on a follower, writes. A partition
-//! with one replica has it too: its leader waits for nobody else.
+//! A leader reconciles each follower's log with its own, streams entries, and commits those that
+//! are durable on every ISR member. A follower that cannot catch up from the log installs a
+//! snapshot and backfills older entries. The rules are in `docs/design/`.
+//!
+//! [`Replication`] holds this node's role for one partition. It works on a [`Replica`] and emits
+//! [`Action`]s. A partition with one replica uses it too, as a leader without followers.
 
 mod action;
 mod backfill;
@@ -38,23 +41,22 @@ pub use leader::{PROPOSE_AGAIN, SLOW_AFTER};
 pub use progress::IN_FLIGHT_MAX;
 pub use snapshot::IMAGE_BYTES_MAX;
 
-/// How many stores of one partition are on their way to the disk at most: more than the entries
-/// that a shard gives it before it waits.
+/// Maximum pending writes per partition; more than a shard ever issues before it waits.
 const STORES_MAX: usize = 1 << 20;
 
-/// A store that is on its way to the disk.
+/// A write batch that is not durable yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pending {
     number: u64,
-    /// The last entry of the log that is durable with it.
+    /// The last entry that is durable once the write completes.
     pub(super) last: EntryIndex,
-    /// The last of what is older than the state that was given, where some of that was missing.
+    /// The last backfilled entry that is durable once the write completes, if backfilling.
     pub(super) filled: Option<EntryIndex>,
 }
 
 #[derive(Debug)]
 pub(super) enum Part {
-    /// No view has said, or no leader has.
+    /// Neither named leader by a view nor contacted by a leader.
     None,
     Leader(Leader),
     Follower(Follower),
@@ -62,10 +64,10 @@ pub(super) enum Part {
 
 /// One partition's replication on one node.
 ///
-/// Invariants, checked by [`Replication::check`]: (1) the part that it has is of the highest epoch
-/// that it has accepted; (2) stores on their way have rising numbers and no more entries than the
-/// log, and there are at most [`STORES_MAX`]; (3) a leader keeps its own invariants; (4) nothing is
-/// applied that is not durable here, and nothing that a leader has not committed.
+/// Invariants, checked by [`Replication::check`]: (1) the role belongs to the highest accepted
+/// epoch; (2) pending writes have increasing numbers, lie within the log, and number at most
+/// [`PENDING_WRITES_MAX`]; (3) a leader's own invariants hold; (4) only entries that are committed
+/// and durable here are applied.
 #[derive(Debug)]
 pub struct Replication {
     pub(super) id: PartitionId,
@@ -75,31 +77,31 @@ pub struct Replication {
     pub(super) stores: VecDeque<Pending>,
     next_store: u64,
     pub(super) thresholds: Thresholds,
-    /// Messages that made no sense.
+    /// The number of invalid messages ignored.
     pub(super) ignored: u64,
-    /// By which version of the partition this copy was begun, if this run has begun it. Who knows
-    /// an earlier one only speaks of a copy that there was before.
+    /// The partition version at which this boot created the replica, if it did. A request with an
+    /// earlier version was meant for a previous replica.
     begun_by: Option<u64>,
-    /// What a leader asked that knows a later version of the partition.
+    /// A `Match` that waits for this node's view to reach the leader's partition version.
     early: Option<((DiskId, Boot), ReplicaMessage)>,
-    /// What entries that were cut took of the memory.
+    /// Cache bytes freed by truncation since the last `take_freed`.
     pub(super) freed: usize,
-    /// The question for what is older than the state that was given.
+    /// This replica's own backfill.
     pub(super) older: Older,
-    /// What is being read for others who lack it: one piece for each.
+    /// Disk reads in progress for other replicas' backfills, one per replica.
     pub(super) older_reads: BTreeMap<DiskId, EntryIndex>,
 }
 
-/// Whether no entry of a reign stands in the log. It is one of an earlier run of this node
-/// otherwise, whose end was not agreed on.
+/// Whether the log has no entry of this epoch. If it has, the epoch belongs to an earlier boot of
+/// this node, whose end the metadata does not show yet.
 fn is_new(epoch: Epoch, replica: &Replica) -> bool {
     epoch > replica.last_epoch() || planted(Bug::EpochResumed)
 }
 
 impl Replication {
-    /// A replica as its disk held it, on this run of a node; `accepted` is the highest epoch that
-    /// it had stored. Its stores are numbered from `first_store` on, above those of a replica of
-    /// the same partition that this run had and erased.
+    /// Creates the replication state for a recovered replica. `accepted` is the highest epoch that
+    /// it had stored. Writes are numbered from `first_store`, which must be above those of any
+    /// replica of the same partition that this boot has erased.
     #[must_use]
     pub fn new(
         me: (DiskId, Boot),
@@ -125,7 +127,7 @@ impl Replication {
         }
     }
 
-    /// The run of the node that it is of.
+    /// This node's disk id and boot.
     #[must_use]
     pub fn me(&self) -> (DiskId, Boot) {
         self.me
@@ -137,7 +139,7 @@ impl Replication {
         matches!(self.part, Part::Leader(_))
     }
 
-    /// The last entry that is committed, as far as is known here; a leader is to apply up to it.
+    /// The commit index as known here. On a leader, the caller must apply entries up to it.
     #[must_use]
     pub fn commit(&self) -> EntryIndex {
         match &self.part {
@@ -147,7 +149,7 @@ impl Replication {
         }
     }
 
-    /// The last entry that everybody has received who may count, where this node leads and serves.
+    /// On a serving leader, the last entry received by all current and prospective ISR members.
     #[must_use]
     pub fn received_by_all(&self) -> EntryIndex {
         match &self.part {
@@ -162,19 +164,19 @@ impl Replication {
         self.accepted
     }
 
-    /// What the log ends with, for the controller.
+    /// The end of the log, as reported to the controller for leader election.
     #[must_use]
     pub fn log_end(&self, replica: &Replica) -> LogEnd {
         let (last, commit) = (replica.persisted(), replica.commit());
         let epoch = replica.epoch_at(last).unwrap_or_default();
         if replica.is_filling() && !planted(Bug::TailMayLead) {
-            // It holds not all that its log ends with.
+            // The log has a gap, so its last entry would overstate what it holds.
             return LogEnd { commit, damaged: true, ..LogEnd::default() };
         }
         LogEnd { epoch, last, commit, damaged: replica.damage().is_some() }
     }
 
-    /// The other replicas, where this one leads.
+    /// The status of each follower; empty unless this node leads.
     #[must_use]
     pub fn followers(&self) -> Vec<FollowerStatus> {
         match &self.part {
@@ -183,13 +185,13 @@ impl Replication {
         }
     }
 
-    /// How many messages made no sense.
+    /// The number of invalid messages ignored.
     #[must_use]
     pub fn ignored(&self) -> u64 {
         self.ignored
     }
 
-    /// A newer view is shown. `time` is cluster time.
+    /// Applies a new metadata view, changing role if necessary. `time` is cluster time.
     pub fn adopt(&mut self, time: WallTime, scene: &mut Scene<'_>) {
         let view = scene.view;
         let Some(partition) = view.partitions.get(&self.id) else { return };
@@ -198,7 +200,7 @@ impl Replication {
             self.begun_by.get_or_insert(partition.version);
         }
         if self.leads() && self.leader_in(epoch).is_none() {
-            // What was found in the reign that is over counts in the next.
+            // Step down first, so that corruption found in the old epoch takes effect.
             self.step_down(self.accepted, scene);
         }
         let leads = self.may_lead(partition, view, scene.replica);
@@ -216,7 +218,7 @@ impl Replication {
             && matches!(follower.stage, Stage::Installing(_))
             && view.nodes.get(&follower.leader).is_none_or(|node| node.down.is_some())
         {
-            // Others' states may come meanwhile; this leader begins anew when it is back.
+            // Free the transfer slot. The leader restarts the snapshot when it is back.
             self.part = Part::None;
         }
         let is_replica = |disk: &DiskId| partition.replicas.contains(disk);
@@ -248,24 +250,24 @@ impl Replication {
         self.part = Part::Leader(leader);
     }
 
-    /// A reign has begun that is not this node's: what it said as a leader is over.
+    /// Gives up the current role and accepts `epoch`.
     pub(super) fn step_down(&mut self, epoch: Epoch, scene: &mut Scene<'_>) {
         self.accepted = self.accepted.max(epoch);
         self.part = Part::None;
         scene.replica.step_down();
     }
 
-    /// What entries took of the memory that were cut since this was asked.
+    /// Returns the cache bytes freed by truncation since the last call.
     pub fn take_freed(&mut self) -> usize {
         std::mem::take(&mut self.freed)
     }
 
-    /// Has the state stored that is due.
+    /// Writes the checkpoint that is due.
     pub fn store_state(&mut self, scene: &mut Scene<'_>) {
         self.store(Store::of(self.id), Vec::new(), scene);
     }
 
-    /// The leader's own entries, just appended to the log of its replica.
+    /// Writes and replicates entries that the leader has just appended to its log.
     pub fn appended(&mut self, records: Vec<Record>, scene: &mut Scene<'_>) {
         let Some(first) = records.first().map(|record| record.header().index) else { return };
         self.store(Store::of(self.id), records, scene);
@@ -277,7 +279,7 @@ impl Replication {
         }
     }
 
-    /// Has something written: what the store names, and these entries, and the state if it is due.
+    /// Issues a write of the batch, the entries and any due checkpoint. Returns its number.
     pub(super) fn store(
         &mut self,
         store: Store,
@@ -299,7 +301,7 @@ impl Replication {
         number
     }
 
-    /// This node's disk holds all stores up to this number.
+    /// Handles the completion of all writes up to `number`.
     pub fn stored(&mut self, number: u64, scene: &mut Scene<'_>) {
         while let Some(pending) = self.stores.pop_front_if(|pending| pending.number <= number) {
             scene.replica.persist(pending.last);
@@ -328,7 +330,7 @@ impl Replication {
         }
     }
 
-    /// A follower applies what its leader has committed.
+    /// On a follower, applies the entries that the leader has committed.
     pub(super) fn apply(&mut self, scene: &mut Scene<'_>) {
         if let Part::Follower(follower) = &self.part
             && follower.is_matched()
@@ -337,7 +339,7 @@ impl Replication {
         }
     }
 
-    /// A message of another node's replica, from this run of it.
+    /// Handles a message from another node's replica.
     pub fn received(
         &mut self,
         from: (DiskId, Boot),
@@ -400,7 +402,7 @@ impl Replication {
         }
     }
 
-    /// The leader of this epoch, if it is this node: an answer of another epoch says nothing.
+    /// The leader state, if this node leads in `epoch`. Responses from other epochs are ignored.
     pub(super) fn leader_in(&mut self, epoch: Epoch) -> Option<&mut Leader> {
         match &mut self.part {
             Part::Leader(leader) if leader.epoch() == epoch => Some(leader),
@@ -408,7 +410,7 @@ impl Replication {
         }
     }
 
-    /// Whether whoever speaks leads no more, and then tells it.
+    /// Responds with `Stale` and returns `true` if the sender's epoch is outdated.
     fn is_stale(&mut self, to: DiskId, epoch: Epoch, scene: &mut Scene<'_>) -> bool {
         let (partition, accepted) = (self.id, self.accepted);
         if epoch < accepted {
@@ -418,7 +420,7 @@ impl Replication {
         epoch < accepted
     }
 
-    /// Entries that were read for this follower, from there on.
+    /// Handles a completed disk read, identified by its destination node and first entry.
     pub fn read_done(
         &mut self,
         place: (DiskId, EntryIndex),
@@ -434,14 +436,14 @@ impl Replication {
         }
     }
 
-    /// An entry cannot be read that a client asked for: another replica is to lead.
+    /// Handles corruption found by a client's read: a leader asks to be replaced.
     pub fn finds_damage(&mut self, damage: Unreadable, scene: &mut Scene<'_>) {
         if let Part::Leader(leader) = &mut self.part {
             leader.finds_damage(damage, scene);
         }
     }
 
-    /// The time that `wakeup` named has come.
+    /// Handles the timer that `wakeup` requested.
     pub fn woke(&mut self, scene: &mut Scene<'_>) {
         match &mut self.part {
             Part::Leader(leader) => leader.work(scene),
@@ -449,7 +451,7 @@ impl Replication {
         }
     }
 
-    /// When to wake it, if nothing else happens before.
+    /// The time at which to call `woke`, unless another input arrives first.
     #[must_use]
     pub fn wakeup(&self, now: Time, replica: &Replica) -> Option<Time> {
         match &self.part {
@@ -462,7 +464,7 @@ impl Replication {
     ///
     /// # Errors
     ///
-    /// Says what breaks which.
+    /// Returns the violated invariant and the offending values.
     pub fn check(&self, replica: &Replica) -> Result<(), String> {
         let epoch = match &self.part {
             Part::None => self.accepted,

@@ -1,4 +1,4 @@
-//! How far one follower is, as its leader knows it.
+//! The leader's view of one follower: replication progress, flow control and retries.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,100 +8,98 @@ use crate::ids::{Boot, EntryIndex};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
-/// How many bytes of entries are on their way to one follower of a partition at most; always one
-/// message.
+/// Maximum bytes of entries in flight to one follower of a partition. The last `Append` may exceed
+/// it.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
-/// How many messages with entries are on their way to one follower of a partition at most.
+/// Maximum `Append` messages with entries in flight to one follower of a partition.
 pub const IN_FLIGHT_MAX: usize = 64;
-/// After what silence the leader says again what it said, at first and at most.
+/// Initial and maximum time to wait for a response before resending.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
-/// For how long a follower is not told how far the log is committed, when no entry goes to it that
-/// would say so: under load one does.
+/// Delay before a new commit index is sent on its own. Under load, the next entries carry it first.
 pub(super) const TELL_AFTER: Duration = Duration::from_millis(20);
-/// How long it is from one look to the next whether it is its turn to be given the state.
+/// Interval between attempts to get a slot for sending a snapshot.
 const TURN: Duration = Duration::from_millis(50);
-/// For how long the log stays as it is for a follower that fills its own and does not come on.
+/// Time without progress after which a catching-up follower no longer pins the log.
 const FILLING_PATIENCE: Duration = Duration::from_secs(60);
-/// For how long a follower that was removed for lag stays away, at first and at most.
+/// Initial and maximum time before a follower that was removed for lag may rejoin the ISR.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// For how long a follower is taken to have everything after it last had.
+/// A follower is nearly caught up for this long after it last had the whole log.
 const NEAR: Duration = AGAIN.0;
 
-/// What the leader and a follower are at.
+/// The stage of replication to one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Finding the last entry that both have.
+    /// Finding the last entry that both logs share.
     Matching,
-    /// The follower's log is the beginning of the leader's: it receives what follows.
+    /// The follower's log is a prefix of the leader's, and receives new entries.
     Streaming,
-    /// It lacks what was removed here, and gets the state when it is its turn.
+    /// The follower needs a snapshot, and waits for a transfer slot.
     Lacking,
-    /// It is given the state.
+    /// The follower is receiving a snapshot.
     Installing,
-    /// Their logs do not go together: nothing is sent, and nothing counts.
+    /// The logs cannot be reconciled. Nothing is sent, and no progress is counted.
     Apart,
 }
 
-/// One follower.
+/// The replication progress of one follower.
 ///
-/// Invariants, checked by [`Progress::check`]: (1) what is in flight has its bounds; (2) what is
-/// held lies below what is sent next, while streaming; (3) there is an image exactly while it is
-/// given the state; (4) what it is sent has a round; (5) what it lacks is known
-/// while it is sent what is new.
+/// Invariants, checked by [`Progress::check`]: (1) data in flight is within its limits; (2) while
+/// streaming, `durable` is below `next`; (3) there is a snapshot sender exactly while installing;
+/// (4) streaming has a round; (5) the backfill position is set only while streaming.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
-    /// The run that answered last.
+    /// The follower's latest known boot.
     pub(super) boot: Boot,
     pub(super) stage: Stage,
-    /// The number of what was begun with it last; `None` where that is to begin anew.
+    /// The current round; `None` if the next request starts a new one.
     round: Option<u64>,
-    /// The state that it is given.
+    /// The snapshot being sent.
     pub(super) sending: Option<Sending>,
-    /// Where its log began when it was last given a state.
+    /// The log start of the last snapshot sent to the follower.
     pub(super) begins: EntryIndex,
-    /// The first entry that it lacks below the state that it was given, and since when it is that.
+    /// The first entry that the follower has yet to backfill, and when that last advanced.
     lacks: Option<(EntryIndex, Time)>,
-    /// The same, as it was known before it was asked anew.
+    /// The value of `backfill` before the current reconciliation.
     lacked: Option<(EntryIndex, Time)>,
-    /// What it lacks there was removed here: it needs a newer state.
+    /// Whether entries that it has yet to backfill were removed here, so it needs a newer snapshot.
     pub(super) is_outdated: bool,
-    /// When it last said anything that counts.
+    /// The time of its last valid response.
     pub(super) spoke: Time,
-    /// Its log is not to begin with a state: that is too large.
+    /// Whether it must copy the log from the start, because the snapshot is too large.
     pub(super) is_oldest_first: bool,
-    /// What was committed when it was matched: while it has less, the log stays as it is for it.
+    /// The commit index at reconciliation. The follower pins the log until it reaches this entry.
     fills_to: EntryIndex,
-    /// The last entry that it holds durably: said in this epoch, after the match.
+    /// The last entry that it reported durable in this epoch, after reconciliation.
     pub(super) held: EntryIndex,
-    /// The same, said by the run `boot`.
+    /// Like `durable`, but reported by the current `boot`.
     pub(super) held_by_run: EntryIndex,
-    /// An entry that the log ended with, and when: whoever holds it had everything then.
+    /// A sample of the log end and its time. Reaching it means being caught up as of that time.
     goal: (EntryIndex, Time),
-    /// When it had everything, as far as is known, in this round.
+    /// The latest time as of which it is known to have been caught up, in this round.
     had_all: Option<Time>,
-    /// The last entry that has arrived there, said in this round.
+    /// The last entry that it reported as received in this round.
     arrived: EntryIndex,
     /// The next entry to send.
     pub(super) next: EntryIndex,
-    /// What was sent and not answered: the last entry and the bytes of each message.
+    /// The last entry and size of each unacknowledged `Append`.
     in_flight: VecDeque<(EntryIndex, usize)>,
     in_flight_bytes: usize,
-    /// From where on entries are being read for it.
+    /// The first entry of the disk read in progress for it.
     pub(super) reading: Option<EntryIndex>,
-    /// Which gap was found last, and when: each of many messages behind it finds it.
+    /// The last reported gap and its time. Every `Append` after a gap reports it again.
     gap: Option<(EntryIndex, Time)>,
-    /// The last commit index that it was told, and the last that it is known to have heard.
+    /// The last commit index sent to it, and the last that it acknowledged.
     pub(super) told: EntryIndex,
     pub(super) knows: EntryIndex,
-    /// When it is told more of that, if no entry goes to it before.
+    /// The time to send the commit index on its own, unless entries carry it first.
     tells_at: Option<Time>,
-    /// When it last came forward, or last had nothing to wait for.
+    /// The last time that it made progress or was caught up.
     pub(super) moved: Time,
-    /// When to say again what was said.
+    /// The time to resend the last request.
     again: Time,
     pub(super) wait: Duration,
-    /// When it may count again, after a removal for lag.
+    /// The earliest time that it may rejoin the ISR after a removal for lag.
     back_at: Time,
     pause: Duration,
     /// Whether its node is not known to be down.
@@ -144,8 +142,8 @@ impl Progress {
         }
     }
 
-    /// Something came from this run; `false` for one that is over. With a new run everything is
-    /// found out again but what is durable.
+    /// Records the follower's boot; returns `false` for an old one. A new boot resets everything
+    /// except the durable index, and restarts reconciliation.
     pub(super) fn hear(&mut self, boot: Boot, now: Time) -> bool {
         if boot > self.boot {
             self.boot = boot;
@@ -156,12 +154,12 @@ impl Progress {
         boot == self.boot
     }
 
-    /// The follower is to be asked where its log parts from the leader's.
+    /// Restarts reconciliation.
     pub(super) fn rematch(&mut self, now: Time) {
         self.begin(Stage::Matching, now);
     }
 
-    /// Something else begins, at once. What is said of what was before says nothing from now on.
+    /// Enters a stage and starts a new round immediately. Responses to earlier rounds are ignored.
     pub(super) fn begin(&mut self, stage: Stage, now: Time) {
         self.lacked = self.lacks.take().or(self.lacked);
         (self.stage, self.round, self.sending) = (stage, None, None);
@@ -170,14 +168,14 @@ impl Progress {
         (self.again, self.wait) = (now, AGAIN.0);
     }
 
-    /// What it has said that it holds, it does not hold any more.
+    /// Enters a stage and discards all progress that the follower has reported.
     pub(super) fn loses_all(&mut self, stage: Stage, now: Time) {
         (self.held, self.held_by_run) = (EntryIndex(0), EntryIndex(0));
         self.begin(stage, now);
         (self.lacked, self.is_outdated) = (None, false);
     }
 
-    /// The number of what is said to it, the `next` one where it has none.
+    /// Returns the current round, allocating it from the counter `next` if there is none.
     pub(super) fn number(&mut self, next: &mut u64) -> u64 {
         *self.round.get_or_insert_with(|| {
             *next += 1;
@@ -185,24 +183,24 @@ impl Progress {
         })
     }
 
-    /// The number of what it is sent.
+    /// The current round, or 0 if there is none.
     pub(super) fn round(&self) -> u64 {
         self.round.unwrap_or_default()
     }
 
-    /// It is given the state.
+    /// Starts sending a snapshot.
     pub(super) fn install(&mut self, sending: Sending, now: Time) {
         self.begin(Stage::Installing, now);
         self.begins = sending.from;
         self.sending = Some(sending);
     }
 
-    /// More of what it was sent has arrived: the next is sent, and not said again so soon.
+    /// Handles snapshot progress: the next chunk is due now, and the backoff is reset.
     pub(super) fn comes_on(&mut self, now: Time) {
         (self.again, self.wait) = (now, AGAIN.0);
     }
 
-    /// From which entry on the log must stay for it, if it comes on.
+    /// The first entry that the leader must keep for this follower, while it makes progress.
     pub(super) fn wants(&self, now: Time) -> Option<EntryIndex> {
         let sending = self.sending.as_ref().map(|sending| sending.from);
         let fills = self.stage == Stage::Streaming && self.held < self.fills_to;
@@ -219,19 +217,19 @@ impl Progress {
         self.reading = None;
     }
 
-    /// It is asked or sent something: if nothing comes of it, when to do so again.
+    /// Schedules a retry for a request that was just sent, and doubles the backoff.
     pub(super) fn sent(&mut self, now: Time) {
         self.again = now + self.wait;
         self.wait = (2 * self.wait).min(AGAIN.1);
     }
 
-    /// It is not its turn: that is looked at again soon.
+    /// Schedules another attempt to get a transfer slot.
     pub(super) fn waits(&mut self, now: Time) {
         self.again = now + TURN;
     }
 
-    /// Its log is the beginning of the leader's, up to `at`, but for what it `lacks` from some
-    /// entry on below the state that it was given; so far as `commit` is committed.
+    /// Starts streaming: the follower's log matches up to `at`, except for any backfill from
+    /// `lacks` on. `commit` is the leader's commit index.
     pub(super) fn matched(
         &mut self,
         (at, lacks): (EntryIndex, Option<EntryIndex>),
@@ -253,8 +251,7 @@ impl Progress {
         self.hold(at, now);
     }
 
-    /// Whether it is time to tell it that the log is committed up to there, and nothing else: so
-    /// long after that was news.
+    /// Whether to send `commit` without entries now, which is due `after` it first went unsent.
     pub(super) fn is_to_hear(&mut self, commit: EntryIndex, after: Duration, now: Time) -> bool {
         if !self.is_quiet() || self.told >= commit {
             return false;
@@ -268,47 +265,47 @@ impl Progress {
         at <= now
     }
 
-    /// It is told how far the log is committed, with entries or without.
+    /// Records that the commit index was sent, with or without entries.
     pub(super) fn tell(&mut self, commit: EntryIndex) {
         (self.told, self.tells_at) = (commit, None);
     }
 
-    /// When it is to hear how far the log is committed.
+    /// The time to send the commit index without entries, if one is pending.
     pub(super) fn hears(&self) -> Option<Time> {
         self.tells_at.filter(|_| self.stage == Stage::Streaming && self.is_quiet())
     }
 
-    /// Whether it may not have heard how far the log is committed.
+    /// Whether the last commit index sent is unacknowledged.
     pub(super) fn is_untold(&self) -> bool {
         self.knows < self.told
     }
 
-    /// What it lacks below the state that it was given.
+    /// Updates the backfill position from a response.
     pub(super) fn lacks(&mut self, lacks: Option<EntryIndex>, now: Time) {
         let (Some((known, _)), first) = (self.lacks, lacks) else { return };
-        // An answer may be of before.
+        // Responses may be reordered, so only move forward.
         if first.is_none_or(|first| first > known) {
             self.lacks = first.map(|first| (first, now));
             self.is_outdated = false;
         }
     }
 
-    /// The first entry that it lacks below the state that it was given, if it lacks any.
+    /// The first entry that the follower has yet to backfill, if any.
     pub(super) fn first_lacked(&self) -> Option<EntryIndex> {
         self.lacks.map(|(first, _)| first)
     }
 
-    /// Everything up to `index` has arrived there, durably or not.
+    /// Records that the follower has received entries up to `index`, durably or not.
     pub(super) fn arrive(&mut self, index: EntryIndex) {
         self.arrived = self.arrived.max(index);
     }
 
-    /// The last entry that this run of it is known to have received.
+    /// The last entry that the follower's current boot is known to have received.
     pub(super) fn received(&self) -> EntryIndex {
         self.arrived.max(self.held_by_run)
     }
 
-    /// It holds everything up to `index`.
+    /// Records that entries up to `index` are durable on the follower.
     pub(super) fn hold(&mut self, index: EntryIndex, now: Time) {
         if index > self.held {
             self.held = index;
@@ -322,7 +319,7 @@ impl Progress {
         }
     }
 
-    /// It has answered, and the log ends with `last` by now.
+    /// Updates the caught-up time after a response. `last` is the leader's current log end.
     pub(super) fn pursue(&mut self, last: EntryIndex, now: Time) {
         if self.held_by_run >= self.goal.0 {
             self.had_all = Some(self.goal.1);
@@ -330,13 +327,14 @@ impl Progress {
         }
     }
 
-    /// Whether it had everything a moment ago: it has no more to do than who counts.
+    /// Whether the follower was caught up within `CAUGHT_UP_WINDOW`, so it keeps up like an ISR
+    /// member.
     pub(super) fn is_near(&self, now: Time) -> bool {
         let is_new = |at| now.since(at) < NEAR;
         self.stage == Stage::Streaming && self.had_all.is_some_and(is_new)
     }
 
-    /// Entries up to `last` are on their way.
+    /// Records that entries up to `last` were sent.
     pub(super) fn fly(&mut self, last: EntryIndex, bytes: usize, now: Time) {
         if self.in_flight.is_empty() {
             self.wait = AGAIN.0;
@@ -347,7 +345,7 @@ impl Progress {
         self.next = last.next();
     }
 
-    /// Whether a gap behind `last` is a new one.
+    /// Records a gap after `last`, and returns whether it is new.
     pub(super) fn may_go_back(&mut self, last: EntryIndex, now: Time) -> bool {
         let is_known = |(at, found): (EntryIndex, Time)| at == last && now.since(found) < AGAIN.0;
         let is_new = !self.gap.is_some_and(is_known);
@@ -357,13 +355,13 @@ impl Progress {
         is_new
     }
 
-    /// What is behind `last` did not arrive, or is not known to: it is sent again.
+    /// Rewinds, so that the entries after `last` are sent again.
     pub(super) fn go_back(&mut self, last: EntryIndex) {
         self.forget_flight();
         self.next = last.max(self.held).next();
     }
 
-    /// Whether more entries may be on their way.
+    /// Whether flow control allows sending more entries.
     pub(super) fn has_room(&self) -> bool {
         self.stage == Stage::Streaming
             && self.reading.is_none()
@@ -371,38 +369,38 @@ impl Progress {
                 || planted(Bug::FlightWithoutBound))
     }
 
-    /// Whether all that was sent is answered.
+    /// Whether no entries are in flight or being read for the follower.
     pub(super) fn is_quiet(&self) -> bool {
         self.in_flight.is_empty() && self.reading.is_none()
     }
 
-    /// It is removed for lag: it stays away for longer each time.
+    /// Delays rejoining the ISR after a removal for lag. The backoff doubles each time.
     pub(super) fn send_away(&mut self, now: Time) {
         self.pause = (2 * self.pause).clamp(PAUSE.0, PAUSE.1);
         self.back_at = now + self.pause;
     }
 
-    /// Whether its pause is over.
+    /// Whether the rejoin backoff has ended.
     pub(super) fn may_return(&self, now: Time) -> bool {
         self.back_at <= now
     }
 
-    /// When to say again what was said; `None` where there is nothing to say.
+    /// The time to resend; `None` if there is nothing to resend.
     pub(super) fn again(&self) -> Option<Time> {
         let at = match self.stage {
             Stage::Matching | Stage::Lacking | Stage::Installing => Some(self.again),
             Stage::Streaming if !self.in_flight.is_empty() => Some(self.again),
-            // What is being read for it is sent when it is there.
+            // Entries are sent when the disk read completes.
             Stage::Streaming if self.reading.is_some() => None,
             Stage::Streaming if self.is_untold() => Some(self.again),
-            // Of what it lacks it speaks when it has more of it; what it said may be lost.
+            // Backfill progress is reported only when it advances, and the report may be lost.
             Stage::Streaming => self.lacks.map(|_| self.spoke + AGAIN.1),
             Stage::Apart => None,
         };
         at.filter(|_| self.is_up)
     }
 
-    /// When its pause ends, if it is not over.
+    /// The end of the rejoin backoff, if it is still running.
     pub(super) fn returns(&self, now: Time) -> Option<Time> {
         (self.back_at > now).then_some(self.back_at)
     }

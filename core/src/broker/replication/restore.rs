@@ -1,8 +1,8 @@
-//! A partition that begins with what a cluster has archived of it: its leader is given the state
-//! that the object store has, and goes on behind what is archived.
+//! Restores a partition from the object store: its leader loads the archived checkpoint and
+//! continues after the last archived entry.
 //!
-//! Indexes, offsets and epochs go on too, so that what was archived stays the beginning of the same
-//! log. The other replicas get the state from the leader, like any copy that is made later.
+//! Indexes, offsets and epochs continue too, so the archived segments remain a prefix of the same
+//! log. The other replicas get a snapshot from the leader, like any new replica.
 
 use bytes::Bytes;
 
@@ -14,18 +14,17 @@ use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// Whether a replica lacks what its partition begins with.
+/// Whether the replica has yet to load the checkpoint that its partition is restored from.
 pub(crate) fn is_to_restore(partition: &Partition, replica: &Replica) -> bool {
-    // A damaged log may show no entry, and is not replaced by what it began with.
+    // A corrupt log may appear empty, but must not be replaced by the old checkpoint.
     let is_new = replica.last() == EntryIndex(0) && replica.damaged().is_none();
     partition.origin.is_some() && is_new
 }
 
 impl State {
-    /// What is left of it where nothing is but the object store: what is archived. Messages that
-    /// were not are gone, and others get their offsets; where nothing is left, offsets go on.
-    /// `born` says by which change a subscription was made that goes on here, and was made there by
-    /// this one.
+    /// Truncates the state to what is archived. Unarchived messages are lost and their offsets are
+    /// reused; if nothing is archived, offsets continue. `local_creation` maps a subscription's
+    /// creation index in the source to its index here, or to `None` to drop its cursor.
     fn inherit(
         &mut self,
         home: Home,
@@ -57,7 +56,7 @@ impl State {
         self.delayed.retain(|(_, offset)| *offset < end);
         self.lately.retain(|(_, offset)| *offset < end);
         self.ranked.split_off(&end);
-        // What the log remembers of ids is not in the object store by itself.
+        // The checkpoint does not contain the dedup window, so it starts empty.
         (self.window, self.is_hollow) = (Window::after(self.time), false);
     }
 
@@ -72,8 +71,8 @@ impl State {
     }
 }
 
-/// By which change a subscription was made, where it came with the partition or before, and is not
-/// one that was made anew in its own cluster: that begins where it says.
+/// Returns a subscription's creation index if it continues from the restored cursor. It must be no
+/// newer than the partition and, in the source cluster, must not have been recreated.
 fn born(
     (view, partition): (&View, &Partition),
     home: Home,
@@ -81,36 +80,36 @@ fn born(
 ) -> Option<ChangeIndex> {
     let held = view.subscriptions.get(id)?;
     let is_same = view.cluster != Some(home.cluster) || held.created == created;
-    // One of the same name may mean other topics here.
+    // A subscription of the same name may cover other topics here.
     let goes_on = held.created <= partition.created && held.matched.contains(&partition.topic);
     (goes_on && is_same).then_some(held.created)
 }
 
-/// What a partition begins with that is restored.
+/// A summary of the data that a partition would be restored with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inheritance {
-    /// What it is called in the object store.
+    /// The checkpoint's location in the object store.
     pub origin: Origin,
-    /// The first offset that is retained.
+    /// The first retained offset.
     pub start: Offset,
-    /// The offset of the message that follows what is archived.
+    /// The offset after the last archived message.
     pub end: Offset,
-    /// How many messages are archived of those that are retained.
+    /// The number of retained messages that are archived.
     pub messages: u64,
-    /// How many messages more are known to have been there.
+    /// The number of messages known to have existed that were not archived.
     pub lost: u64,
-    /// The time of the last one that is archived.
+    /// The time of the last archived entry.
     pub newest: Option<WallTime>,
-    /// Where they are, from the oldest on.
+    /// The segments and their locations, oldest first.
     pub segments: Vec<(Home, Segment)>,
 }
 
 impl Inheritance {
-    /// Reads a state of the object store.
+    /// Summarizes a checkpoint from the object store.
     ///
     /// # Errors
     ///
-    /// Why it is none.
+    /// Fails if the bytes are not a valid checkpoint.
     pub fn read(origin: Origin, bytes: &[u8]) -> Result<Self, String> {
         let opened = State::open(origin.home.partition, bytes);
         let (mut state, _) = opened.map_err(|error| error.to_string())?;
@@ -127,11 +126,11 @@ impl Inheritance {
 }
 
 impl Replication {
-    /// Takes the state that the partition begins with, as the object store has it.
+    /// Installs the archived checkpoint that the partition is restored from.
     ///
     /// # Errors
     ///
-    /// Why it is not that; then nothing was taken.
+    /// Fails, and changes nothing, if the checkpoint is invalid or the partition was deleted.
     pub(crate) fn restore(
         &mut self,
         origin: &Origin,

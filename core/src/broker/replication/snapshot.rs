@@ -1,5 +1,5 @@
-//! The state of a partition on its way from a leader to a replica that lacks what was removed:
-//! what is sent, what has come, and how many of these a shard has at a time.
+//! Snapshot transfer from a leader to a replica that cannot catch up from the log, and the
+//! per-shard limits on snapshot and backfill transfers.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -12,50 +12,49 @@ use crate::broker::log::Checkpoint;
 use crate::ids::EntryIndex;
 use crate::time::Time;
 
-/// The largest image: any checkpoint that can be stored, with its mark and checksum.
+/// Maximum size of a snapshot: any checkpoint that can be stored, with its marker and checksum.
 pub const IMAGE_BYTES_MAX: usize = crate::wire::STATE_BYTES_MAX + 12;
-/// The largest image that release 0.1.0 accepts. A replica that would need a larger one stays apart
-/// until every node is upgraded.
+/// The largest snapshot that release 0.1.0 accepts. A replica that needs a larger one stays out of
+/// sync until every node is upgraded.
 pub(super) const BASE_IMAGE_BYTES_MAX: usize = 64 << 20;
-/// How many images a shard sends at a time.
+/// Maximum snapshots that a shard sends at a time.
 const SENT_MAX: usize = 1;
-/// How many pieces of what is older than the states it was given a shard asks for at a time.
+/// Maximum backfill requests that a shard has in flight.
 const FILLED_MAX: usize = 4;
-/// How many images a shard collects at a time.
+/// Maximum snapshots that a shard receives at a time.
 const COLLECTED_MAX: usize = 4;
-/// For how long a leader goes on with an image of which nothing arrives.
+/// Time without progress after which a leader abandons a snapshot transfer.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// For how long what is older may come faster after a pause than it may in the long run.
+/// Burst allowance of the backfill rate limit.
 const BURST: Duration = Duration::from_millis(250);
 
-/// How many images, and pieces of what is older, a shard has under way: each holds its place as
-/// long as it is there.
+/// Limits a shard's concurrent snapshot and backfill transfers. Each transfer holds a slot until it
+/// is dropped.
 #[derive(Debug, Default)]
 pub struct Images {
     sent: Arc<()>,
     collected: Arc<()>,
     filled: Arc<()>,
-    /// When what has come of what is older will have taken its time, at the rate it may come at:
-    /// nothing is asked for before.
+    /// The time until which the backfill bytes received so far use up the rate limit.
     paid: Time,
 }
 
-/// The place of one of them.
+/// A permit for one transfer, released on drop.
 #[derive(Clone, Debug)]
 pub(super) struct Place(#[expect(dead_code, reason = "it counts by being there")] Arc<()>);
 
 impl Images {
-    /// A place for one more that is sent, if there may be one.
+    /// Acquires a slot for sending a snapshot, if one is free.
     pub(super) fn to_send(&self) -> Option<Place> {
         Self::place(&self.sent, SENT_MAX)
     }
 
-    /// A place for a piece of what is older than a state, if there may be one.
+    /// Acquires a slot for a backfill request, if one is free and the rate limit allows it.
     pub(super) fn to_fill(&self, now: Time) -> Option<Place> {
         Self::place(&self.filled, FILLED_MAX).filter(|_| self.paid <= now + BURST)
     }
 
-    /// Such a piece has come, of so many bytes, and so many a second may.
+    /// Charges received backfill bytes against `rate`, in bytes per second.
     pub(super) fn filled(&mut self, bytes: usize, rate: Option<NonZeroU64>, now: Time) {
         if let Some(rate) = rate {
             let micros = bytes as u64 * 1_000_000 / rate;
@@ -72,23 +71,22 @@ impl Images {
     }
 }
 
-/// An image that a leader sends to one follower, piece by piece: the next one when the follower
-/// has the one before.
+/// Sends a snapshot to one follower, one chunk at a time, each after the previous is acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct Sending {
     bytes: Bytes,
     image: Image,
-    /// The first entry that the follower needs beside it.
+    /// The first log entry that the follower needs in addition to the snapshot.
     pub(super) from: EntryIndex,
-    /// How many bytes the follower has.
+    /// Bytes that the follower has acknowledged.
     have: usize,
-    /// When it last had more than before.
+    /// The time of the last progress.
     moved: Time,
     _place: Place,
 }
 
 impl Sending {
-    /// Begins to send a state.
+    /// Starts sending a snapshot.
     pub(super) fn begin(state: Checkpoint, _place: Place, now: Time) -> Self {
         let Checkpoint { applied, from, bytes } = state;
         let image = Image { applied, bytes: bytes.len() as u64 };
@@ -99,13 +97,13 @@ impl Sending {
         self.image
     }
 
-    /// The piece that is wanted, and where it begins.
+    /// The next chunk and its byte position.
     pub(super) fn piece(&self) -> (u64, Bytes) {
         let end = self.bytes.len().min(self.have + APPEND_BYTES_MAX);
         (self.have as u64, self.bytes.slice(self.have..end))
     }
 
-    /// The follower has so much; says whether that is news.
+    /// Records that the follower has `have` bytes. Returns whether the next chunk has changed.
     pub(super) fn has(&mut self, have: u64, now: Time) -> bool {
         let have = usize::try_from(have).unwrap_or(usize::MAX);
         if have == self.have || have >= self.bytes.len() {
@@ -118,13 +116,13 @@ impl Sending {
         true
     }
 
-    /// Whether nothing has arrived for too long.
+    /// Whether the transfer has made no progress for `STALL_TIMEOUT`.
     pub(super) fn is_stuck(&self, now: Time) -> bool {
         now.since(self.moved) >= PATIENCE
     }
 }
 
-/// An image that a follower collects.
+/// Reassembles a snapshot on a follower.
 #[derive(Clone, Debug)]
 pub(super) struct Collecting {
     image: Image,
@@ -133,20 +131,19 @@ pub(super) struct Collecting {
 }
 
 impl Collecting {
-    /// Begins to collect, if the shard may collect one more, and the image is not too large.
+    /// Starts receiving, if a slot is free and the snapshot is not too large.
     pub(super) fn begin(image: Image, images: &Images) -> Option<Self> {
         let _place = images.to_collect()?;
         let bytes = BytesMut::new();
         (image.bytes <= IMAGE_BYTES_MAX as u64).then_some(Self { image, bytes, _place })
     }
 
-    /// How many bytes have come.
     pub(super) fn have(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    /// A piece; the whole, when it is the last one. What does not follow, or is too much, is not
-    /// taken.
+    /// Adds a chunk, and returns the snapshot once it is complete. Ignores a chunk that is out of
+    /// order or exceeds the announced size.
     pub(super) fn add(&mut self, at: u64, piece: &Bytes) -> Option<Bytes> {
         if at == self.have() && self.have() + piece.len() as u64 <= self.image.bytes {
             self.bytes.extend_from_slice(piece);

@@ -16,169 +16,169 @@ use crate::time::WallTime;
 pub use target::slot;
 pub use token::BadToken;
 
-/// What a client asks of a shard.
+/// A client request to a shard.
 #[derive(Clone, Debug, Hash)]
 pub enum Request {
-    /// Store one message.
+    /// Publish one message.
     Publish(Submission),
-    /// Store several messages, each as if it had come alone; one answer for all of them.
+    /// Publish several messages independently, with one response for all.
     PublishBatch(Vec<Submission>, Routed),
     /// Read messages without a subscription.
     Fetch {
         /// The topic.
         topic: TopicName,
-        /// The number of the partition within the topic.
+        /// The partition's number within the topic.
         partition: u32,
-        /// Where to begin.
+        /// The start position.
         from: FetchFrom,
-        /// How many messages at most.
+        /// Maximum number of messages.
         count_max: usize,
-        /// How long to wait for the first one.
+        /// Maximum time to wait for the first message.
         wait: Duration,
     },
     /// Remove the oldest messages of a partition.
     Trim {
         /// The topic.
         topic: TopicName,
-        /// The number of the partition within the topic.
+        /// The partition's number within the topic.
         partition: u32,
-        /// The first offset that stays.
+        /// The first offset to keep.
         below: Offset,
     },
-    /// Take messages of a subscription; each is leased until its acknowledgement deadline.
+    /// Lease messages of a subscription, each until its acknowledgement deadline.
     Pull {
         /// The subscription.
         subscription: SubscriptionId,
-        /// How many messages at most.
+        /// Maximum number of messages.
         count_max: usize,
-        /// How long to wait for the first one.
+        /// Maximum time to wait for the first message.
         wait: Duration,
     },
-    /// Say what is to become of delivered messages.
+    /// Ack, nack, extend or release delivered messages.
     Settle {
         /// The subscription.
         subscription: SubscriptionId,
-        /// The tokens that came with the messages.
+        /// The messages' ack tokens.
         tokens: Vec<AckToken>,
-        /// What is to become of them.
+        /// The settlement to apply.
         verdict: Verdict,
     },
-    /// Say when there is something of a subscription in the partitions that this node leads. Nodes
-    /// ask one another; clients pull.
+    /// Wait until a subscription has messages in the partitions that this node leads. Only other
+    /// nodes send this; clients pull.
     Await {
         /// The subscription.
         subscription: SubscriptionId,
-        /// How long to wait for it.
+        /// Maximum time to wait.
         lasts: Duration,
     },
-    /// Tell what the shard holds and has counted.
+    /// Return the shard's status and counters.
     Describe,
 }
 
-/// Where a fetch begins.
+/// The start position of a fetch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum FetchFrom {
-    /// At this offset, or at the first one that is retained.
+    /// This offset, or the first retained one if that is later.
     Offset(Offset),
-    /// At the first message stored at this time or later.
+    /// The first message stored at or after this time.
     Time(WallTime),
-    /// At the message with this id, which the window must remember.
+    /// The message with this id, which must be in the dedup window.
     Id(MessageId),
 }
 
-/// What is to become of a delivered message.
+/// A consumer's decision about a delivered message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// It is done: it does not come again.
+    /// The message was processed, and is not redelivered.
     Ack,
-    /// It is not done: it comes again, after a pause.
+    /// The message was not processed, and is redelivered after a delay.
     Nack {
-        /// The pause; `None` is the subscription's own.
+        /// The delay; `None` uses the subscription's backoff.
         delay: Option<Duration>,
-        /// It does not come again but becomes a dead letter.
+        /// Whether to dead-letter the message instead of redelivering it.
         dead_letter: bool,
     },
-    /// It is being worked on: its deadline moves.
+    /// The message is still being processed, and its lease is extended.
     Extend {
-        /// The time from now to the deadline; `None` is the subscription's own.
+        /// The time from now to the new deadline; `None` uses the subscription's `ack_wait`.
         by: Option<Duration>,
     },
-    /// Nobody received it: it is ready at once, for the same delivery.
+    /// No consumer received the message. It is available again at once, as the same attempt.
     Release,
 }
 
-/// What became of a [`Request`]: exactly one of these, for every request.
+/// The response to a [`Request`]. Every request gets exactly one.
 #[derive(Clone, Debug, Hash)]
 pub enum Response {
-    /// The message is committed: every member of the set that counts has it durably.
+    /// The message is stored at the topic's durability level; by default, on every ISR member.
     Published {
-        /// The number of the partition within the topic.
+        /// The partition's number within the topic.
         partition: u32,
-        /// Its offset there.
+        /// The message's offset.
         offset: Offset,
-        /// Whether the id was known, so that this is the first one's offset.
+        /// Whether the message was a duplicate. If so, `offset` is that of the original.
         duplicate: bool,
     },
-    /// What became of each message of a batch, in their order: published, refused or unknown.
+    /// The outcome of each message of a batch, in order: published, refused or unknown.
     Batch(Vec<Response>),
     /// Committed messages, ascending.
     Fetched {
         /// The partition.
         of: PartitionId,
-        /// The number of the partition within the topic.
+        /// The partition's number within the topic.
         partition: u32,
         /// The messages.
         records: Vec<Record>,
-        /// Where to go on.
+        /// The offset at which to continue.
         next: Offset,
-        /// The first offset that is retained.
+        /// The first retained offset.
         start: Offset,
-        /// The offset that the next committed message will have.
+        /// The offset of the next message to be committed.
         end: Offset,
     },
-    /// The oldest messages are gone.
+    /// The oldest messages were removed.
     Trimmed {
-        /// The first offset that is retained.
+        /// The first retained offset.
         start: Offset,
     },
-    /// Messages of a subscription, each leased; none when the wait ended without any.
+    /// Leased messages of a subscription; empty if the wait timed out.
     Pulled(Vec<Delivered>),
-    /// Verdicts were taken.
+    /// The settlement was applied.
     Settled {
-        /// Of how many messages.
+        /// The number of settled messages.
         count: u32,
-        /// Tokens that name no message of this subscription, or none that is leased any more.
+        /// Tokens that match no message of this subscription, or whose lease has ended.
         expired: Vec<AckToken>,
     },
-    /// Whether there is something of the subscription.
+    /// Whether the subscription has messages to deliver.
     Available(bool),
-    /// What the shard holds and has counted.
+    /// The shard's status and counters.
     Described(Box<ShardStatus>),
-    /// It did not happen and will not.
+    /// The request was rejected, and has no effect.
     Refused(Refused),
-    /// It may have happened or may yet; the same request again, under the same id, finds out.
+    /// The outcome is unknown. Retry with the same message id to find out.
     Unknown,
 }
 
-/// Where an answer goes.
+/// The destination of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ReplyTo {
-    /// To a client's request.
+    /// A client's request.
     Client(RequestId),
-    /// To a pull of this shard, which asks this shard too.
+    /// A pull that started on this shard, identified by its id.
     Own(RequestId),
-    /// To a dead letter that this shard has stored, under its name for it.
+    /// A dead letter that this shard is publishing, identified by its id.
     Grave(RequestId),
-    /// Nowhere: the node told something.
+    /// No destination: the node published an event of its own, and the response is dropped.
     Nobody,
-    /// To one message of a batch of this shard, under its name for the batch.
+    /// One message of a batch of this shard: the id of the batch and the index of the message.
     Item(RequestId, u32),
-    /// To another shard, under its name for the request.
+    /// Another shard, with that shard's id for the request.
     Shard(ShardId, RequestId),
-    /// To another node's request.
+    /// Another node's request.
     Peer(RequestId),
-    /// To a request of this shard that was handed to other nodes before and is served here now.
+    /// A request that this shard forwarded to another node earlier, and now retries locally.
     Errand(RequestId),
-    /// To a group of ordered publishes of this shard.
+    /// A group of ordered publishes of this shard.
     Group(RequestId),
 }

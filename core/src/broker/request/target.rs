@@ -5,13 +5,14 @@ use crate::broker::log::{Envelope, Submission};
 use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, IdHash, PartitionId, ShardId, TopicName, shard_of};
 
-/// The shard to hand a request to. Any shard may take any request; this one spares a forward.
+/// Returns the best shard for a request to enter at. Any shard accepts any request, but this one
+/// avoids a forward between shards.
 #[must_use]
 pub fn entry_shard(view: &View, shards: u16, request: &Request) -> ShardId {
     target(view, request).map_or(ShardId(0), |partition| shard_of(partition, shards))
 }
 
-/// The partition whose shard a request is for; `None` when any shard will do.
+/// Returns the partition whose shard should receive a request; `None` if any shard will do.
 #[must_use]
 pub fn target(view: &View, request: &Request) -> Option<PartitionId> {
     match request {
@@ -29,19 +30,19 @@ pub fn target(view: &View, request: &Request) -> Option<PartitionId> {
     }
 }
 
-/// Where the messages of a batch go, by one version of the view: who has the same need not look
-/// again. By default, nobody has looked.
+/// The partitions of a batch's messages, resolved against one metadata version. A shard with the
+/// same version skips the lookup. The default value holds no partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Routed {
-    /// The version.
+    /// The metadata version.
     pub version: ChangeIndex,
     /// The partition of each message; `None` where its topic does not exist.
     pub partitions: Vec<Option<PartitionId>>,
 }
 
 impl Routed {
-    /// Where these messages go by this view. A topic of one partition is looked up once for as many
-    /// messages as follow one another to it.
+    /// Resolves the partition of each message. Consecutive messages to a single-partition topic
+    /// share one lookup.
     #[must_use]
     pub fn by(view: &View, items: &[Submission]) -> Self {
         let mut last: Option<(&TopicName, PartitionId)> = None;
@@ -63,22 +64,23 @@ impl Routed {
         Self { version: view.version, partitions: partitions.collect() }
     }
 
-    /// The partition of the message at this place, where the view is the one that was looked at.
+    /// The partition of message `at`, if `view` has the version that the batch was resolved
+    /// against.
     pub(crate) fn of(&self, view: &View, at: u32) -> Option<PartitionId> {
         let partitions = (self.version == view.version).then_some(&self.partitions)?;
         partitions.get(at as usize).copied().flatten()
     }
 }
 
-/// The partition that a message is for, if its topic exists.
+/// Returns the partition of a message, if its topic exists.
 #[must_use]
 pub fn target_of(view: &View, submission: &Submission) -> Option<PartitionId> {
     let Submission { topic, draft, .. } = submission;
     view.partition_at(topic, || slot(&draft.envelope))
 }
 
-/// Where a message falls in the key-hash space: by its key, without one by its producer, so that
-/// all of a producer's numbers meet, and without either by its id.
+/// Returns the position of a message in the key-hash space. It hashes the key, or else the
+/// producer, so that a producer's sequence stays in one partition, or else the message id.
 #[must_use]
 pub fn slot(envelope: &Envelope) -> u64 {
     match (&envelope.key, &envelope.sequence) {

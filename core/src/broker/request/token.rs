@@ -1,4 +1,4 @@
-//! What a client gives back to acknowledge a message.
+//! Ack tokens, which clients receive with each message and send back to settle it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,19 +8,19 @@ use crate::cluster::metadata::View;
 use crate::ids::{IdHash, Offset, PartitionId, SubscriptionId, TopicName};
 use crate::level::SETTINGS_LEVEL;
 
-/// Names one delivery of one message; to clients it is opaque text.
+/// Identifies one delivery of one message. Clients treat it as opaque text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AckToken {
     /// The partition that holds the message.
     pub partition: PartitionId,
-    /// The message.
+    /// The offset of the message.
     pub offset: Offset,
-    /// Which delivery of it, from 1.
+    /// The delivery attempt, starting at 1.
     pub attempt: u32,
 }
 
 /// Identifies the subscription that a token was issued to. A subscription that is deleted and
-/// created again gets another scope. It guards against mistakes, and is no secret.
+/// recreated gets a different scope. The scope guards against mistakes and is not a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenScope(u32);
 
@@ -79,7 +79,7 @@ impl FromStr for ClientToken {
     }
 }
 
-/// A message on its way to a subscriber.
+/// A message delivered to a consumer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Delivered {
     /// The topic.
@@ -88,11 +88,11 @@ pub struct Delivered {
     pub partition: u32,
     /// The message.
     pub record: Record,
-    /// What acknowledges it.
+    /// The token that settles this delivery.
     pub token: AckToken,
 }
 
-/// The text is no token that a node gave out.
+/// The error for text that is not a valid ack token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not an ack_token: give back, unaltered, the one that came with the message")]
 pub struct BadToken;

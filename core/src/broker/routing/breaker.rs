@@ -1,7 +1,7 @@
-//! A breaker for each peer: after some calls in a row that did not arrive, further ones fail at
-//! once for a while; then one of them is let through to try, and after as long again the next one.
+//! A circuit breaker per peer. After several consecutive undelivered calls, further calls fail
+//! immediately. While the breaker is open, it lets one probe through per interval.
 //!
-//! A probe may be a call that waits at the peer for what comes: nobody else waits for its answer.
+//! A probe may be a long poll, so the next probe does not wait for its response.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,32 +11,32 @@ use crate::ids::DiskId;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
-/// After how many calls in a row that did not arrive a breaker opens.
+/// The number of consecutive undelivered calls that opens a breaker.
 pub(crate) const FAILURES_MAX: u32 = 5;
-/// For how long it is open first; each probe that fails doubles it.
+/// The initial open interval. Each failed probe doubles it.
 const OPEN_MIN: Duration = Duration::from_millis(100);
-/// For how long it is open at most.
+/// The maximum open interval.
 const OPEN_MAX: Duration = Duration::from_secs(1);
 
-/// One peer that was not reached lately.
+/// The breaker of a peer with recent failures.
 #[derive(Clone, Copy, Debug, Default)]
 struct Breaker {
-    /// How many calls in a row did not arrive.
+    /// The number of consecutive undelivered calls.
     failures: u32,
-    /// For how long it was opened last; nothing while it is closed.
+    /// The current open interval; zero while the breaker is closed.
     span: Duration,
-    /// When to let the next probe through.
+    /// The time at which the next probe is allowed.
     until: Time,
-    /// How many probes are under way.
+    /// The number of probes in flight.
     probes: u32,
 }
 
-/// The breakers of one shard: of peers that are reached there is nothing to remember.
+/// The breakers of one shard. Reachable peers have no entry.
 #[derive(Debug, Default)]
 pub(crate) struct Breakers(BTreeMap<DiskId, Breaker>);
 
 impl Breakers {
-    /// Whether a call may be made; one that may though the breaker was open is a probe.
+    /// Whether a call may be made. A call that an open breaker admits is a probe.
     pub(crate) fn admits(&mut self, peer: DiskId, now: Time) -> bool {
         let Some(breaker) = self.0.get_mut(&peer).filter(|held| !held.span.is_zero()) else {
             return true;
@@ -49,13 +49,13 @@ impl Breakers {
         admitted
     }
 
-    /// When to let the next call through, where none is now.
+    /// The time at which an open breaker admits its next probe.
     #[cfg(test)]
     fn opens_at(&self, peer: DiskId) -> Option<Time> {
         self.0.get(&peer).filter(|held| !held.span.is_zero()).map(|held| held.until)
     }
 
-    /// A call was answered: all is forgotten.
+    /// Closes the breaker, because the peer responded.
     pub(crate) fn answered(&mut self, peer: DiskId) {
         if planted(Bug::BreakerNeverCloses) {
             self.0.get_mut(&peer).into_iter().for_each(Breaker::has_tried);
@@ -64,7 +64,7 @@ impl Breakers {
         self.0.remove(&peer);
     }
 
-    /// A call did not arrive; whether that opened the breaker, or left it open.
+    /// Records an undelivered call. Returns whether it opened or reopened the breaker.
     pub(crate) fn failed(&mut self, peer: DiskId, now: Time) -> bool {
         let breaker = self.0.entry(peer).or_default();
         breaker.failures = breaker.failures.saturating_add(1);
@@ -76,14 +76,13 @@ impl Breakers {
         opens
     }
 
-    /// Nobody knows whether a call arrived: if it was a probe, the peer has not answered it.
+    /// Records a call with an unknown outcome. If a probe is in flight, it counts as failed.
     pub(crate) fn doubted(&mut self, peer: DiskId, now: Time) {
         if let Some(breaker) = self.0.get_mut(&peer).filter(|held| held.probes > 0) {
             breaker.open(now);
         }
     }
 
-    /// Forgets all peers but these.
     pub(crate) fn retain(&mut self, is_kept: impl Fn(&DiskId) -> bool) {
         self.0.retain(|peer, _| is_kept(peer));
     }
@@ -97,7 +96,6 @@ impl Breakers {
 }
 
 impl Breaker {
-    /// Its probe has come back.
     fn has_tried(&mut self) {
         self.failures = 0;
         self.probes = self.probes.saturating_sub(1);

@@ -1,11 +1,11 @@
-//! A shard's own stream of random draws.
+//! The seeded random number generator of a shard.
 
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-/// Draws from the seed that the shard was made with.
+/// A deterministic random number generator, seeded when the shard is created.
 #[derive(Debug)]
 pub(crate) struct Dice(ChaCha8Rng);
 
@@ -14,7 +14,7 @@ impl Dice {
         Self(ChaCha8Rng::seed_from_u64(seed))
     }
 
-    /// Evenly between half of a span and all of it.
+    /// Samples a duration uniformly between half of `duration` and all of it.
     pub(crate) fn jitter(&mut self, span: Duration) -> Duration {
         let half = span / 2;
         let micros = u64::try_from(half.as_micros()).unwrap_or(u64::from(u32::MAX));

@@ -1,5 +1,5 @@
-//! What a shard has on its way to other nodes: each request, what its answer is for, how far it has
-//! come, and when to go on with it.
+//! The state of the requests that a shard forwards to other nodes: their purpose, their attempts
+//! and their retry timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,104 +16,103 @@ use crate::cluster::metadata::View;
 use crate::ids::{DiskId, Epoch, NUMBER_MAX, PartitionId, RequestId, SubscriptionId};
 use crate::time::Time;
 
-/// How long it is tried to hand a request to the node that leads its partition.
+/// The time for which a node retries forwarding a request to the partition's leader.
 pub const ROUTE_WAIT: Duration = Duration::from_secs(10);
-/// The same of what only reads, and would not wait longer itself.
+/// The retry time for a fetch, unless the fetch's own wait is longer.
 pub const READ_WAIT: Duration = Duration::from_secs(5);
-/// How much longer than a request waits at another node its answer is waited for.
+/// The time allowed for a response, beyond the time that the request waits at the other node.
 pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// The pause before the second try; each further one doubles it.
+/// The backoff before the first retry. It doubles with each further retry.
 pub const PAUSE_MIN: Duration = Duration::from_millis(25);
-/// The longest pause between two tries.
+/// The maximum backoff between attempts.
 pub const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// How many requests a shard has on their way to other nodes at most.
+/// The maximum pending requests from one shard to other nodes.
 pub(crate) const ERRANDS_MAX: usize = 16_384;
-/// How many bytes their messages hold at most; one request there may always be.
+/// The maximum message bytes in those requests. A single request may exceed it.
 pub(crate) const ERRANDS_BYTES_MAX: usize = 64 << 20;
 
-/// What the answer to a request to another node is for.
+/// The use of the response to a request that was forwarded to another node.
 #[derive(Clone, Debug)]
 pub(crate) enum Purpose {
-    /// It is the answer to this.
+    /// The response to a whole request.
     Whole(ReplyTo),
-    /// It is the answer of some messages of a batch, at these places of it.
+    /// The responses to the messages at these indexes of a batch.
     Items(RequestId, Vec<u32>),
-    /// It is a part of these verdicts' answer.
+    /// A part of the response to this settle request.
     Tokens(RequestId),
-    /// It is what a pull gets there.
+    /// The messages that this pull gets from the node.
     Pull(RequestId),
-    /// It says when there is something of a subscription to pull at this node.
+    /// A notification that this node has messages for the subscription.
     Await(SubscriptionId, DiskId),
 }
 
-/// How far a request has come.
+/// The deadline, hop count and backoff of a forwarded request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trip {
-    /// When to give it up.
+    /// The time at which retries end.
     pub(crate) deadline: Time,
-    /// How often it was handed on before it came here.
+    /// The hop count with which the request arrived at this node.
     pub(crate) hops: Hops,
-    /// The last pause; none before the second try.
+    /// The latest backoff; zero before the first retry.
     pub(crate) pause: Duration,
-    /// Whether another node handed it on: then that one tries again, and this one does not.
+    /// Whether another node forwarded the request here. Only that node retries it.
     pub(crate) is_peers: bool,
-    /// Whether there was a try of unknown outcome.
+    /// Whether an attempt had an unknown outcome.
     pub(crate) doubtful: bool,
     pub(super) tries: u32,
 }
 
 impl Trip {
-    /// One that begins here.
+    /// The state of a request that entered the cluster at this node.
     pub(crate) fn new(deadline: Time) -> Self {
         let (hops, pause) = (Hops::NONE, Duration::ZERO);
         Self { deadline, hops, pause, is_peers: false, doubtful: false, tries: 0 }
     }
 
-    /// One that another node began.
+    /// The state of a request that another node forwarded here.
     pub(crate) fn of(hops: Hops, deadline: Time) -> Self {
         Self { hops, is_peers: true, ..Self::new(deadline) }
     }
 }
 
-/// A request on its way to another node, or in a pause before its next try.
+/// A request to another node that is in flight or waits for its next attempt.
 #[derive(Debug)]
 pub(crate) struct Errand {
     pub(crate) purpose: Purpose,
     pub(crate) request: Arc<Request>,
     pub(crate) trip: Trip,
-    /// Whom it was handed to; none in a pause, and while the request is served here.
+    /// The target of the current attempt; `None` during a backoff and while it is served locally.
     pub(crate) to: Option<Leader>,
     pub(super) bytes: usize,
-    /// Until when a reader waits for its first message.
+    /// The end of a fetch's wait for its first message.
     pub(super) until: Time,
 }
 
 impl Errand {
-    /// One that was not tried yet.
+    /// Creates a request that has had no attempt yet.
     pub(crate) fn idle(purpose: Purpose, request: Arc<Request>, trip: Trip) -> Self {
         Self { purpose, request, trip, to: None, bytes: 0, until: Time(0) }
     }
 }
 
-/// The node that leads a partition, and what is believed of it.
+/// The target of an attempt: a node, and the partitions and epochs that it is believed to lead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Leader {
     pub(crate) disk: DiskId,
     pub(crate) believed: Vec<(PartitionId, Epoch)>,
 }
 
-/// What a shard has with other nodes.
+/// The requests between one shard and other nodes, in both directions.
 #[derive(Debug)]
 pub(crate) struct Errands {
     pub(crate) dht: Dht,
     pub(crate) breakers: Breakers,
     pub(crate) under_way: BTreeMap<RequestId, Errand>,
-    /// When to go on with what is in a pause.
+    /// The time of the next attempt of each request that is backing off.
     pauses: BTreeSet<(Time, RequestId)>,
     bytes: usize,
     dice: Dice,
-    /// Which nodes are asked to say when there is something of which subscription, and by which
-    /// call.
+    /// The call that watches each subscription on each other node for available messages.
     pub(crate) awaits: BTreeMap<(SubscriptionId, DiskId), RequestId>,
 }
 
@@ -130,25 +129,25 @@ impl Errands {
         }
     }
 
-    /// When to go on with something.
+    /// The time of the next retry.
     pub(crate) fn wakeup(&self) -> Option<Time> {
         self.pauses.first().map(|&(at, _)| at)
     }
 
-    /// What is to go on by now.
+    /// Removes and returns a retry that is due.
     pub(crate) fn due(&mut self, now: Time) -> Option<RequestId> {
         let &(at, id) = self.pauses.first()?;
         (at <= now).then(|| self.pauses.pop_first())?;
         Some(id)
     }
 
-    /// Whether there is room for another one of so many bytes.
+    /// Whether another request with `bytes` of messages fits.
     fn has_room(&self, bytes: usize) -> bool {
         let is_light = self.bytes == 0 || self.bytes + bytes <= ERRANDS_BYTES_MAX;
         self.under_way.len() < ERRANDS_MAX && is_light
     }
 
-    /// Enters one, or hands it back: there is no room for it.
+    /// Adds a request, or returns it if a limit is reached.
     pub(crate) fn put(&mut self, id: RequestId, errand: Errand) -> Result<(), Box<Errand>> {
         if !self.has_room(errand.bytes) {
             return Err(Box::new(errand));
@@ -164,17 +163,18 @@ impl Errands {
         Some(errand)
     }
 
-    /// Gives one that is at another node another name.
+    /// Changes the id of a request in flight, so that a late response to the old id is ignored.
     pub(crate) fn rename(&mut self, old: RequestId, new: RequestId) {
         if let Some(errand) = self.under_way.remove(&old) {
             self.under_way.insert(new, errand);
         }
     }
 
-    /// What is with leaders of these partitions who will not answer, and may be asked again.
+    /// Returns the idempotent requests in flight to former leaders of these partitions that will
+    /// not respond, because they are down or have restarted.
     pub(crate) fn stranded(&self, view: &View, led_anew: &BTreeSet<PartitionId>) -> Vec<RequestId> {
         let is_silent = |id: &PartitionId, disk: DiskId| {
-            // Whoever runs and leads no more says so.
+            // A former leader that is still up responds that it no longer leads.
             let leads = view.partitions.get(id).is_some_and(|partition| partition.leader == disk);
             led_anew.contains(id) && (leads || !view.is_up(disk))
         };
@@ -186,7 +186,7 @@ impl Errands {
         all.map(|(id, _)| *id).collect()
     }
 
-    /// Puts something off by a pause; whether that ends before its deadline.
+    /// Schedules the next attempt of a request. Returns `false` if it would miss the deadline.
     pub(crate) fn rest(&mut self, id: RequestId, at_once: bool, now: Time) -> bool {
         let Some(errand) = self.under_way.get_mut(&id) else { return false };
         errand.to = None;
@@ -221,7 +221,7 @@ impl Errands {
     }
 }
 
-/// How many bytes the messages of a request take, about, and how many of them their envelopes.
+/// The approximate size of a request's messages, and the part of it that is envelopes.
 pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
     let of = |items: &[Submission]| {
         items.iter().fold((0, 0), |(all, heads), item| {
@@ -241,15 +241,14 @@ pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
     }
 }
 
-/// Whether the same request again, when the first one had its effect, changes nothing more and is
-/// answered as well.
+/// Whether repeating a request that took effect changes nothing and gets an equivalent response.
 pub(super) fn is_repeatable(request: &Request) -> bool {
     match request {
         Request::Publish(_)
         | Request::PublishBatch(..)
         | Request::Fetch { .. }
         | Request::Settle { verdict: Verdict::Ack, .. } => true,
-        // All that there is would be more the second time.
+        // A repeated purge of everything would also remove the messages published since.
         Request::Trim { below, .. } => below.0 < NUMBER_MAX,
         Request::Settle {
             verdict: Verdict::Nack { .. } | Verdict::Extend { .. } | Verdict::Release,
@@ -261,8 +260,7 @@ pub(super) fn is_repeatable(request: &Request) -> bool {
     }
 }
 
-/// Whether this is an answer to such a request. Another one is nonsense: what became of the request
-/// is not known.
+/// Whether the response is of a kind that fits the request. If not, the outcome is unknown.
 pub(super) fn answers(request: &Request, response: &Response) -> bool {
     match response {
         Response::Published { .. } => matches!(request, Request::Publish(_)),
@@ -277,7 +275,7 @@ pub(super) fn answers(request: &Request, response: &Response) -> bool {
     }
 }
 
-/// What a request waits by itself for, once it is where it is served.
+/// The time for which a request may wait for messages at the node that serves it.
 pub(super) fn wait_of(request: &Request) -> Duration {
     match request {
         Request::Fetch { wait, .. } => *wait,

@@ -1,7 +1,7 @@
-//! From a topic and a key to the partition that answers, and the requests that are on their way.
+//! Request routing: the state of requests that wait for a topic, another shard or another node.
 //!
-//! A message without key goes to the partition of its id, so that a repeat finds the first one.
-//! Every request ends as answered, refused or unknown: whatever waits here has a deadline.
+//! A message without a key is partitioned by its id, so that a retry reaches the partition that can
+//! deduplicate it. Every request has a deadline, and ends as done, rejected or unknown.
 
 pub(super) mod attempts;
 pub(super) mod breaker;
@@ -20,19 +20,20 @@ pub use crate::compat::broker::routing::*;
 pub use errands::{PAUSE_MAX, PAUSE_MIN, READ_WAIT, ROUTE_WAIT};
 pub use sequencer::is_ordered;
 
-/// How long a message waits for its topic to be made; up to twice as long behind many new topics.
+/// The time that a message waits for its topic to be created; up to twice as long when many topics
+/// are being created.
 pub const TOPIC_WAIT: Duration = Duration::from_secs(5);
-/// How many messages wait for topics to be made, at most: also a batch that no other fits beside.
+/// The maximum messages per shard that wait for topic creation. A batch of the maximum size fits.
 pub const WANTED_MAX: usize = BATCH_ITEMS_MAX;
-/// How many bytes of payload they hold, at most.
+/// The maximum payload bytes per shard that wait for topic creation.
 pub const WANTED_BYTES_MAX: usize = 64 << 20;
-/// How many pulls wait in a shard at most.
+/// The maximum pending pulls per shard.
 pub const PULLS_MAX: usize = 16_384;
-/// How many batches of messages wait for their answers at most.
+/// The maximum pending publish batches per shard.
 pub const BATCHES_MAX: usize = 4_096;
-/// How many requests with verdicts wait for their answers at most.
+/// The maximum pending settle requests per shard.
 pub const VERDICTS_MAX: usize = 16_384;
-/// How many messages a batch has at most.
+/// The maximum messages in a batch.
 pub const BATCH_ITEMS_MAX: usize = 10_000;
-/// How many requests forwarded to other shards wait for their answers at most.
+/// The maximum pending requests that a shard has forwarded to other shards.
 pub const FORWARDS_MAX: usize = 16_384;

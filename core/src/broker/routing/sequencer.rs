@@ -163,7 +163,7 @@ impl Sequencer {
     }
 }
 
-/// Whether a message has a key or a producer, and so a place in an order.
+/// Whether a message has a key or a producer, and so must keep its order.
 #[must_use]
 pub fn is_ordered(submission: &Submission) -> bool {
     let envelope = &submission.draft.envelope;

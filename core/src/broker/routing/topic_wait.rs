@@ -10,7 +10,7 @@ use crate::error::Refused;
 use crate::ids::TopicName;
 use crate::time::Time;
 
-/// The number of pending topics from which a wait is extended, and a timeout is due to load.
+/// The number of pending topics from which waits are extended and a timeout counts as overload.
 const MANY_TOPICS: usize = 100;
 /// The extension of the wait for each further pending topic, up to another `TOPIC_WAIT`.
 const WAIT_PER_TOPIC: Duration = Duration::from_millis(2);

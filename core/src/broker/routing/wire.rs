@@ -1,12 +1,12 @@
-//! The bytes in which nodes ask one another for their clients, and answer.
+//! The wire format of requests and responses that are forwarded between nodes.
 //!
 //! ```text
 //! 0            4        4 + n
-//! n, 4 bytes   a frame  payloads or records, one behind the other
+//! n, 4 bytes   a frame  payloads or records, concatenated
 //! ```
 //!
-//! The frame says how long each of what follows it is, so that none of it passes through the
-//! codec, and is sliced out of what arrived without a copy.
+//! The frame holds the length of each payload or record. They bypass the codec, and are sliced out
+//! of the received buffer without a copy.
 
 mod level;
 
@@ -30,14 +30,14 @@ use crate::wire;
 use crate::wire::BadFrame;
 use crate::zoo::{Bug, planted};
 
-/// The longest body of a request or an answer between nodes, in bytes: a delivery that was full but
-/// for one message, and that message as large as one may be, with room for what names them.
+/// The maximum size of a request or response between nodes, in bytes. It fits an almost full
+/// delivery, one more message of the maximum size, and their metadata.
 pub const CALL_BYTES_MAX: usize = 80 << 20;
-/// How many bytes the messages of one request may take, at most about.
+/// The maximum approximate size of the messages in one request, in bytes.
 pub(super) const MESSAGES_BYTES_MAX: usize = 72 << 20;
-/// How many of them their envelopes may take, which pass through the codec.
+/// The maximum size of the envelopes in one request, which pass through the codec.
 pub(super) const ENVELOPES_BYTES_MAX: usize = 32 << 20;
-/// The longest wait that is believed, for whatever another node waits.
+/// The cap on any wait time received from another node.
 const WAIT_MAX: Duration = Duration::from_secs(3_600 * 24 * 366);
 /// The longest nack delay or lease extension in a valid request: far above what clients may ask.
 const SETTLE_SPAN_MAX: Duration = Duration::from_secs(3_600 * 24 * 366 * 1_000);
@@ -67,10 +67,10 @@ enum RequestHead {
     Await { subscription: SubscriptionId, lasts: Duration },
 }
 
-/// A message but its payload.
+/// A message without its payload.
 #[derive(Serialize, Deserialize)]
 struct Parcel {
-    /// Any number: it stands for an address.
+    /// An opaque number that identifies the client's address.
     source: u64,
     topic: TopicName,
     envelope: Envelope,
@@ -122,7 +122,7 @@ enum ResponseHead {
     Unknown,
 }
 
-/// What became of one message of a batch.
+/// The outcome of one message of a batch.
 #[derive(Serialize, Deserialize)]
 enum Outcome {
     Published { partition: u32, offset: Offset, duplicate: bool },
@@ -138,7 +138,7 @@ struct Leased {
     record_bytes: u32,
 }
 
-/// Why something was refused.
+/// The wire form of `Refused`.
 #[derive(Serialize, Deserialize)]
 enum No {
     Topic(TopicName),
@@ -160,7 +160,7 @@ enum No {
     Unread(String),
 }
 
-/// What stands behind a frame.
+/// The unread bytes after a frame.
 struct Rest(Bytes);
 
 impl Rest {
@@ -196,11 +196,11 @@ fn take<T: serde::de::DeserializeOwned>(mut bytes: Bytes) -> Result<(T, Rest), B
     Ok((wire::decode(&head)?, rest))
 }
 
-/// Encodes what a node asks.
+/// Encodes a request to another node.
 ///
 /// # Panics
 ///
-/// When it is a request that is never handed on.
+/// Panics on `Request::Describe`, which is never forwarded.
 #[must_use]
 pub fn encode_ask(ask: &Ask) -> Bytes {
     let (head, rest) = split_ask(ask);
@@ -251,11 +251,11 @@ fn split_ask(ask: &Ask) -> (AskHead, Vec<&Bytes>) {
     (AskHead { left, taken, lasts, believed, request }, rest)
 }
 
-/// Decodes what another node asks.
+/// Decodes a request from another node. Never panics, whatever the input.
 ///
 /// # Errors
 ///
-/// [`BadFrame`] when it is nothing that a node asks; it never panics, whatever the bytes.
+/// [`BadFrame`] if the bytes are not a valid request.
 pub fn decode_ask(bytes: Bytes) -> Result<Ask, BadFrame> {
     let (AskHead { left, taken, lasts, believed, request }, mut rest) = take(bytes)?;
     let request = match request {
@@ -359,11 +359,11 @@ impl Token {
     }
 }
 
-/// Encodes what a node answers.
+/// Encodes a response to another node.
 ///
 /// # Panics
 ///
-/// When it answers what is never handed on.
+/// Panics on `Response::Described`, which is never forwarded.
 #[must_use]
 pub fn encode_answer(answer: &Answer) -> Bytes {
     let (head, rest) = split_answer(answer);
@@ -408,11 +408,12 @@ fn split_answer(answer: &Answer) -> (AnswerHead, Vec<&Bytes>) {
     (AnswerHead { routes: answer.routes.iter().map(route).collect(), response }, rest)
 }
 
-/// Decodes what another node answers. Messages are checked as if a disk had given them.
+/// Decodes a response from another node, and validates its records like those read from disk. Never
+/// panics, whatever the input.
 ///
 /// # Errors
 ///
-/// [`BadFrame`] when it is nothing that a node answers; it never panics, whatever the bytes.
+/// [`BadFrame`] if the bytes are not a valid response.
 pub fn decode_answer(bytes: Bytes) -> Result<Answer, BadFrame> {
     let (AnswerHead { routes, response }, mut rest) = take(bytes)?;
     let response = match response {
@@ -501,7 +502,8 @@ impl No {
             Refused::Overloaded(_) => Self::Overloaded,
             Refused::OverShare { retry_after } => Self::OverShare(*retry_after),
             Refused::Busy { retry_after } => Self::Busy(*retry_after),
-            // Shards do not refuse for these reasons: they are the control plane's.
+            // Only the control plane returns the errors after `NotReady`, so they have no wire
+            // form.
             Refused::NotReady
             | Refused::SubscriptionDiffers(..)
             | Refused::AutoCreateDisabled(_)

@@ -1,4 +1,4 @@
-//! Heartbeats to every voter, their answers, and cluster time, which the answers carry.
+//! Heartbeats from each node to every voter, and the cluster time that the responses carry.
 
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
-/// How often a node says to every voter that it lives.
+/// The interval between a node's heartbeats to every voter.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
-/// How old the answer to a heartbeat may be for its clock to be believed.
+/// The maximum round trip of a heartbeat whose clock readings are still used.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);
-/// For how long a node takes the cluster for led after it has heard so.
+/// The time for which a node assumes an active controller after one last responded.
 const LED_AGE_MAX: Duration = Duration::from_secs(3);
-/// How often cluster time is corrected.
+/// The interval between corrections of cluster time.
 const CORRECTION_INTERVAL: Duration = Duration::from_secs(1);
-/// Smaller differences than this, in microseconds, are not corrected: the way of a message is as
+/// The smallest difference that is corrected, in microseconds. Network latency is about as
 /// uncertain.
 const DIFFERENCE_MIN: u64 = 1_000;
 
 impl Control {
-    /// The identities of the voters, ascending.
+    /// Returns the disk ids of the voters, sorted.
     pub(super) fn voters(&self) -> Vec<DiskId> {
         let voters = self.controller.status().voters.iter();
         let mut disks: Vec<DiskId> = voters.filter_map(|id| self.view.disk_of(*id)).collect();
@@ -32,7 +32,7 @@ impl Control {
         disks
     }
 
-    /// How often to look around: not at all where there is nobody else, and nothing left to do.
+    /// Returns the tick interval, or `None` on a single node with nothing to do.
     pub(super) fn rhythm(&self) -> Option<Duration> {
         let alone = self.view.nodes.len() == 1 && self.voters() == [self.said.disk];
         let is_idle = self.creating.is_empty() && !self.controller.is_busy();
@@ -45,8 +45,8 @@ impl Control {
         }
     }
 
-    /// Tells every voter that this node lives. A run that is not registered yet counts for nothing
-    /// there, and asks so what time it is.
+    /// Sends a heartbeat to every voter if one is due. Heartbeats of an unregistered boot do not
+    /// count for liveness, but the responses supply cluster time.
     pub(super) fn beat(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let is_known = self.view.nodes.contains_key(&self.said.disk);
         if now.since_start < self.beat_at || !is_known || self.farewell.is_some() {
@@ -62,7 +62,8 @@ impl Control {
         }
     }
 
-    /// A node lives. It is told what this one knows of it, so that a run that was overtaken ends.
+    /// Handles a heartbeat. The response names the registered boot, so that a superseded boot
+    /// halts.
     pub(super) fn beaten(
         &mut self,
         from: (DiskId, Boot),
@@ -85,7 +86,7 @@ impl Control {
         effects.push(ControlEffect::Send { to: from.0, run: Some(from.1), message });
     }
 
-    /// A voter has answered.
+    /// Handles a voter's response to a heartbeat.
     pub(super) fn beat_answered(
         &mut self,
         from: DiskId,
@@ -117,22 +118,22 @@ impl Control {
         }
     }
 
-    /// Whether somebody decides for the cluster, as far as this node has heard lately.
+    /// Returns whether this node is, or has recently heard from, the active controller.
     pub(super) fn is_led(&self, now: Now) -> bool {
         let is_fresh = |at: Time| now.since_start.since(at) <= LED_AGE_MAX;
         self.controller.acts(&self.view, now) || self.led_at.is_some_and(is_fresh)
     }
 
-    /// Cluster time, if this run knows it.
+    /// Returns cluster time in microseconds, if this boot knows it.
     pub(super) fn time_to_tell(&self, now: Now) -> Option<u64> {
         self.registered().then(|| self.clock.micros_at(now.since_start))
     }
 
-    /// Brings cluster time nearer to what the voters' clocks show, by and by. While this run has
-    /// not begun, and so has used it for nothing, it is set at once.
+    /// Slews cluster time towards the voters' clocks. Before this boot starts serving the clock is
+    /// unused, so it is stepped instead.
     pub(super) fn correct_time(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let is_used = self.registered();
-        // What the answer to the registration said is right.
+        // The time in the registration response is authoritative.
         let is_told = !is_used && self.enrolment.is_timed();
         if is_told || is_used && now.since_start < self.correct_at {
             return;

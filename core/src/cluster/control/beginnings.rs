@@ -1,5 +1,7 @@
-//! Where subscriptions have begun: what the own shards report, and what is asked of the nodes that
-//! lead the other partitions. That a partition has committed it stays true, whoever leads later.
+//! Tracks which partitions have committed a subscription's start offset.
+//!
+//! Local shards report their own partitions, and the leaders of the others are queried. A committed
+//! start offset stays valid across leader changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,19 +14,20 @@ use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, DiskId, PartitionId, SubscriptionId};
 use crate::time::{Now, Time};
 
-/// After what time a node that has not said where a subscription has begun is asked again.
+/// The retry interval for start offset requests.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// For how long a node that asked is told by itself: it asks again before.
+/// The time for which a remote waiter is kept. Its node retries sooner than that.
 const CURIOUS_WAIT: Duration = Duration::from_secs(1);
-/// How many nodes are told by themselves at most, each of one subscription.
+/// The maximum number of remote waiters, each of which is one node and one subscription.
 pub(super) const CURIOUS_MAX: usize = 1_024;
 
-/// The partitions that have committed where a subscription begins, of its newest birth.
+/// The partitions that have committed each subscription's start offset. If an id was reused, only
+/// its newest subscription is tracked.
 #[derive(Debug, Default)]
 pub(super) struct Fixed(BTreeMap<SubscriptionId, (ChangeIndex, BTreeSet<PartitionId>)>);
 
 impl Fixed {
-    /// A partition has committed it.
+    /// Records that partition `at` has committed the subscription's start offset.
     pub(super) fn note(&mut self, id: &SubscriptionId, created: ChangeIndex, at: PartitionId) {
         if !self.0.contains_key(id) {
             self.0.insert(id.clone(), (created, BTreeSet::new()));
@@ -38,7 +41,7 @@ impl Fixed {
         }
     }
 
-    /// Whether a partition has committed it.
+    /// Returns whether the partition has committed the subscription's start offset.
     pub(super) fn has(&self, subscription: &Subscription, partition: PartitionId) -> bool {
         let of_it = self.of(&subscription.id, subscription.created);
         of_it.is_some_and(|partitions| partitions.contains(&partition))
@@ -58,16 +61,16 @@ impl Fixed {
     }
 }
 
-/// What another node waits for.
+/// Another node's pending request for start offsets.
 #[derive(Debug)]
 pub(super) struct Curious {
     asked: Begun,
-    /// When it has asked again, or does not want to know any more.
+    /// The time by which the node has either retried or given up.
     until: Time,
 }
 
 impl Control {
-    /// Asks who leads partitions of subscriptions that clients wait for, where it is time to.
+    /// Queries the remote partition leaders of each pending subscribe request that is due.
     pub(super) fn ask_begun(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let (view, fixed, me) = (&self.view, &self.fixed, self.said.disk);
         for waiting in self.subscribing.values_mut() {
@@ -93,15 +96,15 @@ impl Control {
         }
     }
 
-    /// When to ask again.
+    /// Returns the time of the next start offset query.
     pub(super) fn next_ask_begun(&self) -> Option<Time> {
         let known = |id: &SubscriptionId| self.view.subscriptions.contains_key(id);
         let waiting = self.subscribing.values().filter(|one| known(&one.subscription));
         waiting.map(|one| one.ask_at).min()
     }
 
-    /// Another node asks where a subscription has begun: it is told when it has in all partitions
-    /// that it names, and when it asks again.
+    /// Handles another node's start offset request. Responds once all listed partitions have
+    /// committed, or with a partial result when the node retries.
     pub(super) fn asked_begun(
         &mut self,
         from: DiskId,
@@ -125,14 +128,14 @@ impl Control {
         }
     }
 
-    /// Those of the partitions that a node named in which the subscription has begun.
+    /// Returns the requested partitions that have committed the start offset.
     fn begun_of(&self, asked: &Begun) -> Vec<PartitionId> {
         let fixed = self.fixed.of(&asked.subscription, asked.created);
         let has = |partition: &PartitionId| fixed.is_some_and(|fixed| fixed.contains(partition));
         asked.partitions.iter().copied().filter(has).collect()
     }
 
-    /// A subscription has begun in one more partition: whoever waits for the last one is told.
+    /// Responds to the remote waiters of a subscription whose partitions have now all committed.
     pub(super) fn tell_curious(&mut self, id: &SubscriptionId, effects: &mut Vec<ControlEffect>) {
         let from = (id.clone(), DiskId(0));
         let of_it = self.curious.range(from..).take_while(|((other, _), _)| other == id);
@@ -149,7 +152,7 @@ impl Control {
         }
     }
 
-    /// Another node says where a subscription has begun.
+    /// Handles another node's response to a start offset request.
     pub(super) fn begun(&mut self, begun: Begun, now: Now, effects: &mut Vec<ControlEffect>) {
         let Begun { subscription, created, partitions } = begun;
         let known = self.view.subscriptions.get(&subscription);
@@ -160,7 +163,7 @@ impl Control {
             self.fixed.note(&subscription, created, partition);
         }
         self.answer_subscribed(effects);
-        // What one question had no room for is asked at once.
+        // Immediately query the partitions that did not fit into the last request.
         for waiting in self.subscribing.values_mut() {
             if waiting.subscription == subscription {
                 waiting.ask_at = now.since_start;

@@ -1,6 +1,6 @@
 //! Checks requests against the node's [`CreationPolicy`] before their changes are proposed.
 //!
-//! The counts include this node's undecided proposals, so that a burst cannot exceed a limit.
+//! The counts include this node's uncommitted proposals, so that a burst cannot exceed a limit.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ impl Control {
         Self { policy, ..self }
     }
 
-    /// Creates the topic of a client's publish if the policy allows it. Otherwise the shard refuses
+    /// Creates the topic of a client's publish if the policy allows it. Otherwise the shard rejects
     /// the publish.
     pub(super) fn on_topic_wanted(&mut self, name: TopicName, effects: &mut Vec<ControlEffect>) {
         if self.policy.check_auto_create(&name).is_ok() && self.check_topics([name.clone()]).is_ok()
@@ -36,7 +36,8 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         let known = self.view.topics.contains_key(&name) || self.creating.contains_key(&name);
-        // What is too much now is not made: its messages are refused when they have waited.
+        // Above the limit the topic is not created, and its publishes are rejected when they time
+        // out.
         if known || self.creating.len() >= CREATIONS_MAX {
             return;
         }
@@ -55,7 +56,7 @@ impl Control {
         self.check_topics(missing)
     }
 
-    /// Checks a restored topic, and the subscriptions that come back with it.
+    /// Checks a restored topic, and the subscriptions that are restored with it.
     pub(super) fn check_restore(&self, topic: &RestoredTopic) -> Result<(), Refused> {
         if self.view.topics.contains_key(&topic.name) {
             return Ok(());

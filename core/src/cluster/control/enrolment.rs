@@ -1,5 +1,5 @@
-//! How this run becomes registered: as the founder, as the leader, or by asking around; and when
-//! it must not go on.
+//! Registration of this boot: by bootstrapping the cluster, as the Raft leader, or through another
+//! node. Also halts a boot that was superseded or retired.
 
 use std::time::Duration;
 
@@ -13,32 +13,32 @@ use crate::cluster::verdicts::Verdict;
 use crate::ids::{Boot, ClusterId, DiskId};
 use crate::time::{Now, Time};
 
-/// How often a node asks to be registered.
+/// The interval between registration attempts.
 pub const JOIN_INTERVAL: Duration = Duration::from_millis(500);
-/// For how long a node asks on that is refused because somebody else seems to live: a process that
-/// was killed has a session for a second and a half.
+/// The time for which a node retries after being rejected because a conflicting node appears to be
+/// alive. The session of a killed process lasts 1.5 s.
 pub const REFUSAL_PATIENCE: Duration = Duration::from_secs(3);
-/// For how long a node waits to be told cluster time before it begins by what it has.
+/// The time to wait for all voters' clocks before starting with those of a majority.
 const CLOCKS_WAIT: Duration = Duration::from_secs(2);
-/// When to ask again after the answer was yes, should the metadata never show it.
+/// The delay before retrying an accepted registration that does not appear in the metadata.
 const JOINED_WAIT: Duration = Duration::from_secs(5);
 
-/// A registration under way.
+/// The progress of this boot's registration.
 #[derive(Debug, Default)]
 pub(super) struct Enrolment {
-    /// When to ask, or to ask again.
+    /// The time of the next attempt.
     ask_at: Time,
-    /// How often it was asked: whom to ask next.
+    /// The number of attempts so far, which selects the next node to contact.
     turn: usize,
-    /// Since when it has been refused for a reason that may pass.
+    /// The time of the first transient rejection.
     refused_since: Option<Time>,
-    /// Since when only cluster time is missing.
+    /// The time at which the wait for cluster time began.
     waits_since: Option<Time>,
     /// Whether cluster time is known.
     timed: bool,
-    /// Whether the run acts.
+    /// Whether this boot has started serving.
     began: bool,
-    /// Whether the driver knows that the run is registered.
+    /// Whether the driver was notified of the registration.
     joined: bool,
 }
 
@@ -49,14 +49,14 @@ impl Enrolment {
 }
 
 impl Control {
-    /// Whether this run is registered and knows cluster time: before that it does nothing for
-    /// anybody, and shows no view that would have the node's other parts act.
+    /// Returns whether this boot is registered and knows cluster time. Until then it serves no
+    /// requests, and publishes no view that would activate the shards.
     pub(super) fn registered(&self) -> bool {
         self.enrolment.began && is_registered(&self.view, &self.said)
     }
 
-    /// The metadata may show that this run is registered, or it may have become known what time
-    /// that was waiting for. Says whether the run begins with it.
+    /// Starts serving once the metadata shows this boot as registered and cluster time is known.
+    /// Returns whether this call started it.
     pub(super) fn begin(&mut self, now: Now, effects: &mut Vec<ControlEffect>) -> bool {
         if self.enrolment.began || !is_registered(&self.view, &self.said) {
             return false;
@@ -72,7 +72,7 @@ impl Control {
         self.enrolment.began
     }
 
-    /// Asks to be registered, if this is the time.
+    /// Attempts to register if an attempt is due.
     pub(super) fn enrol(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         if self.registered() || now.since_start < self.enrolment.ask_at {
             return;
@@ -105,8 +105,8 @@ impl Control {
         }
     }
 
-    /// Whether somebody has said what time it is who knew it, or all voters have shown their
-    /// clocks, or more than half of them and the others were waited for for long enough.
+    /// Returns whether cluster time can be determined: a voter has reported it, all voters have
+    /// reported their clocks, or a majority has and `CLOCKS_WAIT` has passed.
     fn knows_time(&mut self, now: Now) -> bool {
         let since = *self.enrolment.waits_since.get_or_insert(now.since_start);
         let has_waited = now.since_start.since(since) >= CLOCKS_WAIT;
@@ -117,7 +117,7 @@ impl Control {
             || has_waited && self.clocks.beginning(now, me, &voters).is_some()
     }
 
-    /// Asks the leader, or where that is not known one of the others after the other.
+    /// Sends a join request to the leader or to one of the other nodes in rotation.
     fn ask_to_join(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let me = self.said.disk;
         let leader = self.controller.status().leader.and_then(|id| self.view.disk_of(id));
@@ -130,7 +130,7 @@ impl Control {
         others.truncate(NODES_MAX);
         let turn = self.enrolment.turn;
         self.enrolment.turn += 1;
-        // Every other time somebody else than the leader, which may not live any more.
+        // Every second attempt bypasses the known leader, which may be down.
         let leader = leader.filter(|leader| *leader != me && turn.is_multiple_of(2));
         let first = me.0 as usize % others.len().max(1);
         let other = others.get((first + turn) % others.len().max(1)).copied();
@@ -145,7 +145,7 @@ impl Control {
         }
     }
 
-    /// Another node asks to be registered: it is judged here, or the leader is asked.
+    /// Handles another node's join request: decides it here or forwards it to the leader.
     pub(super) fn asked_to_join(
         &mut self,
         from: (DiskId, Boot),
@@ -161,7 +161,7 @@ impl Control {
         }
         let mine = &self.said;
         if said.disk == mine.disk && (said.boot, said.run) != (mine.boot, mine.run) {
-            // Nobody knows better than this run that it lives.
+            // The request uses this node's disk id, and this process is evidently still running.
             let copied = Outcome::Refused(JoinRefused::Copied(mine.address));
             return self.answer(asker, (said.disk, said.boot), copied, now, effects);
         }
@@ -188,7 +188,7 @@ impl Control {
         effects.push(ControlEffect::Send { to: from.0, run: Some(from.1), message });
     }
 
-    /// What the newest view has decided about those who wait for their registration.
+    /// Responds to the pending join requests that the latest view has decided.
     pub(super) fn answer_joins(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let time = self.time_to_tell(now);
         for (disk, boot, asker, outcome) in self.controller.settled(&self.view, time) {
@@ -217,7 +217,7 @@ impl Control {
         effects.push(ControlEffect::Send { to, run, message });
     }
 
-    /// An answer to this node, or to one that asked it.
+    /// Handles a join response for this node, or relays it to the node whose request was forwarded.
     pub(super) fn join_answered(
         &mut self,
         (disk, boot): (DiskId, Boot),
@@ -249,8 +249,8 @@ impl Control {
     }
 
     fn joined(&mut self, joined: Joined, now: Now, effects: &mut Vec<ControlEffect>) {
-        // An identity registers once: this would be a second time, and what this run takes for
-        // agreed is not.
+        // A disk id gets one Raft id for life. A different one means that the cluster has lost
+        // changes which this node considers committed.
         let known = self.view.nodes.get(&self.said.disk);
         if known.is_some_and(|known| known.id != joined.node) {
             return self.halt(Halt::Forgotten, effects);
@@ -276,8 +276,8 @@ impl Control {
         }
     }
 
-    /// This run is registered from now on, whether or not an answer has said so: the driver is
-    /// told, and what was wanted before it could propose is proposed.
+    /// Notifies the driver of the registration, whether or not a join response has arrived, and
+    /// proposes the topics that were requested earlier.
     fn begin_serving(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let time = self.time_to_tell(now);
         if let Some(outcome) = already(&self.view.clone(), &self.said, time) {
@@ -286,7 +286,7 @@ impl Control {
         effects.extend(self.creating.keys().cloned().map(create));
     }
 
-    /// Stops when the metadata say that this run is not the node, or not any more.
+    /// Halts if the metadata shows that this node was retired or this boot was superseded.
     pub(super) fn check_standing(&mut self, effects: &mut Vec<ControlEffect>) {
         let Registration { disk, boot, run, .. } = self.said;
         if self.view.retired.contains_key(&disk) {

@@ -1,8 +1,7 @@
-//! The end of a run that is told to end: others take over what it leads, while it still answers for
-//! what it has.
+//! Controlled shutdown: other nodes take over this node's leaderships while it keeps serving.
 //!
-//! To the controller it is a node that has failed, with the difference that nobody has to wait
-//! until its silence is noticed. First, though, the shards commit their delivery state (rule S9).
+//! The controller treats the node as failed without waiting for its session to time out. Before
+//! that, the shards commit their delivery state (rule S9).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,29 +14,29 @@ use crate::cluster::metadata::{Member, Partition};
 use crate::ids::{PartitionId, RequestId};
 use crate::time::{Now, Time};
 
-/// How long others have to take over.
+/// The time limit for other nodes to take over.
 pub const FAREWELL_WAIT: Duration = Duration::from_secs(2);
-/// After what time it is said again.
+/// The interval between shutdown announcements.
 const AGAIN: Duration = Duration::from_millis(200);
-/// The time limit for committing delivery state, before the controller is told.
+/// The time limit for committing delivery state, before the controller is notified.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval at which the shards are asked whether it is committed.
+/// The interval at which the shards are asked whether their delivery state is committed.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A run that is about to end.
+/// The state of a controlled shutdown.
 #[derive(Debug)]
 pub(super) struct Farewell {
-    /// Who waits until others have taken over; nobody any more.
+    /// The request that waits for the handover; `None` once it has its response.
     asked: Option<RequestId>,
     deadline: Time,
-    /// When to say it again.
+    /// The time of the next drain poll or announcement.
     again: Time,
     /// Partitions whose delivery state is not committed yet; `None` once the wait for them is over.
     draining: Option<BTreeSet<PartitionId>>,
 }
 
 impl Control {
-    /// This run is about to end.
+    /// Starts a controlled shutdown.
     pub(super) fn bid_farewell(
         &mut self,
         id: RequestId,
@@ -51,7 +50,7 @@ impl Control {
         let draining = Some(subscribed.map(|held| held.id).collect());
         let (deadline, again) = (since + DRAIN_TIMEOUT, since);
         let farewell = Farewell { asked: Some(id), deadline, again, draining };
-        // Of two who ask the later one is told.
+        // A second request replaces the first, which gets an unknown outcome.
         let former = self.farewell.replace(farewell).and_then(|former| former.asked);
         if let Some(id) = former {
             effects.push(ControlEffect::Reply { id, response: ControlResponse::Unknown });
@@ -59,7 +58,8 @@ impl Control {
         self.take_leave(now, effects);
     }
 
-    /// Says that this run is about to end, and to who asked that nothing depends on it any more.
+    /// Drains the shards, announces the shutdown, and responds once the handover is complete or has
+    /// timed out.
     pub(super) fn take_leave(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         if self.drain(now.since_start, effects) {
             return;
@@ -77,7 +77,8 @@ impl Control {
         self.farewell = Some(farewell);
     }
 
-    /// Asks the shards to commit their delivery state. Returns whether they are still waited for.
+    /// Asks the shards to commit their delivery state. Returns whether the drain is still in
+    /// progress.
     fn drain(&mut self, now: Time, effects: &mut Vec<ControlEffect>) -> bool {
         let Some(farewell) = &mut self.farewell else { return false };
         let Some(draining) = &farewell.draining else { return false };
@@ -123,25 +124,26 @@ impl Control {
         }
     }
 
-    /// Whether everybody knows that this run is not to be counted on.
+    /// Returns whether the metadata marks this node as down.
     fn is_down(&self) -> bool {
         self.view.nodes.get(&self.said.disk).is_none_or(|node| node.down.is_some())
     }
 
-    /// Whether this node leads a group in which others vote.
+    /// Returns whether this node leads a Raft group that has other voters.
     fn leads_others(&self) -> bool {
         let status = self.controller.status();
         let leader = status.leader.and_then(|id| self.view.disk_of(id));
         leader == Some(self.said.disk) && status.voters.len() > 1
     }
 
-    /// Whether others have taken over all that they can.
+    /// Returns whether other nodes have taken over everything that they can.
     fn is_over(&self) -> bool {
         let (me, view) = (self.said.disk, &self.view);
         if !is_registered(view, &self.said) || view.nodes.len() == 1 {
             return true;
         }
-        // From whom nobody takes the metadata over has decided all before, and the others know.
+        // No node can replace the only voter, so it must commit and distribute all changes before
+        // it exits.
         let is_last = self.voters() == [me];
         let waits = |held: &Partition| {
             let others = held.in_sync.iter().filter(|one| one.disk != me).copied();
@@ -156,7 +158,7 @@ impl Control {
             && !view.held_by(me).any(|held| waits(held))
     }
 
-    /// When to look again at the latest.
+    /// Returns the next time at which the shutdown needs attention.
     pub(super) fn leaves_by(&self) -> Option<Time> {
         let farewell = self.farewell.as_ref()?;
         let next = if farewell.draining.is_some() { farewell.again } else { farewell.deadline };

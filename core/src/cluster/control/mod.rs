@@ -1,5 +1,6 @@
-//! The control machine of a node: it registers this run, carries wishes into the metadata log,
-//! shows each new view to the shards, and decides for the cluster while its node leads.
+//! The control state machine of a node. It registers this boot, proposes admin requests to the
+//! metadata log, publishes each new view to the shards, and runs the controller while the node is
+//! the Raft leader.
 
 mod beats;
 mod beginnings;
@@ -40,28 +41,29 @@ use crate::ids::{Boot, ClusterId, DiskId, RequestId, SubscriptionId, TopicName};
 use crate::state_machine::{Broken, DiskSpace, Machine};
 use crate::time::{Now, Time, WallTime};
 
-/// After what time a topic that is wanted and not made is proposed again.
+/// The retry interval for proposing a topic that was requested and does not exist yet.
 const CREATE_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a control machine is made from.
+/// The initial state of a control machine.
 #[derive(Debug)]
 pub struct ControlSeed {
-    /// The node and this run of it.
+    /// The registration of this node and boot.
     pub said: Registration,
-    /// The identity of the cluster that this node founds; `None` where it joins, or has joined.
+    /// The id of the cluster to bootstrap; `None` if the node joins a cluster or already belongs to
+    /// one.
     pub founds: Option<ClusterId>,
-    /// The metadata as the disk has them.
+    /// The metadata recovered from disk.
     pub view: Arc<View>,
-    /// Both clocks at the node's start.
+    /// The monotonic and wall clocks at startup.
     pub origin: Now,
-    /// The newest time in anything that the disk holds: it was cluster time once.
+    /// The newest timestamp stored on the disk, which is a lower bound on cluster time.
     pub newest: WallTime,
 }
 
-/// The control machine.
+/// The control state machine.
 ///
-/// Invariants, checked by `check`: (1) the view keeps its own invariants; (2) the bounds above
-/// hold, and the controller's.
+/// Invariants, checked by `check`: (1) the view's invariants hold; (2) the limits on pending
+/// requests hold, and so do the controller's.
 #[derive(Debug)]
 pub struct Control {
     said: Registration,
@@ -70,47 +72,47 @@ pub struct Control {
     controller: Controller,
     enrolment: Enrolment,
     verdicts: Arc<Verdicts>,
-    /// When to look around; `None` where there is nobody else.
+    /// The time of the next tick; `None` on an idle single node.
     tick_at: Option<Time>,
-    /// When to tell the voters that this node lives.
+    /// The time of the next heartbeat.
     beat_at: Time,
-    /// When to correct cluster time.
+    /// The time of the next correction of cluster time.
     correct_at: Time,
-    /// When a voter last said that it decides for the cluster.
+    /// The last time at which a voter reported being the active controller.
     led_at: Option<Time>,
     space: DiskSpace,
     policy: CreationPolicy,
     failed: bool,
-    /// Requests that wait for this run to be registered, in the order in which they came.
+    /// Requests that wait for this boot's registration, in arrival order.
     early: VecDeque<Early>,
-    /// Topics that are wanted and not made, and when to propose each again.
+    /// Topics that were requested and do not exist yet, each with the time of its next proposal.
     creating: BTreeMap<TopicName, Time>,
     subscribing: BTreeMap<RequestId, Subscribing>,
     deadlines: BTreeSet<(Time, RequestId)>,
-    /// The partitions that have committed where a subscription begins.
+    /// The partitions that have committed each subscription's start offset.
     fixed: Fixed,
-    /// Other nodes that wait to be told when subscriptions have begun.
+    /// Other nodes that wait for start offsets to be committed.
     curious: BTreeMap<(SubscriptionId, DiskId), Curious>,
     changing: BTreeMap<RequestId, Changing>,
     replicas: Replicas,
-    /// That this run is about to end.
+    /// The controlled shutdown, if one is in progress.
     farewell: Option<Farewell>,
     clock: ClusterClock,
     clocks: VoterClocks,
-    /// When subscriptions were used, as far as this run knows.
+    /// The last use of each subscription on this node during this boot.
     used: BTreeMap<SubscriptionId, WallTime>,
-    /// When to look for subscriptions that nobody uses.
+    /// The time of the next sweep for expired subscriptions.
     sweep_at: Option<Time>,
-    /// Since when this node removes them, as far as it has looked.
+    /// The first sweep of the current period in which this node is the active controller.
     removes_since: Option<WallTime>,
-    /// Messages of other nodes that made no sense, or came too late to matter.
+    /// The number of messages from other nodes that were invalid or stale.
     ignored: u64,
-    /// The time of the input that is handled.
+    /// The time of the current input.
     now: Time,
 }
 
 impl Control {
-    /// A control machine as the disk left it. It sees to its registration when first woken.
+    /// Creates a control machine from the state on disk. It starts registering when first woken.
     #[must_use]
     pub fn recover(seed: ControlSeed) -> Self {
         let ControlSeed { said, founds, view, origin, newest } = seed;
@@ -149,7 +151,7 @@ impl Control {
         }
     }
 
-    /// The metadata have gone on to `view`, by one change or by a snapshot of many.
+    /// Switches to a newer view, which results from one change or from a snapshot.
     fn adopt(&mut self, view: Arc<View>, now: Now, effects: &mut Vec<ControlEffect>) {
         assert!(view.version >= self.view.version, "the metadata never go back");
         self.view = view.clone();
@@ -161,7 +163,7 @@ impl Control {
         self.answer_joins(now, effects);
     }
 
-    /// What follows from a newer view for those who wait.
+    /// Advances the pending requests after the view has changed.
     fn adopted(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         self.plan_sweep();
         self.take_leave(now, effects);
@@ -172,7 +174,7 @@ impl Control {
         }
     }
 
-    /// Cluster time may be known now, which a run waited for that is registered.
+    /// Starts serving if this boot is registered and was only waiting for cluster time.
     fn begin_late(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         if self.begin(now, effects) {
             effects.push(ControlEffect::Show(self.view.clone()));
@@ -180,8 +182,8 @@ impl Control {
         }
     }
 
-    /// A snapshot took the place of changes that this node has not seen one by one. Clients whose
-    /// changes were among them are told that nobody knows, when their time is over.
+    /// Handles a snapshot that replaces changes this node has not seen individually. Clients whose
+    /// changes were among them get an unknown outcome at their deadline.
     fn installed(&mut self, view: Arc<View>, now: Now, effects: &mut Vec<ControlEffect>) {
         self.adopt(view, now, effects);
         let view = &self.view;
@@ -245,7 +247,7 @@ impl Control {
         }
     }
 
-    /// Looks around: what came in before has been heard by now.
+    /// Runs the periodic work. Messages that arrived earlier have been handled by now.
     fn tick(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         self.check_standing(effects);
         self.correct_time(now, effects);
@@ -267,7 +269,7 @@ impl Control {
         self.tick_at = self.rhythm().map(|rhythm| now.since_start + rhythm);
     }
 
-    /// Keeps the promise of the next look around, or makes one where there is none and should be.
+    /// Schedules a tick if one is needed and none is scheduled.
     fn keep_rhythm(&mut self) {
         if self.tick_at.is_none() && self.rhythm().is_some() {
             self.tick_at = Some(self.now);

@@ -1,5 +1,5 @@
-//! What control does for the replicas of partitions: it carries what their leaders propose into the
-//! metadata, complaints to the controller, and what logs end with to whoever asks.
+//! Services for partition replicas: proposes leaders' ISR changes to the metadata log, forwards
+//! replica reports to the controller, and routes log end requests and responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,23 +13,24 @@ use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId};
 use crate::time::{Now, Time};
 
-/// For how long the first proposal waits for others that come with it, so that one change holds
-/// them: a node that comes back counts for thousands of partitions at once.
+/// The delay that batches ISR changes into one proposal. A returning node rejoins thousands of ISRs
+/// at once.
 const GATHER: Duration = Duration::from_millis(5);
-/// After what time it is said again that a member is damaged, where that shows in no view.
+/// The retry interval for reporting a corrupt ISR member until the metadata reflects it.
 const SAY_AGAIN: Duration = Duration::from_secs(1);
 
-/// What control carries for replicas.
+/// Pending ISR changes and corruption reports from this node's replicas.
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
-    /// What leaders on this node want to count, the newest of each, and not proposed yet.
+    /// The latest ISR change of each partition that has not been proposed yet.
     adjusting: BTreeMap<PartitionId, Adjustment>,
-    /// When to propose it.
+    /// The time at which to propose the queued changes.
     propose_at: Option<Time>,
-    /// What was proposed and does not show yet: whoever led the metadata may have lost it.
+    /// ISR changes that were proposed but are not in the view yet. A Raft leader change may lose
+    /// them.
     proposed: BTreeMap<PartitionId, Adjustment>,
-    /// Members that do not hold what they acknowledged, in which epoch that was found, and when to
-    /// say so again.
+    /// ISR members that have lost acknowledged entries, each with the epoch of detection and the
+    /// time of the next report.
     damaged: BTreeMap<(PartitionId, DiskId), (Epoch, Time)>,
 }
 
@@ -49,13 +50,13 @@ impl Replicas {
 }
 
 impl Control {
-    /// A leader on this node wants another set to count.
+    /// Queues an ISR change from a partition leader on this node.
     pub(super) fn adjust(&mut self, adjustment: Adjustment) {
         self.replicas.adjusting.insert(adjustment.partition, adjustment);
         self.replicas.propose_at.get_or_insert(self.now + GATHER);
     }
 
-    /// Proposes what was gathered, if this is the time.
+    /// Proposes the queued ISR changes if the batch is due.
     pub(super) fn propose_adjustments(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let replicas = &mut self.replicas;
         if replicas.propose_at.is_none_or(|at| at > now.since_start) {
@@ -76,8 +77,8 @@ impl Control {
         effects.push(ControlEffect::Propose(Change::Adjust { by, adjustments }));
     }
 
-    /// Another node leads the metadata: what the last one may have lost is proposed to it at once,
-    /// where nothing newer is.
+    /// Requeues the proposals that the previous Raft leader may have lost, unless a newer one is
+    /// queued.
     pub(super) fn propose_to_next(&mut self) {
         let Replicas { adjusting, proposed, propose_at, .. } = &mut self.replicas;
         for (partition, adjustment) in std::mem::take(proposed) {
@@ -86,11 +87,11 @@ impl Control {
                 propose_at.get_or_insert(self.now + GATHER);
             }
         }
-        // So are topics that are wanted.
+        // Pending topic creations are retried too.
         self.creating.values_mut().for_each(|again| *again = self.now);
     }
 
-    /// Has the controller even out what nodes have to do.
+    /// Asks the controller to rebalance.
     pub(super) fn rebalance(
         &mut self,
         id: RequestId,
@@ -109,13 +110,13 @@ impl Control {
         None
     }
 
-    /// Where the controller is, as far as this node knows.
+    /// Returns the node that runs the controller, as far as this node knows.
     fn controllers_node(&self) -> Option<DiskId> {
         self.controller.status().leader.and_then(|id| self.view.disk_of(id))
     }
 
-    /// Tells the controller, which may be this node's, what a partition here complains about. That
-    /// a member does not hold what it acknowledged is said until a view shows that it was heard.
+    /// Forwards a local replica's report to the controller, which may be on this node. Reports of
+    /// lost entries are repeated until the view reflects them.
     pub(super) fn complain(&mut self, complaint: Complaint, effects: &mut Vec<ControlEffect>) {
         if let Complaint::Damaged { partition, epoch, member } = complaint {
             if self.replicas.damaged.len() >= COMPLAINTS_MAX {
@@ -138,12 +139,13 @@ impl Control {
                 let message = ControlMessage::Complaint(complaint);
                 effects.push(ControlEffect::Send { to, run: None, message });
             }
-            // Whoever complains does so again.
+            // The report is repeated later.
             None => {}
         }
     }
 
-    /// Says again what nobody has heard, unless a later reign has begun.
+    /// Repeats the corruption reports that the view does not reflect, unless the leader epoch has
+    /// advanced.
     pub(super) fn say_again(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let view = self.view.clone();
         self.replicas.damaged.retain(|(partition, member), (epoch, _)| {
@@ -161,7 +163,7 @@ impl Control {
         due.into_iter().for_each(|complaint| self.tell_controller(complaint, effects));
     }
 
-    /// Somebody complains to this node's controller.
+    /// Passes a replica's report to this node's controller.
     pub(super) fn complained(&mut self, from: DiskId, complaint: &Complaint) {
         match complaint {
             Complaint::Slow { partition, epoch } => {
@@ -169,7 +171,8 @@ impl Control {
             }
             Complaint::Damaged { partition, epoch, member } => {
                 let known = self.view.partitions.get(partition).map(|known| known.epoch);
-                // What an earlier reign found may have been mended: the member may count anew.
+                // Ignore reports from earlier epochs: the member may have been repaired and have
+                // rejoined the ISR.
                 if known.is_some_and(|known| known <= *epoch) {
                     self.controller.failover().damaged(*partition, *member);
                 }
@@ -177,7 +180,7 @@ impl Control {
         }
     }
 
-    /// The controller of another node asks what logs of this one end with.
+    /// Handles a log end request from the controller on another node.
     pub(super) fn asked_log_ends(
         &mut self,
         asker: DiskId,
@@ -191,7 +194,7 @@ impl Control {
         }
     }
 
-    /// A shard of this node answers.
+    /// Routes a local shard's log ends to the requester.
     pub(super) fn log_ends_reported(
         &mut self,
         asker: DiskId,
@@ -209,7 +212,8 @@ impl Control {
         }
     }
 
-    /// A node answers this node's controller, which decides at once when it has heard all.
+    /// Passes a node's log ends to this node's controller, which decides as soon as it has all
+    /// responses.
     pub(super) fn log_ends_told(
         &mut self,
         from: DiskId,
@@ -223,7 +227,8 @@ impl Control {
     }
 }
 
-/// Whether a proposal may be decided yet: nothing was, since the version that it goes by.
+/// Returns whether an ISR change can still take effect, because the partition's version is
+/// unchanged.
 fn is_open(adjustment: &Adjustment, view: &View) -> bool {
     let partition = view.partitions.get(&adjustment.partition);
     partition.is_some_and(|one| one.version == adjustment.version)

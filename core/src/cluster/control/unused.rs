@@ -1,5 +1,5 @@
-//! Subscriptions that nobody uses: their use is noted now and then, and they are removed when it
-//! has been too long ago.
+//! Subscription expiry: periodically records the use of subscriptions in the metadata, and deletes
+//! those that have been idle for too long.
 
 use std::time::Duration;
 
@@ -9,17 +9,18 @@ use crate::cluster::metadata::Change;
 use crate::ids::SubscriptionId;
 use crate::time::Now;
 
-/// The longest pause between two looks for subscriptions that nobody uses.
+/// The maximum interval between sweeps for expired subscriptions.
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
-/// The shortest one.
+/// The minimum interval between sweeps.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// How many uses are noted in one change.
+/// The maximum number of uses recorded in one change.
 const NOTED_MAX: usize = 1_000;
-/// Into how many parts a subscription's lifetime is divided: so exactly its use is noted.
+/// Use is recorded with a resolution of the subscription's lifetime divided by this number.
 const LIFETIME_PARTS: u32 = 8;
 
 impl Control {
-    /// Looks for unused subscriptions a few times within the shortest lifetime of any.
+    /// Schedules the next sweep, so that several fall within the shortest lifetime of any
+    /// subscription.
     pub(super) fn plan_sweep(&mut self) {
         let Some(shortest) = self.view.shortest_lifetime() else {
             self.sweep_at = None;
@@ -31,8 +32,8 @@ impl Control {
         self.sweep_at = Some(self.sweep_at.map_or(at, |before| before.min(at)));
     }
 
-    /// A subscription was used here. Where the metadata say that it was long ago, the next look is
-    /// soon: whoever removes what is not used knows them alone.
+    /// Records a local use of a subscription. If the use in the metadata is old, the next sweep is
+    /// brought forward, because the controller expires subscriptions by the metadata.
     pub(super) fn note_use(&mut self, id: SubscriptionId, now: Now) {
         let at = self.clock.at(now);
         let held = self.view.subscriptions.get(&id);
@@ -43,11 +44,12 @@ impl Control {
         self.used.insert(id, at);
     }
 
-    /// Notes who was used, and removes whom nobody used for too long.
+    /// Proposes to record recent uses and to delete expired subscriptions.
     pub(super) fn sweep(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let at = self.clock.at(now);
-        // Another node may know of a use that it has not noted yet. Whoever leads removes, but not
-        // at once: nobody used anything while nobody led.
+        // Another node may know of a use that it has not recorded yet. Only the controller deletes,
+        // and only after a grace period, because no use can be recorded while there is no Raft
+        // leader.
         let acts = self.controller.acts(&self.view, now);
         self.removes_since = acts.then(|| self.removes_since.unwrap_or(at));
         let grace = if self.view.nodes.len() > 1 { 2 } else { 0 };
@@ -84,7 +86,7 @@ impl Control {
     }
 }
 
-/// How exactly the use of a subscription of this lifetime is noted, in milliseconds.
+/// Returns the resolution at which use is recorded for this lifetime, in milliseconds.
 fn part(expires: Duration) -> u64 {
     (expires / LIFETIME_PARTS).as_millis() as u64
 }

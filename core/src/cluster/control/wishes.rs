@@ -1,4 +1,5 @@
-//! What clients ask of the metadata: each is refused, or proposed and answered when it is decided.
+//! Client requests that change the metadata. Each is either rejected, or proposed and completed
+//! when the change commits.
 
 use std::time::Duration;
 
@@ -17,39 +18,42 @@ use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
-/// How long a subscriber waits for its cursors before it is told that nobody knows.
+/// The time for which a subscribe request waits for its cursors before its outcome is reported as
+/// unknown.
 pub const SUBSCRIBE_WAIT: Duration = Duration::from_secs(10);
-/// How many subscribers wait at most.
+/// The maximum number of pending subscribe requests.
 pub const SUBSCRIBES_MAX: usize = 4_096;
-/// How many topics are being made at once, at most.
+/// The maximum number of pending automatic topic creations.
 pub const CREATIONS_MAX: usize = 16_384;
-/// How long a change may take to be agreed before its client is told that nobody knows.
+/// The time for which a request waits for its change to commit before its outcome is reported as
+/// unknown.
 pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
-/// How many clients wait for changes at most.
+/// The maximum number of requests that wait for a change to commit.
 pub const CHANGES_MAX: usize = 4_096;
-/// How many clients wait at most until this run is registered.
+/// The maximum number of requests that wait for this boot's registration.
 pub const EARLY_MAX: usize = 4_096;
 
-/// A subscriber that waits until each partition has committed where it begins.
+/// A subscribe request that waits until every partition has committed its start offset.
 #[derive(Debug)]
 pub(super) struct Subscribing {
     pub(super) subscription: SubscriptionId,
     pub(super) topics: Vec<TopicPattern>,
-    /// What it says of its delivery.
+    /// The requested delivery settings.
     pub(super) asked: DeliveryAsked,
-    /// When to answer unknown.
+    /// The time at which the outcome is reported as unknown.
     pub(super) deadline: Time,
-    /// When to ask the nodes that lead its partitions again.
+    /// The time of the next query to the partition leaders.
     pub(super) ask_at: Time,
 }
 
 impl Subscribing {
-    /// In what a subscription differs from what is wanted.
+    /// Names the part in which an existing subscription differs from this request, if any.
     fn differs(&self, found: &Subscription) -> Option<&'static str> {
         if found.topics != self.topics {
             Some("topics")
         } else if self.asked.filter.is_none() && !found.delivery.filter.is_open() {
-            // Other settings that a request omits stay as they are; a filter would drop messages.
+            // Other omitted settings keep their values, but an unexpected filter would drop
+            // messages.
             Some("delivery settings: it has a filter, and this request has none")
         } else if self.asked.over(&found.delivery) != found.delivery {
             Some("delivery settings")
@@ -59,32 +63,32 @@ impl Subscribing {
     }
 }
 
-/// A client that waits for a change to be agreed.
+/// A request that waits for its change to commit.
 #[derive(Debug)]
 pub(super) struct Changing {
     pub(super) change: Change,
-    /// When to answer unknown.
+    /// The time at which the outcome is reported as unknown.
     pub(super) deadline: Time,
 }
 
-/// A request that came before this run was registered, and waits for that.
+/// A request with its arrival time. It is queued if this boot is not registered yet.
 #[derive(Debug)]
 pub(super) struct Early {
     pub(super) id: RequestId,
     pub(super) request: ControlRequest,
-    /// When it came.
+    /// The arrival time.
     pub(super) since: Time,
 }
 
 impl Early {
-    /// When to refuse it.
+    /// Returns the time at which the request is rejected if it is still queued.
     pub(super) fn deadline(&self) -> Time {
         self.since + CHANGE_WAIT
     }
 }
 
 impl Control {
-    /// A client's request; nothing can be agreed on before this run is registered.
+    /// Handles a client's request. Most requests are queued until this boot is registered.
     pub(super) fn requested(
         &mut self,
         id: RequestId,
@@ -103,7 +107,7 @@ impl Control {
         }
     }
 
-    /// This run is registered: those who came before are served.
+    /// Serves the requests that were queued before this boot was registered.
     pub(super) fn serve_early(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         for early in std::mem::take(&mut self.early) {
             self.serve(early, now, effects);
@@ -197,7 +201,8 @@ impl Control {
         fixed.then(|| Refused::PartitionsFixed(name.clone(), held))
     }
 
-    /// Why a topic is not restored: another one has its name. One that began with the same is it.
+    /// Returns an error if a different topic has the name. A topic restored from the same
+    /// checkpoints counts as the same topic.
     fn not_restored(&self, topic: &RestoredTopic) -> Option<Refused> {
         let RestoredTopic { name, origins, .. } = topic;
         let held = &self.view.topics.get(name)?.partitions;
@@ -207,7 +212,7 @@ impl Control {
         (differs || is_new).then(|| Refused::TopicExists(name.clone()))
     }
 
-    /// Proposes a change; its client is answered when it is decided.
+    /// Proposes a change. The client gets its response when the change commits.
     fn change(
         &mut self,
         id: RequestId,
@@ -219,7 +224,7 @@ impl Control {
         if needed > current {
             return Some(Refused::FeatureLevel { needed, current });
         }
-        // What makes room is agreed on with a full disk too.
+        // Changes that free disk space are allowed on a full disk.
         let makes_room = matches!(
             change,
             Change::DeleteTopic { .. }
@@ -281,7 +286,7 @@ impl Control {
         None
     }
 
-    /// Answers the clients whose subscription has a fixed start in each of its partitions (S1).
+    /// Responds to the clients whose subscription has a fixed start in each of its partitions (S1).
     pub(super) fn answer_subscribed(&mut self, effects: &mut Vec<ControlEffect>) {
         let (view, fixed) = (&self.view, &self.fixed);
         let whole = |waiting: &Subscribing| {
@@ -299,7 +304,8 @@ impl Control {
         let ready: Vec<_> = self.subscribing.extract_if(.., |_, waiting| whole(waiting)).collect();
         for (id, waiting) in ready {
             self.deadlines.remove(&(waiting.deadline, id));
-            // Two clients may have raced for the id and wanted something else: one of them lost.
+            // Two clients may have raced to create the id with different settings. The loser is
+            // rejected.
             let found = self.view.subscriptions.get(&waiting.subscription);
             let differs = found.and_then(|found| waiting.differs(found));
             if differs.is_none() && self.space == DiskSpace::Free {
@@ -314,13 +320,13 @@ impl Control {
         }
     }
 
-    /// A removal bears who asked for it. What others had removed before, and made anew, would else
-    /// be taken for what became of it.
+    /// Identifies the request in a deletion. Otherwise an earlier, identical deletion by another
+    /// client, followed by a re-creation, would be mistaken for this request's outcome.
     fn asker(&self, id: RequestId) -> Option<Asker> {
         Some((self.said.disk, self.said.boot, id))
     }
 
-    /// What a decided change has led to: of two clients who raced one may have lost.
+    /// Returns the response for a committed change, which may have lost a race with another one.
     pub(super) fn outcome(&self, change: &Change) -> ControlResponse {
         if let Change::DeleteTopic { name, .. } = change
             && self.view.topics.contains_key(name)
@@ -399,8 +405,8 @@ impl Control {
     }
 }
 
-/// Whether a subscription's start in a partition does not depend on when its leader fixes it. Only
-/// "latest" does, and only in a partition that is older than the subscription.
+/// Returns whether a subscription's start in a partition is independent of when the leader fixes
+/// it. Only "latest" depends on that, and only in a partition that is older than the subscription.
 fn starts_the_same_later(subscription: &Subscription, partition: &Partition) -> bool {
     subscription.from != StartFrom::Latest || partition.created >= subscription.created
 }

@@ -1,4 +1,5 @@
-//! Registrations, as the leader judges them: who may join, who may come back, who is a copy.
+//! The leader's side of registration: admits new and restarted nodes, and rejects copied data
+//! directories.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,26 +12,26 @@ use crate::ids::{Boot, ClusterId, DiskId};
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
-/// How many registrations are under way at most.
+/// The maximum number of pending registrations.
 pub const JOINS_MAX: usize = 1_000;
-/// How long the answer to a registration is owed; then its node has asked again.
+/// The time for which a pending registration is kept. By then its node has retried.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
-/// Who is told what became of a registration.
+/// The recipient of a registration's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum Asker {
-    /// This node asked for itself.
+    /// This node, which is registering itself.
     Me,
-    /// The node, or whoever handed its question on, and the run of it that did.
+    /// The joining node, or the node that forwarded its request, with that node's boot.
     Other(DiskId, Boot),
 }
 
-/// What became of a registration.
+/// The outcome of a registration.
 #[derive(Debug)]
 pub(in crate::cluster) enum Outcome {
     Joined(Joined),
     Refused(JoinRefused),
-    /// Nothing: it cannot be judged now, and is to be asked again.
+    /// The registration cannot be decided now, and the node should retry.
     Later,
 }
 
@@ -38,11 +39,11 @@ pub(in crate::cluster) enum Outcome {
 struct Join {
     said: Registration,
     asker: Asker,
-    /// When to forget it.
+    /// The time at which this entry expires.
     until: Time,
 }
 
-/// The registrations that were proposed and are not decided.
+/// The registrations that were proposed and have not committed yet.
 #[derive(Debug, Default)]
 pub(super) struct Joins {
     waiting: BTreeMap<DiskId, Join>,
@@ -63,8 +64,8 @@ impl Joins {
 }
 
 impl Controller {
-    /// A run asks to be registered. The verdict, where it is known at once; else it comes from
-    /// [`Controller::settled`].
+    /// Handles a registration request. Returns the outcome if it is known immediately; otherwise
+    /// [`Controller::take_decided_joins`] returns it later.
     pub(in crate::cluster) fn join(
         &mut self,
         said: &Registration,
@@ -81,14 +82,14 @@ impl Controller {
         {
             return Some(Outcome::Refused(JoinRefused::OtherCluster(theirs, ours)));
         }
-        // Nobody looks around for a node that is alone.
+        // A single node does not tick, so old entries are expired here.
         self.joins.forget(now.since_start);
         let waits = self.joins.waiting.get(&said.disk);
         if waits.is_some_and(|join| join.said == *said) {
             return None;
         }
-        // The first identity to register has the Raft id of the founder, so nobody else may be the
-        // first; who asks is taken when it asks again.
+        // The first node to register gets the bootstrap node's Raft id, so no other node may be
+        // first. The joining node is admitted on a retry.
         if view.nodes.is_empty() && !matches!(asker, Asker::Me) {
             return Some(Outcome::Later);
         }
@@ -119,7 +120,7 @@ impl Controller {
         }
         let by = said.clone();
         let changes = match replaced {
-            // It takes another one's name, and there is one node less.
+            // A registered node takes over another node's name, so the cluster shrinks by one.
             Some((disk, boot)) if is_known => {
                 vec![Change::Retire { disk, boot }, Change::Register(by)]
             }
@@ -132,7 +133,7 @@ impl Controller {
         None
     }
 
-    /// What a newer view has decided about those who wait.
+    /// Removes and returns the pending registrations that `view` has decided.
     pub(in crate::cluster) fn settled(
         &mut self,
         view: &View,
@@ -141,7 +142,7 @@ impl Controller {
         let mut settled = Vec::new();
         self.joins.waiting.retain(|disk, join| {
             let verdict = already(view, &join.said, time).or_else(|| {
-                // A name that is still taken may be about to become free.
+                // A name that is still taken may be about to be released.
                 let unfit = view.unfit(&join.said);
                 let unfit = unfit.filter(|unfit| !matches!(unfit, Unfit::Name(_)));
                 unfit.and_then(|unfit| refused(view, &join.said, &unfit)).map(Outcome::Refused)
@@ -157,7 +158,7 @@ impl Controller {
         settled
     }
 
-    /// Whether somebody else lives under this identity: the former run, at another address.
+    /// Returns an error if the previous boot of this disk id is still alive at another address.
     fn copied(&self, view: &View, said: &Registration, now: Now) -> Option<JoinRefused> {
         let node = view.nodes.get(&said.disk)?;
         let lives = said.disk != self.me && self.lives(said.disk, now);
@@ -170,7 +171,7 @@ impl Controller {
     }
 }
 
-/// What a run is told that has registered; whoever knows it may tell.
+/// Returns the success outcome if this boot is already registered. Any node may send it.
 pub(in crate::cluster) fn already(
     view: &View,
     said: &Registration,
@@ -179,7 +180,7 @@ pub(in crate::cluster) fn already(
     is_registered(view, said).then(|| joined(view, said, time))
 }
 
-/// Whether the metadata know this very run.
+/// Returns whether the metadata has registered exactly this boot and process.
 pub(in crate::cluster) fn is_registered(view: &View, said: &Registration) -> bool {
     let node = view.nodes.get(&said.disk);
     node.is_some_and(|node| node.boot == said.boot && node.run == said.run)
@@ -198,7 +199,8 @@ fn joined(view: &View, said: &Registration, time: Option<u64>) -> Outcome {
     })
 }
 
-/// What the node is told; nothing while the cluster is not founded.
+/// Converts a registration error to the error for the joining node; `None` before the cluster is
+/// bootstrapped.
 fn refused(view: &View, said: &Registration, unfit: &Unfit) -> Option<JoinRefused> {
     Some(match unfit {
         Unfit::Unfounded => return None,

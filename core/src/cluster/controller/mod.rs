@@ -1,7 +1,9 @@
-//! The controller: what the node that leads the metadata decides, from sessions and registrations.
+//! The controller: detects node failures, handles registrations, and manages partition leadership
+//! and Raft membership.
 //!
-//! It acts only while this node leads, has applied an entry of its term, and a majority of voters
-//! has answered it within 600 ms: a leader that was cut off does not know who lives.
+//! It acts only while this node is the Raft leader, has applied an entry of its term, and was
+//! acknowledged by a quorum within the last 600 ms. A leader that is partitioned from the quorum
+//! cannot tell which nodes are alive.
 
 mod failover;
 mod joining;
@@ -31,23 +33,23 @@ use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// How old a majority's answer may be for the controller to act.
+/// The maximum age of the last quorum acknowledgement for the controller to act.
 pub const QUORUM_AGE_MAX: Duration = Duration::from_millis(600);
-/// How often the controller looks at the sessions.
+/// The interval at which the controller checks sessions.
 pub const TICK: Duration = Duration::from_millis(50);
-/// For how long the first node that is due waits for others that fall silent with it, so that one
-/// change names all: nodes that died together were last heard within one heartbeat's interval.
+/// The time for which the first expired session waits for others, so that one change covers all.
+/// The last heartbeats of nodes that failed together lie within one heartbeat interval.
 const GATHER: Duration = Duration::from_millis(200);
-/// After what silence another node votes in the place of one.
+/// The time without heartbeats after which a voter is replaced.
 pub const VOTER_LOST: Duration = Duration::from_secs(30);
-/// How far behind the leader a learner may be to begin to vote, in entries.
+/// The maximum number of entries by which a learner may lag to become a voter.
 const CATCH_UP_MAX: u64 = 100;
-/// After what time what was decided and does not show is decided again.
+/// The retry interval for a decision that does not appear in the metadata.
 const AGAIN: Duration = Duration::from_secs(1);
-/// After what time a change of the Raft group that does not show is asked for again.
+/// The retry interval for a Raft membership change that does not appear in the status.
 const RECONFIGURE_AGAIN: Duration = Duration::from_secs(5);
 
-/// What was decided and does not show yet.
+/// A decision that was proposed and is not in the metadata yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Decision {
     Fail(DiskId, Boot),
@@ -57,25 +59,26 @@ enum Decision {
     Raise(u32),
 }
 
-/// The controller of this node, whether it leads or not: sessions are kept on every voter.
+/// This node's controller. It exists on every node, and tracks sessions on every voter, leader or
+/// not.
 ///
-/// Invariants, checked by `check`: no more sessions, decisions under way and joins than there are
-/// nodes to have them.
+/// Invariants, checked by `check`: the numbers of sessions, pending decisions and pending joins are
+/// bounded by the maximum number of nodes.
 #[derive(Debug)]
 pub(super) struct Controller {
     me: DiskId,
     status: RaftStatus,
     sessions: Sessions,
     joins: Joins,
-    /// Whether heartbeats come here: this node votes.
+    /// Whether this node is a voter, and so receives heartbeats.
     listens: bool,
-    /// Whether this node's own disk takes no more.
+    /// Whether this node's disk is full.
     is_full: bool,
-    /// What was decided, and when to decide it again.
+    /// The pending decisions, each with its retry time.
     decided: BTreeMap<Decision, Time>,
-    /// Who leads partitions, and who holds them, when nodes fail.
+    /// Elects partition leaders and reassigns replicas.
     failover: Failover,
-    /// A change of the Raft group that is under way, and when to ask for it again.
+    /// The Raft status before a pending membership change, and the retry time.
     reconfiguring: Option<(RaftStatus, Time)>,
 }
 
@@ -102,13 +105,13 @@ impl Controller {
         &self.status
     }
 
-    /// Raft says how it stands.
+    /// Handles a new Raft status.
     pub(super) fn raft(&mut self, status: RaftStatus, view: &View, now: Now) {
         let was_ready = self.status.is_leader_ready;
         let is_other_term = self.status.term != status.term;
         self.status = status;
         if !self.status.is_leader_ready || is_other_term || !was_ready {
-            // What an earlier reign decided was agreed on or was lost.
+            // Proposals from an earlier term have either committed or been lost.
             self.decided.clear();
             self.failover.clear();
             self.reconfiguring = None;
@@ -119,7 +122,7 @@ impl Controller {
         self.listen(view, now);
     }
 
-    /// Begins to keep sessions when this node becomes a voter, and ends with that.
+    /// Starts tracking sessions when this node becomes a voter.
     fn listen(&mut self, view: &View, now: Now) {
         let id = view.nodes.get(&self.me).map(|node| node.id);
         let votes = id.is_some_and(|id| self.status.voters.contains(&id));
@@ -129,30 +132,31 @@ impl Controller {
         self.listens = votes;
     }
 
-    /// The metadata have changed.
+    /// Handles a new metadata view.
     pub(super) fn adopt(&mut self, view: &View, now: Now) {
         self.listen(view, now);
         self.sessions.meet(view, now);
     }
 
-    /// This machine was woken so much too late.
+    /// Compensates for this machine having been woken `late`.
     pub(super) fn was_late(&mut self, late: Duration, now: Now) {
         if late > LATENESS_MAX {
             self.sessions.set_back(late, now);
         }
     }
 
-    /// A node lives.
+    /// Records a heartbeat. Returns `false` if it is not from a registered boot.
     pub(super) fn hear(&mut self, from: (DiskId, Boot), beat: &Heartbeat, now: Now) -> bool {
         self.sessions.hear(from, beat, now)
     }
 
-    /// This node's own disk takes no more, or does again.
+    /// Records whether this node's disk is full.
     pub(super) fn is_full(&mut self, is_full: bool) {
         self.is_full = is_full;
     }
 
-    /// A run is about to end: it is not waited for until it is silent.
+    /// Handles a controlled shutdown: declares the boot failed without waiting for its session to
+    /// expire.
     pub(super) fn bid_farewell(&mut self, (disk, boot): (DiskId, Boot), now: Now) {
         if planted(Bug::FarewellUnheard) {
             return;
@@ -164,17 +168,17 @@ impl Controller {
         }
     }
 
-    /// Whether all others who are up have the metadata up to there.
+    /// Returns whether all other live nodes have applied the metadata up to `index`.
     pub(super) fn others_have(&self, index: ChangeIndex, view: &View) -> bool {
         let is_up = |disk: &DiskId| view.nodes.get(disk).is_some_and(|node| node.down.is_none());
         let mut others = self.sessions.iter().filter(|(disk, _)| **disk != self.me && is_up(disk));
         others.all(|(_, session)| session.applied >= index)
     }
 
-    /// Whether this node may decide for the cluster now.
+    /// Returns whether this node may act as the controller now.
     pub(super) fn acts(&self, view: &View, now: Now) -> bool {
         let me = view.nodes.get(&self.me).map(|node| node.id);
-        // Heartbeats go to voters: a leader that has no vote any more hears nobody.
+        // Heartbeats go only to voters, so a leader that is no longer a voter receives none.
         let votes = me.is_none_or(|me| self.status.voters.contains(&me));
         let alone = self.status.voters.len() == 1;
         let acked = self.status.quorum_acked;
@@ -182,12 +186,12 @@ impl Controller {
         self.status.is_leader_ready && votes && (alone || is_fresh)
     }
 
-    /// Whether it waits for an answer, or has something left to look at.
+    /// Returns whether failover is waiting for responses or has partitions left to check.
     pub(super) fn is_busy(&self) -> bool {
         self.failover.is_busy()
     }
 
-    /// Looks at everything and decides what is due. `time` is cluster time.
+    /// Makes all decisions that are due. `time` is cluster time.
     pub(super) fn decide(
         &mut self,
         view: &View,
@@ -209,7 +213,7 @@ impl Controller {
         self.reconfigure(view, now, effects);
     }
 
-    /// Whether a decision is to be made now; it is noted as made.
+    /// Records a decision as pending. Returns `false` if it already is.
     fn once(&mut self, decision: Decision, now: Now) -> bool {
         let is_new = !self.decided.contains_key(&decision);
         if is_new {
@@ -218,7 +222,7 @@ impl Controller {
         is_new
     }
 
-    /// Finds whoever has been silent for too long, to be declared failed all in one change.
+    /// Finds the nodes whose sessions have expired, to be declared failed in one change.
     fn fail(&mut self, view: &View, now: Now) {
         let up = view.nodes.iter().filter(|(disk, node)| node.down.is_none() && **disk != self.me);
         let aged = up.filter_map(|(disk, node)| {
@@ -246,7 +250,7 @@ impl Controller {
         self.failover.fail(due);
     }
 
-    /// Declares them failed, and decides what becomes of their partitions.
+    /// Runs failover, which declares nodes failed and reassigns their partitions.
     fn fail_over(
         &mut self,
         view: &View,
@@ -266,7 +270,7 @@ impl Controller {
         }));
     }
 
-    /// Finds whose disks take no more, and whose do again.
+    /// Proposes a change for the nodes whose disks have become full or have free space again.
     fn fill(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         for is_full in [true, false] {
             let says = |disk| match disk == self.me {
@@ -298,8 +302,8 @@ impl Controller {
         }
     }
 
-    /// Retires whoever is to leave and is missed no more: it does not vote, and holds nothing that
-    /// others do not have, or is given up.
+    /// Retires each decommissioned node that is no longer needed: it is not a voter, and either has
+    /// no data that other nodes lack or was given up by the operator.
     fn retire(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         for (&disk, node) in &view.nodes {
             let may_go = node.leaving.is_some_and(|how| match how {
@@ -318,8 +322,8 @@ impl Controller {
         }
     }
 
-    /// Whether all who share a set with a node, and seem to live, were heard just now: one that is
-    /// silent may have lost its disk, and is soon heard or declared failed.
+    /// Returns whether all live nodes that share an ISR with `disk` have a fresh heartbeat. A node
+    /// without one may have lost its disk; it will soon send a heartbeat or be declared failed.
     fn hears_heirs(&self, view: &View, disk: DiskId, now: Now) -> bool {
         let members = view.held_by(disk).flat_map(|held| held.members());
         let mut heirs = members.filter(|heir| *heir != disk && view.is_up(*heir));
@@ -334,7 +338,7 @@ impl Controller {
         }
     }
 
-    /// Brings the Raft group nearer to what it should be, by one step.
+    /// Moves the Raft membership one step towards its target.
     fn reconfigure(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         if let Some((before, again)) = &self.reconfiguring {
             let same = before.voters == self.status.voters
@@ -359,13 +363,13 @@ impl Controller {
         self.status.voters.contains(&id) || self.status.learners.contains_key(&id)
     }
 
-    /// A node that has registered and does not receive the log.
+    /// Adds a registered node that does not receive the log yet as a learner.
     fn admit(&self, view: &View) -> Option<RaftChange> {
         let (disk, node) = view.nodes.iter().find(|(_, node)| !self.has(node.id))?;
         Some(RaftChange::AddLearner { node: node.id, disk: *disk, address: node.address })
     }
 
-    /// A learner that is no node of the cluster.
+    /// Removes a learner that is not a node of the cluster.
     fn dismiss(&self, view: &View) -> Option<RaftChange> {
         let is_node = |id: &NodeId| view.disk_of(*id).is_some_and(|d| view.nodes.contains_key(&d));
         let stranger = self.status.learners.keys().find(|id| !is_node(id));
@@ -405,18 +409,18 @@ impl Controller {
                 leads: false,
             })
             .collect();
-        // A replaced node counts until its successor has its vote: the number does not fall.
+        // A retired voter counts until it is replaced, so that the number of voters does not drop.
         let staying = view.nodes.values().filter(|node| node.leaving.is_none()).count();
         let counted = staying + retired.len();
         let peers: Vec<Peer> = nodes.chain(retired).collect();
         voters::next_voters(counted, &peers)
     }
 
-    /// The sessions, for people.
+    /// Returns the sessions for the status API.
     pub(super) fn shown(&self, now: Now) -> Vec<SessionStatus> {
         let sessions = self.sessions.iter().filter(|_| self.listens);
         let shown = sessions.map(|(disk, session)| {
-            // Nobody sends heartbeats to itself.
+            // A node sends no heartbeats to itself.
             let is_me = *disk == self.me;
             let age = self.sessions.age(*disk, now).filter(|_| !is_me);
             SessionStatus {

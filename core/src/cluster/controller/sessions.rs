@@ -1,4 +1,4 @@
-//! Who is heard: the ages by which a node is declared failed, at the controller itself.
+//! Heartbeat sessions, from which the controller decides that a node has failed or recovered.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,45 +9,46 @@ use crate::ids::{Boot, ChangeIndex, DiskId};
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 
-/// How long a node is silent when it counts as failed.
+/// The session timeout: the time without heartbeats after which a node counts as failed.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1_500);
-/// How late this machine may be woken without doubting what it has not heard.
+/// The maximum wake-up delay of this machine before sessions are extended to compensate.
 pub const LATENESS_MAX: Duration = Duration::from_millis(300);
-/// For how long a node that was down must be heard before it counts as back.
+/// The time for which a node that was down must send heartbeats to count as recovered.
 pub const STEADY_MIN: Duration = Duration::from_secs(1);
-/// How old the last word may be of a node that was heard just now: a leader that was just elected
-/// may have heard the last words of a dead one later than the leader that declared it failed.
+/// The maximum age of a fresh heartbeat. A new leader may have received a dead node's last
+/// heartbeat later than the leader that declared it failed.
 const FRESH_MAX: Duration = Duration::from_millis(600);
 
-/// One node, as its heartbeats show it.
+/// The heartbeat state of one node.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
-    /// The run that is registered.
+    /// The registered boot.
     pub(super) boot: Boot,
-    /// When it was last heard; at first, when it became known.
+    /// The time of the last heartbeat, or initially of the session's creation.
     heard: Time,
-    /// Since when it has been heard without a silence; `None` before it is heard, at first and when
-    /// this machine has stood still.
+    /// The start of the current unbroken run of heartbeats; `None` until the first heartbeat after
+    /// the session's creation or after a stall of this machine.
     since: Option<Time>,
-    /// How far it has applied the metadata.
+    /// The last metadata change that the node has applied.
     pub(super) applied: ChangeIndex,
-    /// What its wall clock showed, and when, by the monotone clock of this node.
+    /// The node's wall clock, and the local monotonic time at which it was received.
     pub(super) wall: Option<(WallTime, Time)>,
-    /// Whether it said that it is about to end.
+    /// Whether the node has announced a controlled shutdown.
     ends: bool,
-    /// Whether its disk takes no more.
+    /// Whether the node's disk is full.
     is_full: bool,
 }
 
 /// The sessions of all nodes.
 ///
-/// Bounded by the nodes of the metadata: nobody else has one.
+/// Bounded by the number of nodes in the metadata.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sessions {
     sessions: BTreeMap<DiskId, Session>,
 }
 
-/// The clock by which silence is measured: monotone, so that no clock on a wall makes nodes fail.
+/// Returns the time by which sessions are measured. It is monotonic, so that a wall clock jump
+/// cannot fail nodes.
 pub(super) fn clock(now: Now) -> Time {
     if planted(Bug::SessionsByTheWallClock) {
         return Time(now.wall.0.saturating_mul(1_000));
@@ -56,7 +57,7 @@ pub(super) fn clock(now: Now) -> Time {
 }
 
 impl Sessions {
-    /// The metadata name these nodes: newcomers are silent from now on, not since ever.
+    /// Matches the sessions to the nodes in `view`. A new session's timeout starts now.
     pub(super) fn meet(&mut self, view: &View, now: Now) {
         self.sessions.retain(|disk, _| view.nodes.contains_key(disk));
         for (disk, node) in &view.nodes {
@@ -71,15 +72,15 @@ impl Sessions {
         }
     }
 
-    /// From now on this node is one of those to whom heartbeats go: what was silent before was
-    /// silent to others.
+    /// Restarts all sessions when this node becomes a voter, because it received no heartbeats
+    /// before.
     pub(super) fn begin(&mut self, view: &View, now: Now) {
         self.sessions.clear();
         self.meet(view, now);
     }
 
-    /// This machine was woken so much too late: what it did not hear may be waiting. That nobody is
-    /// silent for it does not make anybody steady.
+    /// Extends all sessions after this machine was woken `late`, because heartbeats may be queued.
+    /// The extension does not make any node steady.
     pub(super) fn set_back(&mut self, late: Duration, now: Now) {
         for session in self.sessions.values_mut() {
             session.heard = (session.heard + late).min(clock(now)).max(session.heard);
@@ -87,7 +88,8 @@ impl Sessions {
         }
     }
 
-    /// A heartbeat. Only the registered run counts: one that is not may be a copy's.
+    /// Records a heartbeat and returns whether it counted. Only the registered boot counts: any
+    /// other may come from a copied directory.
     pub(super) fn hear(
         &mut self,
         (disk, boot): (DiskId, Boot),
@@ -106,43 +108,45 @@ impl Sessions {
         true
     }
 
-    /// A run says that it is about to end; `false` for one that is not the registered one.
+    /// Records a controlled shutdown. Returns `false` if the boot is not the registered one.
     pub(super) fn end(&mut self, disk: DiskId, boot: Boot) -> bool {
         let session = self.sessions.get_mut(&disk).filter(|session| session.boot == boot);
         session.map(|session| session.ends = true).is_some()
     }
 
-    /// Whether a node's run has said that it is about to end.
+    /// Returns whether the node has announced a controlled shutdown.
     pub(super) fn has_ended(&self, disk: DiskId) -> bool {
         self.sessions.get(&disk).is_some_and(|session| session.ends)
     }
 
-    /// For how long a node has been silent; `None` for one that the metadata do not name.
+    /// Returns the time since the node's last heartbeat; `None` if the node is not in the metadata.
     pub(super) fn age(&self, disk: DiskId, now: Now) -> Option<Duration> {
         self.sessions.get(&disk).map(|session| clock(now).since(session.heard))
     }
 
-    /// Whether a node has a session.
+    /// Returns whether the node's session has not expired.
     pub(super) fn is_live(&self, disk: DiskId, now: Now) -> bool {
         self.age(disk, now).is_some_and(|age| age < SILENCE_MAX)
     }
 
-    /// Whether a node was heard just now, and not only given the benefit of the doubt.
+    /// Returns whether a heartbeat was actually received within `FRESH_MAX`. A new or extended
+    /// session does not count.
     pub(super) fn is_fresh(&self, disk: DiskId, now: Now) -> bool {
         let heard = self.sessions.get(&disk).filter(|session| session.since.is_some());
         heard.is_some_and(|session| clock(now).since(session.heard) < FRESH_MAX)
     }
 
-    /// Whether this run has been heard for a while without a silence, and is now.
+    /// Returns whether this boot has sent heartbeats without a gap for `STEADY_MIN`, and still
+    /// does.
     pub(super) fn is_steady(&self, disk: DiskId, boot: Boot, now: Now) -> bool {
         let session = self.sessions.get(&disk).filter(|session| session.boot == boot);
         let session = session.filter(|session| !session.ends);
-        // One that is heard once, or in bursts with silence between them, is not.
+        // A single heartbeat, or bursts with gaps between them, do not count.
         let heard = session.and_then(|session| Some(session.heard.since(session.since?)));
         self.is_fresh(disk, now) && heard.is_some_and(|span| span >= STEADY_MIN)
     }
 
-    /// Whether a node has said that its disk takes no more; `None` where it has said nothing.
+    /// Returns whether the node has reported a full disk; `None` if it has not reported yet.
     pub(super) fn is_full(&self, disk: DiskId) -> Option<bool> {
         let session = self.sessions.get(&disk)?;
         session.since.map(|_| session.is_full)

@@ -1,41 +1,45 @@
-//! Who votes: how many, from which zones, and the next single step towards that.
+//! Voter selection for the metadata Raft group: the number of voters, their spread over zones, and
+//! the next membership change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::NodeId;
 
-/// How many voters there are at most.
+/// The maximum number of voters.
 pub const VOTERS_MAX: usize = 11;
 
-/// A node, as far as its vote is concerned.
+/// The facts about a node that matter for voter selection.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
     pub(super) zone: String,
-    /// It has a session.
+    /// The node has a live session.
     pub(super) is_live: bool,
-    /// It was heard just now: a session tells of a death a second late.
+    /// The node has a fresh heartbeat. A session reveals a failure about a second later.
     pub(super) is_fresh: bool,
-    /// It has had none for so long that another is to vote in its place.
+    /// The node has had no session for so long that it should be replaced as a voter.
     pub(super) is_lost: bool,
-    /// It is leaving, or was retired.
+    /// The node is being decommissioned or was retired.
     pub(super) is_gone: bool,
-    /// It has the log almost to its end.
+    /// The node's Raft log is nearly up to date.
     pub(super) is_caught_up: bool,
     pub(super) votes: bool,
     pub(super) leads: bool,
 }
 
-/// How many of `nodes` vote: so many that any third of them may die.
+/// Returns the number of voters for a cluster of `nodes`: enough to survive the failure of any
+/// third of the nodes.
 #[must_use]
 pub fn voters_wanted(nodes: usize) -> usize {
     (2 * (nodes / 3) + 1).min(VOTERS_MAX)
 }
 
-/// The voters after the next step, of a cluster that counts `nodes`; `None` when all is well or
-/// nothing can be done now. The old and the new voters both have a majority that lives, and
-/// whoever begins to vote is caught up. Where fewer are to vote, all of them have been heard just
-/// now: those who died a moment ago were a minority, and would be most of the fewer.
+/// Returns the voters after the next change in a cluster of `nodes`; `None` if no change is needed
+/// or possible now.
+///
+/// The old and the new voters both have a live majority, and new voters are caught up. When the set
+/// shrinks, all remaining live voters need a fresh heartbeat: nodes that have just failed were a
+/// minority, but could be a majority of the smaller set.
 pub(super) fn next_voters(nodes: usize, peers: &[Peer]) -> Option<BTreeSet<NodeId>> {
     let ballot = Ballot { peers };
     let now: BTreeSet<NodeId> =
@@ -66,7 +70,7 @@ impl Ballot<'_> {
         live.count() * 2 > voters.len()
     }
 
-    /// Whether none of them is silent, but for those known to be.
+    /// Returns whether every live voter has a fresh heartbeat.
     fn are_fresh(&self, voters: &BTreeSet<NodeId>) -> bool {
         let mut live = self.peers.iter().filter(|peer| peer.is_live && voters.contains(&peer.id));
         live.all(|peer| peer.is_fresh)
@@ -81,7 +85,7 @@ impl Ballot<'_> {
         zones
     }
 
-    /// Who may begin to vote.
+    /// Returns the nodes that are eligible to become voters.
     fn candidates(&self, voters: &BTreeSet<NodeId>) -> Vec<&Peer> {
         let fits = |peer: &&Peer| {
             peer.is_live && peer.is_caught_up && !peer.is_gone && !voters.contains(&peer.id)
@@ -89,14 +93,15 @@ impl Ballot<'_> {
         self.peers.iter().filter(fits).collect()
     }
 
-    /// Of those, the one whose zone has the fewest voters.
+    /// Returns the candidate whose zone has the fewest voters.
     fn best(&self, voters: &BTreeSet<NodeId>) -> Option<&Peer> {
         let zones = self.zones(voters);
         let candidates = self.candidates(voters).into_iter();
         candidates.min_by_key(|peer| (zones[&*peer.zone], peer.id))
     }
 
-    /// The voter that is missed least: gone, lost, silent, or one of many in its zone.
+    /// Returns the voter to remove first: leaving, lost, unresponsive, or in the zone with the most
+    /// voters.
     fn worst(&self, voters: &BTreeSet<NodeId>) -> Option<&Peer> {
         let zones = self.zones(voters);
         let voting = self.peers.iter().filter(|peer| voters.contains(&peer.id));
@@ -114,7 +119,7 @@ impl Ballot<'_> {
         voters
     }
 
-    /// As many more as there are, to an odd number.
+    /// Adds as many voters as are available, up to an odd number.
     fn grow(&self, mut voters: BTreeSet<NodeId>, wanted: usize) -> BTreeSet<NodeId> {
         let most = wanted.min(voters.len() + self.candidates(&voters).len());
         let size = most - usize::from(most.is_multiple_of(2));
@@ -125,9 +130,9 @@ impl Ballot<'_> {
         voters
     }
 
-    /// One voter that is gone or lost, for one that is there. While a voter is silent, who leaves
-    /// and still answers is kept: without both, the majority would rest on the one that comes,
-    /// which may have died just now.
+    /// Replaces one leaving or lost voter. An unresponsive voter is replaced before a leaving one
+    /// that still responds. Without both, the majority would depend on the new voter, which may
+    /// have just failed.
     fn replace(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
         let worst = self.worst(voters).filter(|worst| worst.is_gone || worst.is_lost)?;
         let mut silent = self.peers.iter().filter(|one| !one.is_live && voters.contains(&one.id));
@@ -142,7 +147,7 @@ impl Ballot<'_> {
         Some(next)
     }
 
-    /// One voter of the zone with most, for one of a zone that has two fewer.
+    /// Moves one vote from the zone with the most voters to a zone with at least two fewer.
     fn balance(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
         let zones = self.zones(voters);
         let least = self.candidates(voters).into_iter().map(|peer| zones[&*peer.zone]).min()?;
@@ -240,7 +245,7 @@ mod tests {
         let peers: Vec<Peer> =
             (0..5).zip(zones).map(|(id, zone)| peer(id, zone, [0, 3, 4].contains(&id))).collect();
         assert_eq!(next(&peers), None);
-        // Nine nodes in three zones of three: seven voters, at most three of a zone.
+        // Nine nodes in three zones of three: seven voters, at most three per zone.
         let mut nine: Vec<Peer> =
             (0..9).map(|id| peer(id, ["a", "b", "c"][id as usize % 3], id == 0)).collect();
         let seven = next(&nine).expect("a step");

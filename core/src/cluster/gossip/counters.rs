@@ -1,36 +1,36 @@
-//! What the gossip has counted, for metrics; nothing is decided by it.
+//! Gossip counters. They feed metrics and affect no decision.
 
-/// Why something that came was not used.
+/// The reason why an incoming message or update was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Drop {
-    /// It is longer than anything that is sent.
+    /// The message exceeds the size limit.
     TooLong,
-    /// It is of another version of gossip.
+    /// The message uses another gossip version.
     Version,
-    /// Its bytes spell nothing, or what no node would say.
+    /// The message cannot be decoded or has out-of-range values.
     Malformed,
-    /// It has no keyed hash, and this node has a key.
+    /// The message has no HMAC, but this node has a cluster key.
     Unsealed,
-    /// It has a keyed hash, and this node has no key.
+    /// The message has an HMAC, but this node has no cluster key.
     Sealed,
-    /// Its keyed hash is not that of this node's key.
+    /// The HMAC does not match this node's cluster key.
     Forged,
-    /// It comes from another cluster.
+    /// The sender belongs to another cluster.
     Foreign,
-    /// It comes from a node that the metadata has retired.
+    /// The sender was retired.
     Retired,
-    /// It comes from this node's own identity.
+    /// The sender has this node's disk id.
     Own,
-    /// It probes another node, which had this address before.
+    /// The probe is for another node, which previously had this address.
     Misdirected,
-    /// It answers what is not asked, or not any more.
+    /// The response matches no pending request.
     Late,
-    /// It is about a member for whom there is no room.
+    /// The update is about a new member, and the member table is full.
     Full,
 }
 
 impl Drop {
-    /// All of them, with the names that metrics give them.
+    /// All reasons with their metric labels.
     pub const ALL: [(Self, &'static str); 12] = [
         (Self::TooLong, "too_long"),
         (Self::Version, "version"),
@@ -47,41 +47,41 @@ impl Drop {
     ];
 }
 
-/// What was counted since the process started.
+/// Gossip counters since the process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct GossipCounters {
-    /// Datagrams that came.
+    /// Datagrams received.
     pub datagrams_in: u64,
-    /// Their bytes.
+    /// Bytes received in datagrams.
     pub bytes_in: u64,
-    /// Datagrams that were sent.
+    /// Datagrams sent.
     pub datagrams_out: u64,
-    /// Their bytes.
+    /// Bytes sent in datagrams.
     pub bytes_out: u64,
-    /// Exchanges that this node asked for.
+    /// Exchanges that this node started.
     pub exchanges: u64,
-    /// Of them, those that nobody answered.
+    /// Exchanges that got no response.
     pub exchanges_failed: u64,
-    /// Probes that were begun.
+    /// Probes started.
     pub probes: u64,
-    /// Probes that nobody answered.
+    /// Probes that got no response.
     pub probes_failed: u64,
-    /// Probes that only a stream answered: datagrams do not pass.
+    /// Probes that succeeded only over a stream, which suggests that datagrams are blocked.
     pub probes_by_stream: u64,
-    /// Suspicions that began here, by an own probe or by news.
+    /// Suspicions opened on this node, by its own probe or by an update.
     pub suspicions: u64,
-    /// How often this node objected to what was said about it.
+    /// Updates about this node that it refuted.
     pub refutations: u64,
-    /// Verdicts that this node gave itself.
+    /// Members that this node declared failed.
     pub verdicts: u64,
-    /// Wakes that came so late that silence proved nothing.
+    /// Wake-ups so late that timeouts were extended.
     pub late_wakes: u64,
-    /// What was not used, by reason, in the order of [`Drop::ALL`].
+    /// Dropped messages by reason, in the order of [`DropReason::ALL`].
     pub dropped: [u64; 12],
 }
 
 impl GossipCounters {
-    /// How much was not used for this reason.
+    /// Returns the number of messages dropped for this reason.
     #[must_use]
     pub fn dropped(&self, why: Drop) -> u64 {
         self.dropped[why as usize]

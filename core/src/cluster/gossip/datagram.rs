@@ -1,4 +1,4 @@
-//! What nodes say to one another: datagrams, and the two sides of an exchange.
+//! Gossip message formats: datagrams, and the requests and responses of exchanges.
 
 use core::net::SocketAddr;
 
@@ -8,122 +8,123 @@ use super::member::{Incarnation, Load};
 use super::news::News;
 use crate::ids::{ClusterId, DiskId, NUMBER_MAX};
 
-/// How many members one message of an exchange tells of, at most.
+/// The maximum number of members in one exchange message.
 pub(super) const PIECE_MAX: usize = 256;
 
-/// What every message begins with.
+/// The header of every gossip message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Head {
     /// The sender's cluster, once it has one.
     pub cluster: Option<ClusterId>,
     /// The sender.
     pub from: DiskId,
-    /// Its incarnation.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// How much it has to do.
+    /// The sender's load.
     pub load: Load,
-    /// A hash over the live members that it knows, with their incarnations.
+    /// A hash of the live members that the sender knows, with their incarnations.
     pub view: u64,
 }
 
-/// What a datagram is for.
+/// The type of a datagram.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Word {
-    /// Are you there? The node of this identity answers with `Ack`.
+    /// A probe. The node with the disk id `to` responds with `Ack`.
     Ping {
-        /// The sender's name for the question.
+        /// The sender's sequence number.
         number: u64,
-        /// Whom it means.
+        /// The node to probe.
         to: DiskId,
     },
-    /// I am here; or, from a helper: the one that you asked me about is.
+    /// The response to a probe, from its target or relayed by a helper.
     Ack {
-        /// The asker's name for the question.
+        /// The sequence number of the request.
         number: u64,
     },
-    /// Ask another for me; the answer is `Ack`, or `Nack` when there is none.
+    /// Asks a helper for an indirect probe. The helper responds with `Ack`, or with `Nack` on
+    /// timeout.
     Ask {
-        /// The sender's name for the question.
+        /// The sender's sequence number.
         number: u64,
-        /// Whom to ask.
+        /// The node to probe.
         target: DiskId,
-        /// Where that is.
+        /// The target's address.
         address: SocketAddr,
     },
-    /// I am here, and the one that you asked me about does not answer me.
+    /// A helper's response that the target did not respond to it either.
     Nack {
-        /// The asker's name for the question.
+        /// The sequence number of the request.
         number: u64,
     },
-    /// Nothing but the news.
+    /// Carries only membership updates.
     News,
 }
 
-/// A datagram.
+/// A gossip datagram.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Datagram {
-    /// Who says it.
+    /// The sender's header.
     pub head: Head,
-    /// What for.
+    /// The type of the datagram.
     pub word: Word,
-    /// What it tells beside.
+    /// Piggybacked membership updates.
     pub news: Vec<News>,
 }
 
-/// The asking side of an exchange.
+/// The request of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Asking {
-    /// Do we know the same?
+    /// Requests only the header, to compare view hashes.
     Compare,
-    /// This is what I know from an identity on; tell me what you know there.
+    /// Sends one page of the sender's view, and requests the receiver's page from the same disk id.
     Piece {
-        /// The first identity of the piece.
+        /// The disk id at which the page starts.
         from: DiskId,
-        /// Ascending by identity.
+        /// The members, sorted by disk id.
         members: Vec<News>,
-        /// Whether there are more above the last one.
+        /// Whether more members follow this page.
         more: bool,
     },
 }
 
-/// The answering side of an exchange.
+/// The response of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Answering {
-    /// To `Compare`: the heads say whether both know the same.
+    /// The response to `Compare`. The header carries the view hash.
     Compared,
-    /// To `Piece`: what the answerer knows there.
+    /// The responder's page of members.
     Piece {
-        /// Ascending by identity.
+        /// The members, sorted by disk id.
         members: Vec<News>,
-        /// Whether there are more above the last one.
+        /// Whether more members follow this page.
         more: bool,
     },
 }
 
-/// One message of an exchange.
+/// A request or response of an exchange, with its header.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Exchanged<T> {
-    /// Who says it.
+    /// The sender's header.
     pub head: Head,
-    /// What.
+    /// The request or response.
     pub body: T,
 }
 
 impl Head {
-    /// Whether a node could have said it.
+    /// Returns whether all values are within their limits.
     pub(super) fn is_plausible(&self) -> bool {
         self.incarnation.is_plausible() && self.load.waiting_bytes <= NUMBER_MAX
     }
 }
 
 impl Datagram {
-    /// Whether a node could have said it.
+    /// Returns whether all values are within their limits.
     pub(super) fn is_plausible(&self) -> bool {
         self.head.is_plausible() && self.news.iter().all(News::is_plausible)
     }
 }
 
-/// Whether a node could have said it.
+/// Returns whether a page and its updates are within their limits.
 pub(super) fn is_plausible_piece(members: &[News]) -> bool {
     members.len() <= PIECE_MAX && members.iter().all(News::is_plausible)
 }

@@ -1,7 +1,7 @@
-//! What happens to the gossip machine, and what it wants done.
+//! Inputs and effects of the gossip machine.
 //!
-//! The driver hands in what has arrived before it says `Woke`: what was silent only because the
-//! process stood still is then not taken for dead.
+//! The driver delivers pending datagrams before `Woke`, so that a pause of this process does not
+//! make peers look dead.
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -11,77 +11,77 @@ use bytes::Bytes;
 use crate::cluster::gossip::{Load, MemberEvent, Members};
 use crate::ids::{ClusterId, DiskId, ExchangeId, RequestId};
 
-/// What happened to the gossip machine.
+/// An input to the gossip machine.
 #[derive(Clone, Debug, Hash)]
 pub enum GossipInput {
-    /// A datagram came.
+    /// A datagram arrived.
     Received {
-        /// The address that it came from.
+        /// The sender's address.
         from: SocketAddr,
-        /// All of it.
+        /// The datagram.
         datagram: Bytes,
     },
-    /// A peer asks, over a stream, for an exchange of what both know.
+    /// A peer requests a membership exchange over a stream.
     Asked {
-        /// Names it in the answer.
+        /// The id to use in the response.
         id: RequestId,
-        /// What it asks.
+        /// The encoded request.
         request: Bytes,
     },
-    /// What became of an exchange that this machine asked for.
+    /// An exchange that this machine started has completed.
     Answered {
-        /// Which one.
+        /// The exchange's id.
         exchange: ExchangeId,
-        /// What the peer answered; nothing, when it could not be reached or broke off.
+        /// The peer's response; `None` if it was unreachable or the stream failed.
         answer: Option<Bytes>,
     },
-    /// Seek the cluster at these addresses too.
+    /// Look for the cluster at additional addresses.
     Join {
-        /// Where members may be.
+        /// Addresses of possible members.
         addresses: Vec<SocketAddr>,
     },
-    /// The metadata has retired these identities: nothing about them is heard any more.
+    /// These nodes were decommissioned. Updates about them are ignored from now on.
     Retired(Vec<DiskId>),
-    /// How much the node has to do now.
+    /// The node's current load.
     Loaded(Load),
-    /// The cluster that the node belongs to, as its metadata says.
+    /// The cluster that the node belongs to, according to its metadata.
     Cluster(ClusterId),
-    /// The node is about to stop: the others are to know.
+    /// The node is about to stop, and should announce that.
     Leave,
-    /// The time that `wakeup` named has come.
+    /// The time returned by `wakeup` has come.
     Woke,
 }
 
-/// What the gossip machine wants done.
+/// An action that the gossip machine asks its driver to perform.
 #[derive(Clone, Debug, Hash)]
 pub enum GossipEffect {
-    /// Send this; whether it arrives nobody hears.
+    /// Send a datagram, without delivery confirmation.
     Send {
-        /// To whom.
+        /// The destination address.
         to: SocketAddr,
-        /// All of it.
+        /// The datagram.
         datagram: Bytes,
     },
-    /// Ask a peer over a stream; `Answered` tells what became of it, within five seconds.
+    /// Send a request to a peer over a stream. Completes with `Answered` within five seconds.
     Exchange {
-        /// Names it in the answer.
+        /// The id to use in the completion.
         exchange: ExchangeId,
-        /// Whom.
+        /// The peer's address.
         to: SocketAddr,
-        /// What.
+        /// The encoded request.
         request: Bytes,
     },
-    /// Answer a peer's exchange. One that gets no answer is to be closed.
+    /// Respond to a peer's exchange. The driver closes an exchange that gets no response.
     Answer {
-        /// Which one.
+        /// The request's id.
         id: RequestId,
-        /// The answer.
+        /// The encoded response.
         answer: Bytes,
     },
-    /// Show whoever reads it the newest view of the members.
+    /// Publish the latest membership view.
     Show(Arc<Members>),
-    /// Tell whoever listens what became of a member.
+    /// Notify listeners of a member's state change.
     Event(MemberEvent),
-    /// The others were told that the node leaves: it may stop.
+    /// The departure was announced, so the node may stop.
     Departed,
 }

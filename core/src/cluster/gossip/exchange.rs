@@ -1,8 +1,8 @@
-//! Exchanges over a stream: two nodes tell each other all that they know, piece by piece.
+//! Anti-entropy: two nodes exchange their full views over a stream, page by page.
 //!
-//! A newcomer begins with one; views that stay different are made equal by one; somebody who is
-//! lost, and whoever was named as a seed and is not among the members, is sought by one now and
-//! then, so that two halves of a cluster find each other again.
+//! A joining node starts with an exchange, and views that keep differing are repaired by one.
+//! Failed members and seeds that are not members are also contacted periodically, so that a
+//! partitioned cluster heals.
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,32 +22,32 @@ use crate::ids::{DiskId, ExchangeId, RequestId};
 use crate::state_machine::Broken;
 use crate::time::Time;
 
-/// How many exchanges a node asks for at once, at most.
+/// The maximum number of concurrent outgoing exchanges.
 pub const EXCHANGES_MAX: usize = 16;
-/// How long an exchange may take before it is given up.
+/// The timeout of an exchange.
 pub const EXCHANGE_WAIT: Duration = Duration::from_secs(5);
-/// How many seeds a node that is alone asks at once.
+/// The number of seeds that a node without peers contacts at once.
 const SEEDS_AT_ONCE: usize = 3;
-/// From one look for the cluster to the next, of a node that is alone.
+/// The interval at which a node without peers looks for the cluster.
 const LONELY_INTERVAL: Duration = Duration::from_millis(500);
-/// For so many times the time after which a difference is repaired, it is remembered.
+/// A view mismatch is remembered for this multiple of `repair_after`.
 const DIFFERENCE_LASTS: u32 = 5;
 
-/// What an exchange is for.
+/// The purpose of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// To see whether the target of a probe answers at all.
+    /// Checks whether the target of a probe responds over a stream.
     Probe {
-        /// The probe's number.
+        /// The probe's sequence number.
         number: u64,
     },
-    /// To see whether the other's view is the same.
+    /// Checks whether the peer has the same view.
     Compare,
-    /// To get the other's view, and give the own one, from an identity on.
+    /// Swaps one page of the view with the peer.
     Pull {
-        /// The first identity of the piece.
+        /// The disk id at which the page starts.
         from: DiskId,
-        /// The last one that the own piece covers, where there is more.
+        /// The last disk id in this node's page, if more pages follow.
         to: Option<DiskId>,
     },
 }
@@ -56,24 +56,24 @@ pub(super) enum Purpose {
 struct Open {
     to: SocketAddr,
     purpose: Purpose,
-    /// When to give it up.
     deadline: Time,
 }
 
-/// The exchanges that this node asks for.
+/// The state of this node's outgoing exchanges.
 #[derive(Debug)]
 pub(super) struct Exchanges {
     next: ExchangeId,
     open: BTreeMap<ExchangeId, Open>,
-    /// Where the cluster may be: seeds, and members known before this start.
+    /// Addresses at which to look for the cluster: seeds, and members known from the previous boot.
     contacts: Vec<SocketAddr>,
-    /// When to compare views with somebody.
+    /// The time of the next periodic view comparison.
     compare_at: Time,
-    /// When to seek whoever is lost.
+    /// The time of the next attempt to reach a lost address.
     seek_at: Time,
-    /// Since when a peer's view has differed from the own one, which has not changed since.
+    /// The time at which a peer's view first differed from this node's. Reset when this node's view
+    /// changes.
     differs_since: Option<Time>,
-    /// Who may be sought; `None` when members have changed since that was seen.
+    /// The cached addresses to reconnect to; `None` after a membership change.
     lost: Option<Vec<SocketAddr>>,
 }
 
@@ -90,7 +90,7 @@ impl Exchanges {
         }
     }
 
-    /// More addresses where the cluster may be; beyond [`CONTACTS_MAX`] they replace the oldest.
+    /// Adds contact addresses. Beyond [`CONTACTS_MAX`] they replace the oldest ones.
     pub(super) fn add_contacts(&mut self, addresses: &[SocketAddr]) {
         for address in addresses {
             if !self.contacts.contains(address) {
@@ -103,18 +103,18 @@ impl Exchanges {
         self.lost = None;
     }
 
-    /// The seeds are to be asked now.
+    /// Schedules an immediate attempt to reach the contacts.
     pub(super) fn seek_now(&mut self, now: Time) {
         self.seek_at = now;
     }
 
-    /// The own view has changed.
+    /// Resets the state that depends on this node's view.
     pub(super) fn view_changed(&mut self) {
         self.differs_since = None;
         self.lost = None;
     }
 
-    /// When something is to be done.
+    /// Returns the time of the next timer.
     pub(super) fn due_at(&self) -> Time {
         let open = self.open.first_key_value().map(|(_, open)| open.deadline);
         open.into_iter().fold(self.compare_at.min(self.seek_at), Time::min)
@@ -130,7 +130,7 @@ impl Exchanges {
 }
 
 impl Gossip {
-    /// Asks somebody for an exchange, if not too many are under way.
+    /// Starts an exchange, unless too many are pending.
     pub(super) fn ask(
         &mut self,
         to: SocketAddr,
@@ -150,7 +150,7 @@ impl Gossip {
         effects.push(GossipEffect::Exchange { exchange, to, request });
     }
 
-    /// Asks for a piece of somebody's view, and tells the own one there.
+    /// Sends one page of this node's view and requests the peer's.
     fn pull(&mut self, to: SocketAddr, from: DiskId, effects: &mut Vec<GossipEffect>) {
         let (members, more) = self.piece(from);
         let last = more.then(|| members.last().expect("where there is more, there is some").disk);
@@ -158,7 +158,7 @@ impl Gossip {
         self.ask(to, Purpose::Pull { from, to: last }, body, effects);
     }
 
-    /// What this node knows from an identity on, and whether there is more above.
+    /// Returns the page of this node's view that starts at `from`, and whether more members follow.
     fn piece(&self, from: DiskId) -> (Vec<News>, bool) {
         let mut above = self.table.from(from);
         let members = above.by_ref().take(PIECE_MAX);
@@ -166,7 +166,7 @@ impl Gossip {
         (told, above.next().is_some())
     }
 
-    /// Answers an exchange.
+    /// Handles an exchange request.
     pub(super) fn asked(
         &mut self,
         id: RequestId,
@@ -198,7 +198,7 @@ impl Gossip {
         effects.push(GossipEffect::Answer { id, answer });
     }
 
-    /// An exchange was answered, or was not.
+    /// Handles the response to an exchange; `None` means that the exchange failed.
     pub(super) fn answered(
         &mut self,
         exchange: ExchangeId,
@@ -236,7 +236,8 @@ impl Gossip {
                 for news in members {
                     self.learn(news, Spread::Later, effects);
                 }
-                // Each piece covers as much as the side that had more to tell there.
+                // Continue after the lower of the two page ends, so that neither side skips
+                // members.
                 let covered = [to, last].into_iter().flatten().min();
                 if let Some(DiskId(covered)) = covered.filter(|covered| *covered >= from)
                     && let Some(next) = covered.checked_add(1)
@@ -250,7 +251,7 @@ impl Gossip {
         self.hear(&answered.head, effects);
     }
 
-    /// Does what is due: gives up, compares, seeks.
+    /// Expires pending exchanges, and starts the view comparisons and reconnects that are due.
     pub(super) fn keep_in_touch(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         while let Some(first) = self.exchanges.open.first_entry()
@@ -289,7 +290,7 @@ impl Gossip {
         }
     }
 
-    /// Where members are that failed, and seeds that are not among the live members.
+    /// Returns the addresses of failed members, and of contacts that are not live members.
     fn lost_addresses(&self) -> Vec<SocketAddr> {
         let live = self.table.all().filter(|member| member.state().is_live());
         let reached: BTreeSet<SocketAddr> = live.map(|member| member.about.address).collect();
@@ -300,8 +301,8 @@ impl Gossip {
         all.into_iter().collect()
     }
 
-    /// Compares the view of somebody who just answered with the own one: a difference that stays
-    /// is repaired.
+    /// Compares the view hash in an ack with this node's, and pulls the peer's view if the mismatch
+    /// persists.
     pub(super) fn compare(&mut self, from: SocketAddr, head: &Head, out: &mut Vec<GossipEffect>) {
         if head.view == self.table.view() {
             return;
@@ -320,7 +321,7 @@ impl Gossip {
         }
     }
 
-    /// A pause of three to five quarters of this: so nodes that start together spread out.
+    /// Returns 75 to 125 % of `interval`, so that nodes that start together spread out.
     fn jittered(&mut self, pause: Duration) -> Duration {
         pause * (750 + self.dice.below(500) as u32) / 1_000
     }

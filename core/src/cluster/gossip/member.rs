@@ -1,4 +1,4 @@
-//! One member as a node knows it: who it is, which run of it, how it is, and since when.
+//! The gossip state of one member: its identity, incarnation, liveness and history.
 
 use core::net::SocketAddr;
 use std::collections::VecDeque;
@@ -10,84 +10,84 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Boot, DiskId, NUMBER_MAX};
 use crate::time::{Now, Time, WallTime};
 
-/// The longest name of a node that is told to others, in bytes.
+/// The maximum length of a node name in gossip, in bytes.
 pub const MEMBER_NAME_BYTES_MAX: usize = 255;
-/// The longest name of a zone, in bytes.
+/// The maximum length of a zone name, in bytes.
 pub const ZONE_BYTES_MAX: usize = 64;
-/// How many changes of a member's state are remembered.
+/// The number of state transitions kept for each member.
 pub const HISTORY_MAX: usize = 16;
-/// Of how many measurements a response time is the mean, about.
+/// The approximate number of samples in the moving average of response times.
 const RESPONSES: u32 = 8;
 
-/// Which word of a node about itself is newer: first its run, then how often it has spoken up in
-/// that run. So a restart overrides all that was said about earlier runs.
+/// The version of a member's state, ordered by boot and then by counter. A restart therefore
+/// overrides all updates about earlier boots.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Incarnation {
-    /// The run.
+    /// The member's boot.
     pub boot: Boot,
-    /// Only the node itself raises it, when others say that it is not well.
+    /// Raised only by the member itself, to refute a suspicion or failure.
     pub counter: u64,
 }
 
 impl Incarnation {
-    /// Whether a node could have come to it.
+    /// Returns whether the counter is within its limit.
     #[must_use]
     pub fn is_plausible(self) -> bool {
         self.counter < NUMBER_MAX
     }
 }
 
-/// What a node says of itself, the same for a whole run.
+/// A node's description of itself, constant during a boot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Description {
-    /// Its name, for people.
+    /// The node's display name.
     pub name: String,
-    /// Where it hears gossip and peers.
+    /// The address for gossip and peer traffic.
     pub address: SocketAddr,
-    /// Where it serves clients.
+    /// The address for clients.
     pub http: SocketAddr,
-    /// What it shares a fate with; empty where nobody says.
+    /// The failure domain; empty if not configured.
     pub zone: String,
-    /// How much it takes, relative to the others.
+    /// The node's placement weight, relative to other nodes.
     pub capacity: u64,
-    /// The newest version of the protocol between nodes that it speaks.
+    /// The newest peer protocol version that the node supports.
     pub version: u16,
 }
 
 impl Description {
-    /// Whether it keeps within the bounds.
+    /// Returns whether the name and zone are within their limits.
     #[must_use]
     pub fn is_plausible(&self) -> bool {
         self.name.len() <= MEMBER_NAME_BYTES_MAX && self.zone.len() <= ZONE_BYTES_MAX
     }
 }
 
-/// How much a node has to do, as it says itself.
+/// A node's self-reported load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Load {
-    /// How much of what it can do it does, in thousandths.
+    /// Utilization, in thousandths.
     pub busy_permille: u16,
-    /// How many bytes of publishes wait in it.
+    /// The bytes of queued publishes.
     pub waiting_bytes: u64,
 }
 
-/// How a member is. Of two that are said of one incarnation, the later in this list holds.
+/// The liveness of a member. Within one incarnation, later variants override earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberState {
-    /// It answers, as far as is known.
+    /// The member responds, as far as is known.
     Healthy,
-    /// It did not answer somebody, and may yet object.
+    /// The member missed a probe, and can still refute the suspicion.
     Suspect,
-    /// It did not object in time.
+    /// The member did not refute a suspicion in time.
     Failed,
-    /// It said that it leaves.
+    /// The member announced that it is leaving.
     Left,
 }
 
 impl MemberState {
-    /// Whether the member is counted among the live.
+    /// Returns whether the member counts as live.
     #[must_use]
     pub fn is_live(self) -> bool {
         match self {
@@ -97,40 +97,40 @@ impl MemberState {
     }
 }
 
-/// A change of a member's state, as this node came to know it.
+/// A change of a member's state, as observed by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Transition {
     /// The new state.
     pub state: MemberState,
-    /// The incarnation that it was said of.
+    /// The incarnation that the state applies to.
     pub incarnation: Incarnation,
-    /// When, on this node's monotone clock.
+    /// The time of the change on this node's monotonic clock.
     pub since: Time,
-    /// When, for people.
+    /// The wall-clock time of the change, for display.
     pub wall: WallTime,
 }
 
-/// A member as a node knows it.
+/// This node's record of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Member {
-    /// Its identity.
+    /// The member's disk id.
     pub disk: DiskId,
-    /// What it says of itself.
+    /// The member's description.
     pub about: Arc<Description>,
-    /// The run that said so; the description of a newer run may not have come yet.
+    /// The boot that `about` describes. The description of a newer boot may not have arrived yet.
     pub described: Boot,
-    /// How it is, which incarnation of it, and since when.
+    /// The current state, with its incarnation and start time.
     pub now: Transition,
-    /// What it was before, oldest first.
+    /// The earlier states, oldest first.
     pub history: Arc<VecDeque<Transition>>,
-    /// How long it takes to answer a probe, smoothed; none before the first answer.
+    /// The smoothed probe response time; `None` before the first response.
     pub response: Option<Duration>,
-    /// How much it had to do when it was last heard.
+    /// The load that the member last reported.
     pub load: Load,
 }
 
 impl Member {
-    /// A member that was not known before.
+    /// Creates the record of a new, healthy member.
     pub(super) fn new(
         disk: DiskId,
         about: Description,
@@ -149,19 +149,19 @@ impl Member {
         }
     }
 
-    /// Its state.
+    /// Returns the member's state.
     #[must_use]
     pub fn state(&self) -> MemberState {
         self.now.state
     }
 
-    /// The incarnation that its state was said of.
+    /// Returns the incarnation that the state applies to.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.now.incarnation
     }
 
-    /// Takes a new state, and remembers the old one.
+    /// Sets a new state, and appends the old one to the history.
     pub(super) fn become_(&mut self, state: MemberState, incarnation: Incarnation, now: Now) {
         let history = Arc::make_mut(&mut self.history);
         if history.len() == HISTORY_MAX {
@@ -171,7 +171,7 @@ impl Member {
         self.now = Transition { state, incarnation, since: now.since_start, wall: now.wall };
     }
 
-    /// Takes a measured response time into the mean.
+    /// Adds a sample to the smoothed response time.
     pub(super) fn answered_after(&mut self, time: Duration) {
         self.response = Some(match self.response {
             None => time,
@@ -180,30 +180,30 @@ impl Member {
     }
 }
 
-/// Something that became of a member.
+/// A membership event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct MemberEvent {
-    /// Whom it is about.
+    /// The affected member.
     pub member: DiskId,
-    /// Which incarnation of it.
+    /// The member's incarnation.
     pub incarnation: Incarnation,
-    /// What happened.
+    /// The type of the event.
     pub kind: MemberEventKind,
 }
 
-/// What can become of a member.
+/// The type of a membership event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberEventKind {
-    /// It was not known before.
+    /// The member was not known before.
     Joined,
-    /// It runs anew.
+    /// The member has restarted.
     Restarted,
-    /// It did not answer somebody.
+    /// The member missed a probe.
     Suspected,
-    /// It objected to a suspicion, or to a verdict.
+    /// The member refuted a suspicion or a failure.
     Refuted,
-    /// It did not object in time.
+    /// The member did not refute a suspicion in time.
     Failed,
-    /// It said that it leaves.
+    /// The member announced that it is leaving.
     Left,
 }

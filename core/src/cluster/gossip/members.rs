@@ -1,4 +1,5 @@
-//! The members as whoever asks is shown them: immutable, and what of them to keep for a restart.
+//! The immutable member list that gossip publishes, and the contact addresses saved for the next
+//! boot.
 
 use core::net::SocketAddr;
 
@@ -7,36 +8,36 @@ use crate::ids::{ClusterId, DiskId};
 use crate::wire;
 use crate::wire::BadFrame;
 
-/// How many addresses are kept for the next start.
+/// The maximum number of contact addresses saved for the next boot.
 pub const CONTACTS_MAX: usize = 64;
 
-/// All members that a node knows, itself among them, at one moment.
+/// A snapshot of all members that a node knows, including itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Members {
-    /// The node that knows them.
+    /// The node that took the snapshot.
     pub own: DiskId,
-    /// The cluster that it belongs to or has heard of first.
+    /// The cluster that the node belongs to, or the first one that it saw in gossip.
     pub cluster: Option<ClusterId>,
-    /// Ascending by identity.
+    /// The members, sorted by disk id.
     pub all: Vec<Member>,
 }
 
 impl Members {
-    /// The member of this identity.
+    /// Returns the member with this disk id.
     #[must_use]
     pub fn find(&self, disk: DiskId) -> Option<&Member> {
         let at = self.all.binary_search_by_key(&disk, |member| member.disk).ok()?;
         Some(&self.all[at])
     }
 
-    /// How many are in this state.
+    /// Returns the number of members in this state.
     #[must_use]
     pub fn count(&self, state: MemberState) -> usize {
         self.all.iter().filter(|member| member.state() == state).count()
     }
 
-    /// Where to look for the cluster after a restart, in stored form: up to [`CONTACTS_MAX`]
-    /// addresses of others, the live ones first.
+    /// Encodes up to [`CONTACTS_MAX`] addresses of other members, live ones first, for finding the
+    /// cluster after a restart.
     #[must_use]
     pub fn contacts(&self) -> Vec<u8> {
         let others = || self.all.iter().filter(|member| member.disk != self.own);
@@ -47,11 +48,11 @@ impl Members {
     }
 }
 
-/// Reads what [`Members::contacts`] gave.
+/// Decodes the output of [`Members::contacts`].
 ///
 /// # Errors
 ///
-/// [`BadFrame`] when it is something else; the node then has its seeds only.
+/// Returns [`BadFrame`] if the bytes are invalid. The node then uses only its seeds.
 pub fn read_contacts(stored: &[u8]) -> Result<Vec<SocketAddr>, BadFrame> {
     let mut all: Vec<SocketAddr> = wire::decode(stored)?;
     all.truncate(CONTACTS_MAX);

@@ -1,12 +1,12 @@
-//! Who lives: SWIM with Lifeguard and eager push, as a machine of its own, so that a long change of
-//! the metadata never delays a probe.
+//! Gossip membership: SWIM with Lifeguard and eager push. It is a separate state machine, so that a
+//! slow metadata change never delays a probe.
 //!
-//! Each node probes the others ([`probe`]), doubts those that are silent ([`suspicion`]), tells
-//! what it learns ([`spread`]) and makes its view equal to the others' ([`exchange`]). What it
-//! believes stands in its table of members ([`table`]); others are shown [`Members`].
+//! Each node probes the others (`probe`), suspects unresponsive ones (`suspicion`), spreads
+//! membership updates (`dissemination`) and reconciles its view with its peers' (`exchange`). Its
+//! state is the member table (`table`), which it publishes as [`Members`].
 //!
-//! Every message has the sender's incarnation, load, and a hash over its view at its head. Bytes
-//! from outside are checked, counted and dropped ([`Drop`]); no input makes it panic.
+//! Every message header carries the sender's incarnation, its load and a hash of its view. Invalid
+//! input is counted and dropped ([`DropReason`]), and never causes a panic.
 
 mod counters;
 mod datagram;
@@ -58,39 +58,41 @@ use crate::state_machine::{Broken, Machine};
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
-/// How late a wake may be before silence proves nothing.
+/// The wake-up delay above which missing responses are blamed on this process.
 const LATE_MAX: Duration = Duration::from_millis(50);
-/// How often measurements (response times, load) are shown that came with no change of a member.
+/// The interval for publishing measurements (response times, load) when no member has changed.
 const SHOW_INTERVAL: Duration = Duration::from_secs(5);
-/// From the word that a node leaves to its end: so long the others pass it on with its help.
+/// The time for which a node keeps gossiping after it announces that it is leaving, to help spread
+/// the update.
 const FAREWELL: Duration = Duration::from_millis(250);
 
-/// What a gossip machine is made from.
+/// The initial state of a gossip machine.
 #[derive(Debug)]
 pub struct GossipSeed {
-    /// The node's identity.
+    /// The node's disk id.
     pub disk: DiskId,
-    /// This run of it.
+    /// The node's boot.
     pub boot: Boot,
-    /// What it says of itself; its texts keep within [`MEMBER_NAME_BYTES_MAX`] and
+    /// The node's description. Its name and zone must fit [`MEMBER_NAME_BYTES_MAX`] and
     /// [`ZONE_BYTES_MAX`].
     pub about: Description,
-    /// Its cluster, if it belongs to one already.
+    /// The node's cluster, if it already belongs to one.
     pub cluster: Option<ClusterId>,
-    /// The secret that members share, if they do.
+    /// The cluster key, if one is configured.
     pub key: Option<Bytes>,
-    /// What the gossip is tuned by.
+    /// The gossip intervals, timeouts and fanouts.
     pub thresholds: Thresholds,
-    /// Where the cluster may be: seeds, and what [`Members::contacts`] gave before the start.
+    /// Addresses at which to look for the cluster: the seeds, and the [`Members::contacts`] saved
+    /// by the previous boot.
     pub contacts: Vec<SocketAddr>,
-    /// From which its random draws come.
+    /// The seed of the RNG.
     pub dice: u64,
 }
 
-/// The gossip machine.
+/// The gossip state machine.
 ///
-/// Invariants, checked by `check`: (1) the table of members keeps its own; (2) exactly the suspect
-/// members have a suspicion; (3) the bounds of its rooms hold.
+/// Invariants, checked by `check`: (1) the member table's invariants hold; (2) exactly the suspect
+/// members have a suspicion; (3) all queues are within their limits.
 #[derive(Debug)]
 pub struct Gossip {
     thresholds: Thresholds,
@@ -103,21 +105,21 @@ pub struct Gossip {
     spreading: Spreading,
     exchanges: Exchanges,
     counters: GossipCounters,
-    /// The time of the input that is handled.
+    /// The time of the current input.
     now: Now,
-    /// When to wake: as it was after the last input.
+    /// The next wake-up time, as computed after the last input.
     due_at: Time,
-    /// Something is to be shown.
+    /// Whether the member list must be published.
     changed: bool,
-    /// When to show what was measured.
+    /// The time at which to publish the measurements.
     show_at: Time,
-    /// When to say that the others know that the node leaves.
+    /// The time at which to report that this node's departure has spread.
     departs_at: Option<Time>,
     departed: bool,
 }
 
 impl Gossip {
-    /// A machine that knows nobody yet. It begins when it is first woken, at once.
+    /// Creates a machine that knows no other member. It asks to be woken immediately.
     #[must_use]
     pub fn new(seed: GossipSeed, now: Now) -> Self {
         let GossipSeed { disk, boot, about, cluster, key, thresholds, contacts, dice } = seed;
@@ -151,25 +153,25 @@ impl Gossip {
         }
     }
 
-    /// What it has counted.
+    /// Returns the counters.
     #[must_use]
     pub fn counters(&self) -> &GossipCounters {
         &self.counters
     }
 
-    /// How many steps slower than a healthy node it probes.
+    /// Returns the Lifeguard health score: 0 is healthy, and each step slows probing.
     #[must_use]
     pub fn health(&self) -> u32 {
         self.probing.health()
     }
 
-    /// What it believes of a member.
+    /// Returns the state of a member.
     #[must_use]
     pub fn member(&self, disk: DiskId) -> Option<&Member> {
         self.table.get(disk)
     }
 
-    /// All members, ascending by identity.
+    /// Returns all members, sorted by disk id.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.table.all()
     }
@@ -219,7 +221,7 @@ impl Gossip {
         self.send(to, datagram, effects);
     }
 
-    /// Takes a datagram apart.
+    /// Decodes and handles a datagram.
     fn receive(&mut self, from: SocketAddr, bytes: &Bytes, effects: &mut Vec<GossipEffect>) {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += bytes.len() as u64;
@@ -262,8 +264,8 @@ impl Gossip {
         }
     }
 
-    /// Whether a message is from somebody who is to be heard. A node without a cluster takes the
-    /// first one that it hears of, so that it is no bridge between two.
+    /// Returns whether to accept a message from this sender. A node without a cluster adopts the
+    /// first cluster id that it sees, so that it never bridges two clusters.
     fn admit(&mut self, head: &Head) -> bool {
         let why = if !head.is_plausible() {
             Drop::Malformed
@@ -284,7 +286,8 @@ impl Gossip {
         false
     }
 
-    /// Takes what a message says by its head: the load, and an objection to a suspicion.
+    /// Applies a message header: the sender's load, and a higher incarnation that refutes a
+    /// suspicion.
     fn hear(&mut self, head: &Head, effects: &mut Vec<GossipEffect>) {
         let Some(member) = self.table.get_mut(head.from) else { return };
         member.load = head.load;
@@ -296,8 +299,8 @@ impl Gossip {
         }
     }
 
-    /// What goes along with an answer: news, above all what is said against the asker itself, who
-    /// may not have heard it.
+    /// Returns the updates to piggyback on an ack. If the prober is considered failed or left, that
+    /// update is included, because the prober may not know.
     fn said_of(&mut self, asker: DiskId) -> Vec<News> {
         let against = match (self.table.get(asker), self.table.grave(asker)) {
             (Some(member), _) if !member.state().is_live() => Some(News::of(member, &[])),
@@ -312,7 +315,7 @@ impl Gossip {
         news
     }
 
-    /// Takes a piece of news.
+    /// Applies a membership update.
     fn learn(&mut self, news: News, how: Spread, effects: &mut Vec<GossipEffect>) {
         if news.disk == self.own() {
             return self.hear_of_self(&news, effects);
@@ -327,7 +330,8 @@ impl Gossip {
                 }
             }
             Taken::Changed(kind) => {
-                // Whoever asked for a view is the one who did not know: it need not tell.
+                // A member learned from a pulled view was new only to this node, so the update is
+                // not spread.
                 let joined = kind == MemberEventKind::Joined;
                 let how = if joined && how == Spread::Later { Spread::Not } else { how };
                 match &news.verdict {
@@ -346,7 +350,7 @@ impl Gossip {
         }
     }
 
-    /// A member's state has changed: it is told to all whom it concerns.
+    /// Handles a change of a member's state: spreads the update and emits an event.
     fn changed(
         &mut self,
         kind: MemberEventKind,
@@ -369,8 +373,8 @@ impl Gossip {
         effects.push(GossipEffect::Event(MemberEvent { member: disk, incarnation, kind }));
     }
 
-    /// Somebody says something about this node: if it is not well, or not this run's word, the
-    /// node raises its incarnation and says that it is here.
+    /// Handles an update about this node. Refutes it with a higher incarnation if it reports the
+    /// node as unhealthy, or has a counter that this boot never announced.
     fn hear_of_self(&mut self, news: &News, effects: &mut Vec<GossipEffect>) {
         let own = self.table.own();
         let (disk, incarnation) = (own.disk, own.incarnation());
@@ -415,7 +419,7 @@ impl Gossip {
         }
     }
 
-    /// Does whatever is due.
+    /// Runs all timers that are due.
     fn pass_time(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         if self.departs_at.is_some_and(|at| at <= now) {
@@ -442,7 +446,7 @@ impl Gossip {
         }
     }
 
-    /// Sets back what silence would prove, if this process was not there to hear.
+    /// Extends suspicions and the current probe if this process was stalled and could not receive.
     fn excuse_lateness(&mut self, now: Time) {
         let late = now.since(self.due_at.max(self.now.since_start));
         if late > LATE_MAX {

@@ -1,35 +1,37 @@
-//! A piece of news about a member, as nodes tell it one another.
+//! Membership updates, as they are sent between nodes.
 
 use serde::{Deserialize, Serialize};
 
 use super::member::{Description, Incarnation, Member, MemberState};
 use crate::ids::DiskId;
 
-/// How many accusers of a suspect are named: the first, and those whose confirmation counts.
+/// The maximum number of accusers in a suspicion: the first one, and those whose confirmation
+/// counts.
 pub(super) const ACCUSERS_MAX: usize = 4;
-/// The bytes of news that every piece has, at most: identity, boot, counter, verdict, whether a
-/// description follows.
+/// The maximum size of an update's fixed part, in bytes: disk id, boot, counter, state and
+/// description flag.
 const FIXED_BYTES_MAX: usize = 17 + 9 + 9 + 1 + 1;
-/// The bytes of a description but for its texts, at most: addresses, capacity, version, lengths.
+/// The maximum size of a description without its strings, in bytes: addresses, capacity, version
+/// and lengths.
 const ABOUT_BYTES_MAX: usize = 2 * 20 + 9 + 3 + 2 * 3;
-/// The bytes of an accuser, at most.
+/// The maximum size of one accuser, in bytes.
 const ACCUSER_BYTES_MAX: usize = 17;
 
-/// How somebody says that a member is.
+/// The state of a member as reported in an update.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Verdict {
-    /// It answers.
+    /// The member responds.
     Healthy,
-    /// These could not reach it.
+    /// These nodes could not reach the member.
     Suspect(Vec<DiskId>),
-    /// It did not object in time.
+    /// The member did not refute a suspicion in time.
     Failed,
-    /// It leaves.
+    /// The member is leaving.
     Left,
 }
 
 impl Verdict {
-    /// The state that it leads to.
+    /// Returns the corresponding member state.
     pub(super) fn state(&self) -> MemberState {
         match self {
             Self::Healthy => MemberState::Healthy,
@@ -40,21 +42,22 @@ impl Verdict {
     }
 }
 
-/// What is told about a member.
+/// An update about one member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct News {
-    /// Whom it is about.
+    /// The member.
     pub disk: DiskId,
-    /// Which incarnation of it.
+    /// The incarnation that the update applies to.
     pub incarnation: Incarnation,
-    /// How it is.
+    /// The reported state.
     pub verdict: Verdict,
-    /// What it says of itself, in the run that `incarnation` names; said with good news.
+    /// The member's description for the boot in `incarnation`. Sent with healthy updates and in
+    /// exchanges.
     pub about: Option<Description>,
 }
 
 impl News {
-    /// What is known of a member; its accusers, if it is suspect, are handed in.
+    /// Builds an update from a member's record. `accusers` is used if the member is suspect.
     pub(super) fn of(member: &Member, accusers: &[DiskId]) -> Self {
         let verdict = match member.state() {
             MemberState::Healthy => Verdict::Healthy,
@@ -69,14 +72,15 @@ impl News {
         Self { disk: member.disk, incarnation, verdict, about }
     }
 
-    /// The same with the member's description, for somebody who may not know it at all.
+    /// Builds an update that includes the description in any state, for a peer that may not know
+    /// the member.
     pub(super) fn in_full(member: &Member, accusers: &[DiskId]) -> Self {
         let current = member.described == member.incarnation().boot;
         let about = current.then(|| Description::clone(&member.about));
         Self { about, ..Self::of(member, accusers) }
     }
 
-    /// How many bytes it takes in a datagram, at most.
+    /// Returns an upper bound on the encoded size, in bytes.
     pub(super) fn bytes_max(&self) -> usize {
         let about = self
             .about
@@ -89,7 +93,7 @@ impl News {
         FIXED_BYTES_MAX + about + accusers
     }
 
-    /// Whether a node could have said it.
+    /// Returns whether all values are within their limits.
     pub(super) fn is_plausible(&self) -> bool {
         let few = match &self.verdict {
             Verdict::Suspect(by) => by.len() <= ACCUSERS_MAX,

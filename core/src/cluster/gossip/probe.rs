@@ -1,8 +1,9 @@
-//! Who answers? One member after the other is asked, in an order that is drawn anew each round;
-//! one that is silent is asked by others, and over a stream.
+//! Failure detection: probes one member at a time, in an order that is shuffled each round. An
+//! unresponsive member is probed again through helpers and over a stream.
 //!
-//! SWIM (Das et al. 2002), with Lifeguard's health: who hears nobody, helpers included, or is said
-//! to be silent itself, asks more slowly and waits longer, because the fault may be its own.
+//! This is SWIM (Das et al. 2002) with Lifeguard's local health. A node that gets no response even
+//! from its helpers, or is suspected itself, probes more slowly and waits longer, because the fault
+//! may be its own.
 
 use std::collections::VecDeque;
 
@@ -19,63 +20,64 @@ use crate::ids::DiskId;
 use crate::state_machine::Broken;
 use crate::time::Time;
 
-/// For how many others a node asks at once, at most.
+/// The maximum number of concurrent indirect probes on behalf of other nodes.
 pub const RELAYS_MAX: usize = 256;
-/// How much slower than a healthy one a node probes, at most: one third as often.
+/// The worst health score, at which a node probes a third as often as a healthy one.
 pub const HEALTH_MAX: u32 = 2;
-/// The number of a question whose answer says nothing but its head.
+/// The sequence number of a ping that asks a suspect to refute. Only the header of its ack matters.
 pub(super) const PLEA: u64 = 0;
 
-/// A probe that is under way.
+/// A probe in progress.
 #[derive(Debug)]
 struct Probe {
     number: u64,
     target: DiskId,
     sent: Time,
-    /// When to have others ask.
+    /// The time at which to start the indirect probes.
     indirect_at: Option<Time>,
-    /// When to take it for unanswered.
+    /// The time at which the probe fails.
     ends_at: Time,
     helpers: usize,
     nacks: usize,
 }
 
-/// A question asked for another.
+/// An indirect probe on behalf of another node.
 #[derive(Debug)]
 struct Relay {
     number: u64,
     asker: SocketAddr,
     asked: u64,
-    /// When to tell the asker that there is no answer.
+    /// The time at which to send the requester a nack.
     nack_at: Time,
 }
 
-/// What is being asked.
+/// The state of failure detection.
 #[derive(Debug)]
 pub(super) struct Probing {
-    /// This round's order; those from `at` on have yet to be asked.
+    /// The probe order of this round. The members from `at` on have not been probed yet.
     order: Vec<DiskId>,
     at: usize,
-    /// When to begin the next probe.
+    /// The time of the next probe.
     next_at: Time,
     current: Option<Probe>,
     number: u64,
-    /// 0 is well; each step slows the probes by their own interval.
+    /// The Lifeguard health score. 0 is healthy; each step adds one interval between probes.
     health: u32,
-    /// Ascending by number and by time.
+    /// Sorted by sequence number and by time.
     relays: VecDeque<Relay>,
     round_trips: RoundTrips,
 }
 
 impl Probing {
-    /// Begins at some moment; questions are numbered from there on.
+    /// Creates a prober whose first probe is at `next_at` and whose sequence numbers follow
+    /// `number`.
     pub(super) fn new(next_at: Time, number: u64) -> Self {
         let (order, relays) = (Vec::new(), VecDeque::new());
         let (number, round_trips) = (number + PLEA, RoundTrips::default());
         Self { order, at: 0, next_at, current: None, number, health: 0, relays, round_trips }
     }
 
-    /// When something is to be done; no probe begins where there is nobody.
+    /// Returns the time of the next timer. No probe is scheduled without peers.
     pub(super) fn due_at(&self, has_peers: bool) -> Time {
         let next = if has_peers { self.next_at } else { Time(u64::MAX) };
         let current = self.current.as_ref().map(|probe| probe.indirect_at.unwrap_or(probe.ends_at));
@@ -100,7 +102,7 @@ impl Probing {
         self.number
     }
 
-    /// Gives the probe that is under way its time again: this process was not there to hear.
+    /// Extends the current probe's timeouts to `until`, after this process was stalled.
     pub(super) fn forgive(&mut self, until: Time) {
         if let Some(probe) = &mut self.current {
             probe.indirect_at = probe.indirect_at.map(|at| at.max(until));
@@ -120,7 +122,7 @@ impl Probing {
 }
 
 impl Gossip {
-    /// A member has come: it is asked at some time within this round.
+    /// Inserts a new or recovered member at a random position in the rest of this round.
     pub(super) fn probe_too(&mut self, disk: DiskId) {
         let probing = &mut self.probing;
         if probing.order.len() < 2 * MEMBERS_MAX {
@@ -129,7 +131,7 @@ impl Gossip {
         }
     }
 
-    /// Does what is due.
+    /// Runs the probe timers that are due.
     pub(super) fn probe(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         while self.probing.relays.front().is_some_and(|relay| relay.nack_at <= now) {
@@ -152,7 +154,7 @@ impl Gossip {
         }
     }
 
-    /// The next member of the round that lives still.
+    /// Returns the next live member in the probe order.
     fn next_target(&mut self) -> Option<DiskId> {
         if self.table.peers().is_empty() {
             return None;
@@ -167,7 +169,7 @@ impl Gossip {
                 }
                 continue;
             }
-            // A new round has all peers, and there is one at least: this happens once.
+            // A new round contains all peers, and there is at least one, so this runs only once.
             probing.order = self.table.peers().to_vec();
             probing.at = 0;
             self.dice.shuffle(&mut self.probing.order);
@@ -204,7 +206,7 @@ impl Gossip {
         self.say(to, Word::Ping { number, to: target }, news, effects);
     }
 
-    /// The target has not answered directly: others ask, and a stream does.
+    /// Probes an unresponsive target through helpers and over a stream.
     fn ask_others(&mut self, effects: &mut Vec<GossipEffect>) {
         let Some(probe) = &mut self.probing.current else { return };
         probe.indirect_at = None;
@@ -234,7 +236,7 @@ impl Gossip {
         self.accuse(probe.target, effects);
     }
 
-    /// Asks a third node for another.
+    /// Probes `target` on behalf of another node.
     pub(super) fn relay(
         &mut self,
         asker: SocketAddr,
@@ -247,13 +249,14 @@ impl Gossip {
             return;
         }
         let number = self.probing.next_number();
-        // The asker waits for the indirect timeout; the way back takes a part of it.
+        // The requester waits for the indirect timeout, part of which the nack needs to travel
+        // back.
         let nack_at = self.now.since_start + self.thresholds.indirect_timeout * 3 / 5;
         self.probing.relays.push_back(Relay { number, asker, asked, nack_at });
         self.say(address, Word::Ping { number, to: target }, Vec::new(), effects);
     }
 
-    /// An answer came: to an own probe, or to one for another; whether it was waited for.
+    /// Handles an ack of this node's probe or of a relayed one. Returns whether it was expected.
     pub(super) fn acknowledged(
         &mut self,
         number: u64,
@@ -281,7 +284,7 @@ impl Gossip {
         true
     }
 
-    /// The target of a probe answered over a stream.
+    /// Handles a probe response that arrived over a stream.
     pub(super) fn acknowledged_by_stream(&mut self, number: u64) {
         if self.probing.current.as_ref().is_some_and(|probe| probe.number == number) {
             self.probing.current = None;
@@ -289,7 +292,8 @@ impl Gossip {
         }
     }
 
-    /// A helper lives, and the target does not answer it; whether it was waited for.
+    /// Handles a helper's nack, which shows that the helper is reachable. Returns whether it was
+    /// expected.
     pub(super) fn denied(&mut self, number: u64) -> bool {
         let current = self.probing.current.as_mut().filter(|probe| probe.number == number);
         current.map(|probe| probe.nacks += 1).is_some()

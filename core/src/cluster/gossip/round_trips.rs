@@ -7,12 +7,13 @@ use super::table::MEMBERS_MAX;
 use crate::ids::DiskId;
 use crate::time::Time;
 
-/// The longest round trip that is measured. A later response is taken for a pause of its sender.
+/// The longest round trip that is measured. A later response is attributed to a pause of its
+/// sender.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The number of recent probes whose responses are measured, even after their timeout.
 const RECENT_PROBES: usize = 8;
 
-/// The latest round trip to each member that answered after the direct timeout.
+/// The latest round trip to each member that responded after the direct timeout.
 #[derive(Debug, Default)]
 pub(super) struct RoundTrips {
     /// The number, target and send time of each recent probe.
@@ -43,7 +44,7 @@ impl RoundTrips {
         }
     }
 
-    /// The round trip to a member; zero if it is near or was not measured.
+    /// Returns the round trip to a member; zero if it is near or was not measured.
     pub(super) fn to(&self, member: DiskId) -> Duration {
         self.slow.get(&member).copied().unwrap_or_default()
     }

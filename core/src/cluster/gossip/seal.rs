@@ -1,14 +1,14 @@
-//! How a datagram or an exchange is wrapped: a version, and under a cluster key a keyed hash.
+//! The envelope of datagrams and exchange messages: a version and, with a cluster key, an HMAC.
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |---|---|
 //! | 0 | version, now 1 |
 //! | 1 | 0 plain, 1 keyed |
 //! | 2–17 | keyed only: the first 16 bytes of HMAC-SHA-256 (RFC 2104) over all other bytes |
 //! | … | a frame of [`wire`](crate::wire) |
 //!
-//! The hash says that a holder of the key made it, not when: what is sent again later is old news,
-//! which incarnations and the probes' numbers tell from new.
+//! The HMAC proves that the sender has the key, but does not prevent replay. Incarnations and probe
+//! sequence numbers identify a replayed message as stale.
 
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
@@ -19,20 +19,21 @@ use sha2::Sha256;
 use super::counters::Drop;
 use crate::wire;
 
-/// The version of gossip that this build speaks.
+/// The gossip protocol version of this build.
 pub const GOSSIP_VERSION: u8 = 1;
-/// The longest datagram, in bytes: it fits every path's packets, so that it travels whole.
+/// The maximum size of a datagram, in bytes. It fits common MTUs, so that datagrams are not
+/// fragmented.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;
-/// The longest message of an exchange, in bytes.
+/// The maximum size of an exchange message, in bytes.
 pub const EXCHANGE_BYTES_MAX: usize = 1 << 20;
-/// The bytes before the frame, at most.
+/// The maximum size of the envelope before the frame, in bytes.
 pub(super) const WRAP_BYTES_MAX: usize = 2 + MAC_BYTES;
 
 const MAC_BYTES: usize = 16;
 const PLAIN: u8 = 0;
 const KEYED: u8 = 1;
 
-/// Wraps and unwraps, with the cluster's key or without.
+/// Encodes and decodes envelopes, with or without a cluster key.
 #[derive(Clone)]
 pub(super) struct Seal {
     key: Option<Hmac<Sha256>>,
@@ -45,7 +46,7 @@ impl std::fmt::Debug for Seal {
 }
 
 impl Seal {
-    /// A seal under this key, of any length.
+    /// Creates a codec for an optional key of any length.
     pub(super) fn new(key: Option<&[u8]>) -> Self {
         let keyed = |key| Hmac::new_from_slice(key).expect("HMAC takes keys of any length");
         Self { key: key.map(keyed) }
@@ -58,7 +59,7 @@ impl Seal {
         mac
     }
 
-    /// Wraps a value.
+    /// Encodes a value in an envelope.
     pub(super) fn wrap<T: Serialize>(&self, value: &T) -> Bytes {
         let mut bytes = Vec::with_capacity(160);
         match &self.key {
@@ -78,7 +79,7 @@ impl Seal {
         bytes.into()
     }
 
-    /// Unwraps a value, or says why nothing of it was used.
+    /// Verifies and decodes an envelope, or returns the reason to drop it.
     pub(super) fn unwrap<T: DeserializeOwned>(
         &self,
         bytes: &[u8],

@@ -1,9 +1,9 @@
-//! How news gets to everyone: pushed at once to a few, again ten milliseconds later to others, and
-//! passed on in rounds and on probes until enough were told.
+//! Dissemination of membership updates. An update is pushed to a few peers at once, pushed to
+//! others 10 ms later, and then retransmitted in gossip rounds and on probes up to a limit.
 //!
-//! One eager push misses some live node in 4 to 8 % of events at 100 to 1 000 nodes, two in at most
-//! 0.4 %; the rounds, and the comparison of views, repair the rest. Only news of members travels
-//! so.
+//! At 100 to 1 000 nodes, one eager push misses some live node in 4 to 8 % of events, and two
+//! pushes in at most 0.4 %. Gossip rounds and view comparisons repair the rest. Only membership
+//! updates are spread this way.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,27 +19,29 @@ use crate::ids::DiskId;
 use crate::state_machine::Broken;
 use crate::time::Time;
 
-/// How many second pushes wait at most: one a push window, and they wait for two windows.
+/// The maximum number of pending second pushes. There is one per push window, and each waits for
+/// two windows.
 pub(super) const SECONDS_MAX: usize = 8;
-/// The bytes of a datagram before its news, at most: wrap, format, head, word, count.
+/// The maximum size of a datagram without its updates, in bytes: envelope, format, header, kind and
+/// count.
 const HEAD_BYTES_MAX: usize = WRAP_BYTES_MAX + 1 + 18 + 17 + 18 + 12 + 9 + 48 + 3;
-/// The bytes of news in a datagram, at most.
+/// The maximum size of the updates in a datagram, in bytes.
 const NEWS_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEAD_BYTES_MAX;
 
-/// How urgently something is told.
+/// The urgency with which an update is spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Spread {
-    /// Pushed, and passed on.
+    /// Pushed at once, then retransmitted.
     Eager,
-    /// Passed on.
+    /// Only retransmitted in rounds and on probes.
     Later,
-    /// With one datagram that goes out anyway.
+    /// Piggybacked on a single datagram.
     Once,
-    /// Not at all: whoever lacks it will ask.
+    /// Not spread. Nodes that lack the update get it through an exchange.
     Not,
 }
 
-/// A push that goes to other peers a little later.
+/// The delayed repeat of a push, to different peers.
 #[derive(Debug)]
 struct Second {
     at: Time,
@@ -47,35 +49,35 @@ struct Second {
     about: Vec<DiskId>,
 }
 
-/// What is being told.
+/// The updates that are being spread.
 #[derive(Debug, Default)]
 pub(super) struct Spreading {
-    /// Whom there is news about that was not pushed yet.
+    /// Members with an update that has not been pushed yet.
     fresh: Vec<DiskId>,
-    /// Who is to have the next push whatever the dice say.
+    /// Peers that get the next push in addition to the random ones.
     also: Vec<DiskId>,
-    /// When to push.
+    /// The time of the next push.
     push_at: Option<Time>,
     pushed_at: Option<Time>,
-    /// Pushes that go out a second time, the next one first.
+    /// Pending second pushes, earliest first.
     second: VecDeque<Second>,
-    /// Whom there is news about, with how often it was passed on.
+    /// Members with an update, and the number of times that it was sent.
     passed: BTreeMap<DiskId, u32>,
-    /// The same, the least passed on first.
+    /// The entries of `transmits`, ordered by fewest transmissions.
     order: BTreeSet<(u32, DiskId)>,
-    /// When to pass on the next round.
+    /// The time of the next gossip round.
     round_at: Option<Time>,
 }
 
 impl Spreading {
-    /// The next push goes to this member too.
+    /// Adds a member to the targets of the next push.
     pub(super) fn also(&mut self, disk: DiskId) {
         if !self.also.contains(&disk) && self.also.len() < SECONDS_MAX {
             self.also.push(disk);
         }
     }
 
-    /// When something is to be sent.
+    /// Returns the time of the next send.
     pub(super) fn due_at(&self) -> Option<Time> {
         let second = self.second.front().map(|second| second.at);
         [self.push_at, second, self.round_at].into_iter().flatten().min()
@@ -106,7 +108,7 @@ impl Spreading {
 }
 
 impl Gossip {
-    /// There is news about a member.
+    /// Queues an update about a member for dissemination.
     pub(super) fn spread(&mut self, disk: DiskId, how: Spread) {
         let passes = self.thresholds.passes(self.table.live());
         match how {
@@ -124,7 +126,7 @@ impl Gossip {
         }
     }
 
-    /// Pushes what is new, if the last push was long enough ago.
+    /// Pushes the new updates if the push window has passed.
     pub(super) fn push(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         if self.spreading.push_at.is_none_or(|at| at > now) {
@@ -148,7 +150,7 @@ impl Gossip {
         }
     }
 
-    /// Pushes a second time, and passes on a round.
+    /// Sends the second pushes and the gossip round that are due.
     pub(super) fn repeat(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         while self.spreading.second.front().is_some_and(|second| second.at <= now) {
@@ -170,8 +172,8 @@ impl Gossip {
         self.spreading.round_at = more.then_some(now + self.thresholds.gossip_interval);
     }
 
-    /// The news that goes along with what is sent anyway, as much as a datagram holds, counted as
-    /// passed on so often; so many bytes are left for something else.
+    /// Returns as many updates as fit in a datagram beside `reserved_bytes`, and counts each as
+    /// sent `times` more times.
     pub(super) fn gossip_along(&mut self, times: u32, left_bytes: usize) -> Vec<News> {
         let mut news = Vec::new();
         if self.spreading.order.is_empty() || times == 0 {
@@ -195,7 +197,7 @@ impl Gossip {
         news
     }
 
-    /// Sends the newest about some members to some peers.
+    /// Sends `peers` the current state of the members in `about`.
     fn tell(&mut self, peers: &[DiskId], about: &[DiskId], effects: &mut Vec<GossipEffect>) {
         let mut datagrams: Vec<Bytes> = Vec::new();
         let (mut news, mut room) = (Vec::new(), NEWS_BYTES_MAX);
@@ -220,7 +222,7 @@ impl Gossip {
         }
     }
 
-    /// Some live peers, all different, in random order: all where there are no more.
+    /// Returns `count` distinct live peers in random order, or all of them if there are fewer.
     pub(super) fn draw_peers(&mut self, count: usize) -> Vec<DiskId> {
         let peers = self.table.peers_mut();
         let count = count.min(peers.len());

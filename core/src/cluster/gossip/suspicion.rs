@@ -1,5 +1,5 @@
-//! From a probe that nobody answered to a verdict: a suspicion waits for its member to object, the
-//! less long the more others have found the same (Lifeguard).
+//! Suspicion: the period between a failed probe and declaring the member failed. The member can
+//! refute it meanwhile, and each independent confirmation shortens it (Lifeguard).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,16 +16,16 @@ use crate::state_machine::Broken;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
-/// A suspicion that waits.
+/// An open suspicion.
 #[derive(Debug)]
 struct Suspicion {
     incarnation: Incarnation,
     since: Time,
-    /// Who found it silent, the first one first.
+    /// The nodes whose probes of the member failed, in order of arrival.
     accusers: Vec<DiskId>,
-    /// When to ask the member itself once more, saying what is said of it.
+    /// The time at which to ping the member once more and notify it of the suspicion.
     plea_at: Option<Time>,
-    /// When to give the verdict.
+    /// The time at which to declare the member failed.
     verdict_at: Time,
 }
 
@@ -35,7 +35,7 @@ impl Suspicion {
     }
 }
 
-/// All suspicions: one for each suspect member.
+/// The open suspicions, one for each suspect member.
 #[derive(Debug, Default)]
 pub(super) struct Suspicions {
     open: BTreeMap<DiskId, Suspicion>,
@@ -43,12 +43,12 @@ pub(super) struct Suspicions {
 }
 
 impl Suspicions {
-    /// Who found a member silent.
+    /// Returns the nodes that suspect a member.
     pub(super) fn accusers(&self, disk: DiskId) -> &[DiskId] {
         self.open.get(&disk).map_or(&[], |suspicion| &suspicion.accusers)
     }
 
-    /// When something is to be done about one of them.
+    /// Returns the time of the next timer.
     pub(super) fn due_at(&self) -> Option<Time> {
         self.due.first().map(|(at, _)| *at)
     }
@@ -65,7 +65,8 @@ impl Suspicions {
         self.open.insert(disk, suspicion);
     }
 
-    /// Sets all of them back: for so long this process could not hear anybody object.
+    /// Extends all suspicions by the time for which this process was stalled and could not receive
+    /// refutations.
     pub(super) fn postpone(&mut self, by: Duration) {
         for suspicion in self.open.values_mut() {
             suspicion.since = suspicion.since + by;
@@ -75,7 +76,7 @@ impl Suspicions {
         self.due = due.collect();
     }
 
-    /// Those that are open.
+    /// Returns the suspect members.
     pub(super) fn disks(&self) -> impl Iterator<Item = DiskId> {
         self.open.keys().copied()
     }
@@ -92,7 +93,7 @@ impl Suspicions {
 }
 
 impl Gossip {
-    /// An own probe of a member was not answered.
+    /// Suspects a member after this node's probe failed, or confirms an existing suspicion.
     pub(super) fn accuse(&mut self, disk: DiskId, effects: &mut Vec<GossipEffect>) {
         let Some(member) = self.table.get(disk) else { return };
         let incarnation = member.incarnation();
@@ -112,7 +113,7 @@ impl Gossip {
         }
     }
 
-    /// A member has become suspect.
+    /// Opens a suspicion.
     pub(super) fn suspected(&mut self, disk: DiskId, incarnation: Incarnation, by: &[DiskId]) {
         self.counters.suspicions += 1;
         let since = self.now.since_start;
@@ -133,7 +134,7 @@ impl Gossip {
         self.suspicions.open(disk, suspicion);
     }
 
-    /// Others, or this node, found a suspect silent too.
+    /// Adds confirmations to a suspicion, which shortens it.
     pub(super) fn confirm(&mut self, disk: DiskId, by: &[DiskId]) {
         let live = self.table.live();
         let most = self.thresholds.confirmations(live) + 1;
@@ -157,7 +158,7 @@ impl Gossip {
         self.spread(disk, Spread::Eager);
     }
 
-    /// Does what is due about suspicions.
+    /// Runs the suspicion timers that are due.
     pub(super) fn judge_suspects(&mut self, effects: &mut Vec<GossipEffect>) {
         while let Some(&(at, disk)) = self.suspicions.due.first()
             && at <= self.now.since_start
@@ -183,7 +184,7 @@ impl Gossip {
         }
     }
 
-    /// Tells a suspect what is said of it: its answer carries its objection.
+    /// Notifies a suspect of the suspicion. The header of its ack carries the refutation.
     fn plead(&mut self, disk: DiskId, effects: &mut Vec<GossipEffect>) {
         let member = self.table.get(disk).expect("a suspect is a member");
         let (to, news) = (member.about.address, News::of(member, self.suspicions.accusers(disk)));

@@ -1,8 +1,8 @@
-//! What a node believes of every member, and which news changes it.
+//! The member table, and the rules by which membership updates change it.
 //!
-//! Invariants, checked by `check`: (1) `peers` are the live members but the node itself; (2) `view`
-//! is the hash over the live members; (3) what failed or left, but for the node itself, and
-//! nothing else, has its time to be forgotten; (4) the bounds hold.
+//! Invariants, checked by `check`: (1) `peers` holds the live members except this node; (2)
+//! `view_hash` is the hash of the live members; (3) exactly the failed and left members, except
+//! this node, are scheduled for removal; (4) all limits hold.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,43 +14,43 @@ use crate::state_machine::Broken;
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
-/// How many members a node knows at most.
+/// The maximum number of members in the table.
 pub const MEMBERS_MAX: usize = 2_048;
-/// Of how many forgotten members their last incarnation is remembered.
+/// The maximum number of tombstones, which keep the last incarnation of removed members.
 pub const GRAVES_MAX: usize = 4_096;
-/// How many retired identities are remembered.
+/// The maximum number of retired disk ids that gossip remembers.
 pub const RETIRED_MAX: usize = 4_096;
 
-/// The members.
+/// The member table.
 #[derive(Debug)]
 pub(super) struct Table {
     own: DiskId,
     members: BTreeMap<DiskId, Member>,
-    /// The live ones but the node itself, in no order that matters.
+    /// The live members except this node, in arbitrary order.
     peers: Vec<DiskId>,
-    /// The last incarnation of each that was forgotten, so that old news does not bring it back.
+    /// The last incarnation of each removed member, so that a stale update cannot revive it.
     graves: BTreeMap<DiskId, Incarnation>,
-    /// The graves, oldest first.
+    /// The keys of `tombstones`, oldest first.
     buried: VecDeque<DiskId>,
     retired: BTreeSet<DiskId>,
-    /// When to forget a member that failed or left.
+    /// The removal time of each member that failed or left.
     forget: BTreeSet<(Time, DiskId)>,
     forget_after: Duration,
     view: u64,
 }
 
-/// What a piece of news did.
+/// The effect of an update on the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Taken {
-    /// Nothing: it is known, or older than what is known.
+    /// The update is already known or stale.
     Known,
-    /// It changed a state.
+    /// The update changed a member's state.
     Changed(MemberEventKind),
-    /// There is no room for it.
+    /// The table is full.
     Full,
 }
 
-/// The share of a live member in the view's hash.
+/// Returns a live member's contribution to the view hash.
 fn share(disk: DiskId, incarnation: Incarnation) -> u64 {
     let mix = |hash: u64, word: u64| {
         let hash = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -80,7 +80,7 @@ impl Table {
         &self.members[&self.own]
     }
 
-    /// How much this node has to do.
+    /// Sets this node's load.
     pub(super) fn loaded(&mut self, load: Load) {
         if let Some(own) = self.members.get_mut(&self.own) {
             own.load = load;
@@ -107,12 +107,12 @@ impl Table {
         &self.peers
     }
 
-    /// For drawing: the order does not matter.
+    /// Returns the peers for sampling. The caller may reorder them.
     pub(super) fn peers_mut(&mut self) -> &mut [DiskId] {
         &mut self.peers
     }
 
-    /// How many members live, the node itself among them.
+    /// Returns the number of live members, including this node.
     pub(super) fn live(&self) -> usize {
         self.peers.len() + 1
     }
@@ -125,19 +125,19 @@ impl Table {
         self.retired.contains(&disk)
     }
 
-    /// The last incarnation of one that was forgotten.
+    /// Returns the last incarnation of a removed member.
     pub(super) fn grave(&self, disk: DiskId) -> Option<Incarnation> {
         self.graves.get(&disk).copied()
     }
 
-    /// Members that failed and are still listed.
+    /// Returns the failed members that are still in the table.
     pub(super) fn lost(&self) -> impl Iterator<Item = &Member> {
         let gone = self.forget.iter().filter_map(|(_, disk)| self.members.get(disk));
         gone.filter(|member| member.state() == MemberState::Failed)
     }
 
-    /// Takes news about another member: the higher incarnation holds, and of one incarnation the
-    /// worse state (SWIM, Das et al. 2002, section 4.2).
+    /// Applies an update about another member. The higher incarnation wins, and within one
+    /// incarnation the worse state (SWIM, Das et al. 2002, section 4.2).
     pub(super) fn take(&mut self, news: &News, now: Now) -> Taken {
         assert!(news.disk != self.own, "a node knows best about itself");
         if self.retired.contains(&news.disk) {
@@ -195,7 +195,7 @@ impl Table {
         Taken::Changed(MemberEventKind::Joined)
     }
 
-    /// Sets the state of a member, and whatever follows from it.
+    /// Sets a member's state, and updates the peer list, view hash and removal schedule.
     pub(super) fn set(
         &mut self,
         disk: DiskId,
@@ -223,12 +223,12 @@ impl Table {
         }
     }
 
-    /// When to forget somebody.
+    /// Returns the time of the next removal.
     pub(super) fn forget_at(&self) -> Option<Time> {
         self.forget.first().map(|(at, _)| *at)
     }
 
-    /// Forgets those whose time has come; whether there were any.
+    /// Removes the members whose removal is due. Returns whether there were any.
     pub(super) fn forget_due(&mut self, now: Time) -> bool {
         let mut any = false;
         while self.forget_at().is_some_and(|at| at <= now) {
@@ -237,7 +237,7 @@ impl Table {
         any
     }
 
-    /// Forgets the member that failed or left first; whether there was one.
+    /// Removes the member that failed or left first. Returns whether there was one.
     fn forget_first(&mut self) -> bool {
         let Some((_, disk)) = self.forget.pop_first() else { return false };
         let gone = self.members.remove(&disk).expect("only members are forgotten");
@@ -259,8 +259,8 @@ impl Table {
         }
     }
 
-    /// Removes those that the metadata has retired, for ever. Of too many, the first are forgotten
-    /// again: the metadata tells them anew at the next start.
+    /// Permanently removes members that the metadata has retired. Above `RETIRED_MAX` the lowest
+    /// disk ids are forgotten; the metadata supplies them again at the next boot.
     pub(super) fn retire(&mut self, disks: &[DiskId]) -> bool {
         let mut any = false;
         for &disk in disks.iter().filter(|disk| **disk != self.own) {

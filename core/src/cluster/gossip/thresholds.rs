@@ -1,41 +1,41 @@
-//! How often, how long and how many: what the gossip is tuned by.
+//! Gossip tuning: intervals, timeouts and fanouts.
 
 use std::time::Duration;
 
-/// The fraction of the way from the longest suspicion to the shortest, in thousandths, by the
-/// confirmations that would end it (rows, from one) and those that came (columns, from none):
-/// log(came + 1) / log(wanted + 1).
+/// The progress from the longest to the shortest suspicion timeout, in thousandths: log(received +
+/// 1) / log(needed + 1). Rows are the confirmations needed, from one; columns are those received,
+/// from zero.
 const CONFIRMED: [[u64; 4]; 3] =
     [[0, 1_000, 1_000, 1_000], [0, 631, 1_000, 1_000], [0, 500, 792, 1_000]];
 
-/// The numbers that an administrator may change, all of a cluster's nodes alike.
+/// The gossip settings. All nodes of a cluster should use the same values.
 #[derive(Clone, Debug)]
 pub struct Thresholds {
-    /// From one probe to the next, of a healthy prober.
+    /// The interval between the probes of a healthy node.
     pub probe_interval: Duration,
-    /// How long a probed member has to answer.
+    /// The timeout of a direct probe.
     pub direct_timeout: Duration,
-    /// How much longer it has when others ask on the prober's behalf.
+    /// The additional timeout for indirect probes.
     pub indirect_timeout: Duration,
-    /// How many others ask.
+    /// The number of helpers for indirect probes.
     pub indirect: usize,
-    /// The least suspicion, in probe intervals, of a cluster of up to ten.
+    /// The minimum suspicion timeout in probe intervals, for a cluster of up to ten nodes.
     pub suspicion_factor: u32,
-    /// Eager pushes that fall within so much become one datagram a peer.
+    /// Eager pushes within this window are combined into one datagram per peer.
     pub push_window: Duration,
-    /// From the first eager push to the second, to other peers.
+    /// The delay between the first eager push and the second, which goes to other peers.
     pub push_again: Duration,
-    /// From one round of tick gossip to the next, while there is news.
+    /// The interval between gossip rounds while updates are pending.
     pub gossip_interval: Duration,
-    /// To how many peers a round goes.
+    /// The number of peers in each gossip round.
     pub gossip_fanout: usize,
-    /// From one periodic exchange to the next.
+    /// The interval between periodic exchanges.
     pub exchange_interval: Duration,
-    /// From one try to reach somebody who is lost to the next.
+    /// The interval between attempts to reach a failed member or a missing seed.
     pub reconnect_interval: Duration,
-    /// How long a view must be quiet before a peer's other view is asked for.
+    /// The time for which this node's view must be stable before it pulls a peer's differing view.
     pub repair_after: Duration,
-    /// How long a member that failed or left is listed.
+    /// The time for which a member that failed or left stays listed.
     pub forget_after: Duration,
 }
 
@@ -61,27 +61,27 @@ impl Default for Thresholds {
 }
 
 impl Thresholds {
-    /// To how many peers each eager push goes: ⌈ln N⌉ + 2 of N live members.
+    /// Returns the number of peers in each eager push: ⌈ln N⌉ + 2 for N live members.
     #[must_use]
     pub fn push_fanout(&self, live: usize) -> usize {
         (live.max(1) as f64).ln().ceil() as usize + 2
     }
 
-    /// How often a node passes a piece of news on by tick gossip and piggyback.
+    /// Returns the number of times that an update is sent in gossip rounds or piggybacked.
     #[must_use]
     pub fn passes(&self, live: usize) -> u32 {
         3 * self.push_fanout(live) as u32
     }
 
-    /// How many confirmations of a suspicion end it soonest: min(3, N − 2).
+    /// Returns the number of confirmations that give the shortest suspicion timeout: min(3, N − 2).
     #[must_use]
     pub fn confirmations(&self, live: usize) -> usize {
         live.saturating_sub(2).min(3)
     }
 
-    /// How long a suspicion lasts that so many have confirmed, the first accuser not counted
-    /// (Lifeguard, Dadgar et al. 2018, section 3). Where nobody else could confirm, it is the
-    /// shortest at once.
+    /// Returns the suspicion timeout after `confirmed` confirmations, not counting the first
+    /// accuser (Lifeguard, Dadgar et al. 2018, section 3). If no other node could confirm, it is
+    /// the minimum.
     #[must_use]
     pub fn suspicion(&self, live: usize, confirmed: usize) -> Duration {
         let scale = ((live.max(1) as f64).log10() * 1_000.0).round().max(1_000.0) as u32;

@@ -7,7 +7,8 @@ use super::{Node, View};
 use crate::cluster::placement::{Candidate, Candidates, Fill, are_even};
 use crate::ids::DiskId;
 
-/// Whether all who take partitions hold, and lead, as much as is their share, to one more or less.
+/// Returns whether replicas and leaderships are balanced, to within one, over the nodes that accept
+/// partitions.
 #[must_use]
 pub fn is_even(view: &View) -> bool {
     let places = Candidates::of(view);
@@ -15,7 +16,7 @@ pub fn is_even(view: &View) -> bool {
     are_even(places.nodes().iter().map(Candidate::fill)) && are_even(leads.values().copied())
 }
 
-/// How many partitions the candidates lead.
+/// Returns the number of partitions that each candidate leads.
 #[must_use]
 pub fn leads(view: &View, places: &Candidates) -> BTreeMap<DiskId, Fill> {
     let weights = places.nodes().iter().map(|node| (node.disk, node.weight));
@@ -27,15 +28,15 @@ pub fn leads(view: &View, places: &Candidates) -> BTreeMap<DiskId, Fill> {
     fills
 }
 
-/// Who would own the partition with this key if it were placed now: for people, and for moves.
+/// Returns the replicas that the partition with this key would get if it were placed now.
 #[must_use]
 pub fn preferred(view: &View, key: u64, factor: usize) -> Vec<DiskId> {
     Candidates::of(view).choose(key, factor)
 }
 
 impl Candidates {
-    /// The nodes that take partitions and have room; where none has, all that take partitions;
-    /// where none does, those that are up; and else all.
+    /// Returns the nodes that accept partitions and have free space. If there are none, it falls
+    /// back on all nodes that accept partitions, then on all that are up, and then on all nodes.
     #[must_use]
     pub fn of(view: &View) -> Self {
         let has_room = |node: &Node| node.takes_partitions() && !node.is_full;
@@ -48,7 +49,7 @@ impl Candidates {
         Self::which(view, |_| true)
     }
 
-    /// The nodes of which this holds.
+    /// Returns the nodes that satisfy a predicate.
     #[must_use]
     pub fn which(view: &View, holds: impl Fn(&Node) -> bool) -> Self {
         let nodes = view.nodes.iter().filter(|(_, node)| holds(node));

@@ -1,4 +1,4 @@
-//! One agreed step of the metadata, as it stands in the log.
+//! Metadata changes, as they are stored in the Raft log.
 
 use core::net::SocketAddr;
 
@@ -18,299 +18,304 @@ use crate::ids::{
 use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 
-/// Who waits for a change: a request to one run of a node.
+/// The request that waits for a change: its node, boot and request id.
 pub type Asker = (DiskId, Boot, RequestId);
 
-/// The highest feature level that this version understands: it rises with each change, message
-/// or rule that older versions do not know.
+/// The highest feature level that this version supports. It rises with each change, message or rule
+/// that older versions do not know.
 pub const FEATURE_LEVEL: u32 = 3;
-/// The capacity of a node that does not say.
+/// The default capacity of a node.
 pub const CAPACITY_NORMAL: u32 = 100;
 
-/// How many partitions the controller decides about in one change.
+/// The maximum number of [`PartitionChange`]s in one change.
 pub const RULINGS_MAX: usize = 1_000;
-/// How many partitions a leader decides about in one change.
+/// The maximum number of [`IsrChange`]s in one change.
 pub const ADJUSTMENTS_MAX: usize = 1_000;
 
-/// What a node says of itself and of its run when it starts.
+/// The details that a node registers at each boot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Registration {
-    /// The node's identity.
+    /// The node's disk id.
     pub disk: DiskId,
-    /// Its run.
+    /// The node's boot.
     pub boot: Boot,
-    /// A random number of this run, by which a copied directory under the same boot is told apart.
+    /// A random id of this process. It distinguishes copies of a directory that have the same boot.
     pub run: u64,
-    /// Its name, for people.
+    /// The node's display name.
     pub name: String,
-    /// Where other nodes reach it.
+    /// The address for traffic between nodes.
     pub address: SocketAddr,
-    /// Where clients reach it.
+    /// The address for clients.
     pub http: SocketAddr,
-    /// What it shares a fate with: a rack, a room; empty where nobody said.
+    /// The failure domain, such as a rack or availability zone; empty if not configured.
     pub zone: String,
-    /// How much it is to hold beside others: a node of 200 gets twice what one of 100 gets.
+    /// The placement weight: a node with 200 gets twice as many replicas as a node with 100.
     pub capacity: u32,
-    /// The highest feature level that it understands.
+    /// The highest feature level that the node supports.
     pub level: u32,
-    /// Whether its last run that had registered, and every one since, ended in order: its disk
-    /// holds all that it ever said to have received.
+    /// Whether the last registered boot, and every boot since, shut down cleanly. If so, the disk
+    /// has every entry that the node ever acknowledged.
     pub clean: bool,
 }
 
-/// How a node leaves the cluster.
+/// The mode in which a node is decommissioned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Leaving {
-    /// When it holds no partition any more.
+    /// Retire the node once it has no replicas.
     Empty,
-    /// As soon as another node that runs has each partition that it holds.
+    /// Retire the node as soon as each of its partitions has a complete replica on another live
+    /// node.
     AtOnce,
-    /// Now, with what it alone holds: it is down. One that runs leaves like [`Leaving::AtOnce`].
+    /// Retire a node that is down now, even if data is lost. A running node leaves as with
+    /// [`Leaving::AtOnce`].
     GivenUp,
 }
 
-/// What the controller decides about one partition. One that changes nothing else says that the
-/// set is frozen.
+/// The controller's change to one partition. An otherwise empty change marks the partition as
+/// frozen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ruling {
     /// The partition.
     pub partition: PartitionId,
-    /// The epoch that it was decided by.
+    /// The leader epoch that the change is based on.
     pub epoch: Epoch,
-    /// The version that it was decided by.
+    /// The partition version that the change is based on.
     pub version: u64,
-    /// Who is to lead from now on, in a new epoch; `None` where nobody new is named.
+    /// The new leader, which starts a new epoch; `None` if there is no election.
     pub leader: Option<DiskId>,
-    /// Tails that have said that they lack nothing any more.
+    /// Backfilling replicas that have reported that they are complete.
     pub filled: Vec<DiskId>,
-    /// Who does not count any more.
+    /// Members to remove from the ISR.
     pub removed: Vec<DiskId>,
-    /// Who does not hold what it acknowledged, and stays because too few would be left.
+    /// Members that have lost acknowledged entries, but stay in the ISR because it would be too
+    /// small without them.
     pub lost: Vec<DiskId>,
-    /// Who is to hold a copy from now on.
+    /// Nodes that get a new replica.
     pub placed: Vec<DiskId>,
-    /// Who is not to hold one any more; nobody who counts still.
+    /// Nodes whose replica is dropped. They must not remain in the ISR.
     pub dropped: Vec<DiskId>,
 }
 
-/// A node that counts from now on, or that holds more than before.
+/// A replica that joins the ISR, or whose state in it improves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Addition {
     /// The node.
     pub disk: DiskId,
-    /// The run of it that acknowledged what is committed.
+    /// The boot that acknowledged the committed entries.
     pub boot: Boot,
-    /// What it holds.
+    /// The replica's new state.
     pub standing: Standing,
 }
 
-/// What the leader of a partition decides about the set that counts.
+/// A partition leader's change to the ISR.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Adjustment {
     /// The partition.
     pub partition: PartitionId,
-    /// The leader's epoch.
+    /// The leader epoch.
     pub epoch: Epoch,
-    /// The version that it was decided by.
+    /// The partition version that the change is based on.
     pub version: u64,
-    /// Who comes to the set.
+    /// Members to add.
     pub added: Vec<Addition>,
-    /// Who leaves it.
+    /// Members to remove.
     pub removed: Vec<DiskId>,
 }
 
-/// A subscription that comes back with a topic: see [`Change::Subscribe`].
+/// A subscription that is restored with a topic; see [`Change::Subscribe`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Subscriber {
-    /// Its id.
+    /// The subscription id.
     pub id: SubscriptionId,
-    /// What it means.
+    /// The topic names and patterns.
     pub topics: Vec<TopicPattern>,
-    /// Where it begins in partitions that know nothing of it.
+    /// The start position in partitions that have no cursor for the subscription.
     pub from: StartFrom,
-    /// How its messages are delivered.
+    /// The delivery settings.
     pub delivery: Delivery,
 }
 
-/// A topic that some cluster had, and what its partitions begin with.
+/// A topic to restore from the object store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RestoredTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// Its configuration.
+    /// The topic's configuration.
     pub config: TopicConfig,
-    /// Where each partition begins; `None` is with nothing.
+    /// The checkpoint that each partition starts from; `None` starts it empty.
     pub origins: Vec<Option<Origin>>,
-    /// The newest partition of that cluster: no partition here is called as one there, so that
-    /// nobody acknowledges a message here by what he was given there.
+    /// The highest partition id of the source cluster. New ids start above it, so that an ack token
+    /// from that cluster cannot acknowledge a message here.
     pub beyond: PartitionId,
-    /// Who subscribes to it.
+    /// The subscriptions to restore.
     pub subscribers: Vec<Subscriber>,
 }
 
-/// One agreed step of the metadata.
+/// A change to the metadata: one entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Change {
-    /// The first change of a cluster's life.
+    /// Bootstraps the cluster. This is the first change.
     Found {
-        /// The cluster's identity.
+        /// The cluster id.
         cluster: ClusterId,
     },
-    /// A node has started: a new node, or a known one under a new boot, which ends the reign of
-    /// its former run over every partition that it led. Nothing happens where
-    /// [`View::unfit`](super::View::unfit) says why not.
+    /// Registers a new node, or a new boot of a known node. A new boot starts a new leader epoch in
+    /// every partition that the node led. Does nothing if [`View::unfit`](super::View::unfit)
+    /// returns an error.
     Register(Registration),
-    /// A node has started under a name whose former owner is gone for ever: that is retired and
-    /// this registered in one step, so that the cluster has never fewer nodes, and no partition
-    /// asks for fewer copies, than before. Nothing happens where another run of the former owner
-    /// has registered meanwhile, where that alone holds a partition, where the newcomer is known,
-    /// or where [`View::unfit`](super::View::unfit) says why not without the former owner.
+    /// Replaces a permanently lost node with a new one of the same name. Retiring and registering
+    /// are one step, so that the node count and the effective replication factor never drop.
+    ///
+    /// Does nothing if another boot of the old node has registered meanwhile, if the old node has
+    /// the only complete replica of a partition, if the new node is already registered, or if
+    /// [`View::unfit`](super::View::unfit) returns an error once the old node is removed.
     Replace {
-        /// The former owner of the name.
+        /// The old node.
         disk: DiskId,
-        /// Its run.
+        /// The old node's boot.
         boot: Boot,
-        /// The node that takes its place.
+        /// The new node.
         by: Registration,
     },
-    /// An identity leaves the cluster and never comes back; nothing happens when another run of it
-    /// has registered meanwhile, or where [`View::can_spare`](super::View::can_spare) says no.
+    /// Permanently removes a disk id from the cluster. Does nothing if another boot has registered
+    /// meanwhile, or if [`View::can_spare`](super::View::can_spare) is false.
     Retire {
-        /// The identity.
+        /// The disk id.
         disk: DiskId,
-        /// Its run.
+        /// The node's boot.
         boot: Boot,
     },
-    /// A node is to leave the cluster; the controller retires it when the rest can do without it.
+    /// Starts decommissioning a node. The controller retires it once it is no longer needed.
     Decommission {
         /// The node.
         disk: DiskId,
-        /// How.
+        /// The decommission mode.
         how: Leaving,
     },
-    /// Nodes are down: all that were found so together.
+    /// Marks a batch of nodes as down.
     Fail {
-        /// The runs that nobody hears.
+        /// The unresponsive boots.
         nodes: Vec<(DiskId, Boot)>,
-        /// When that was found, in cluster time.
+        /// The cluster time of the detection.
         at: WallTime,
-        /// What becomes of partitions that they led or counted for, as many as one change holds.
+        /// The resulting partition changes, as many as fit in one change.
         rulings: Vec<Ruling>,
     },
-    /// Nodes that were down are heard again.
+    /// Marks nodes as up again after their heartbeats have resumed.
     Revive {
-        /// The runs.
+        /// The recovered boots.
         nodes: Vec<(DiskId, Boot)>,
     },
-    /// What every node understands may be used from now on; nothing happens while one does not.
+    /// Raises the feature level. Does nothing unless every node supports it.
     Raise {
         /// The feature level.
         level: u32,
     },
-    /// A topic, with its partitions; nothing happens when it exists.
+    /// Creates a topic and its partitions. Does nothing if the topic exists.
     CreateTopic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// Its configuration.
+        /// The topic's configuration.
         config: TopicConfig,
     },
-    /// A durable subscription, and the topics that it names plainly and that do not exist; nothing
-    /// happens when the subscription exists.
+    /// Creates a durable subscription, and any missing topics that it names without wildcards. Does
+    /// nothing if the subscription exists.
     Subscribe {
-        /// Its id.
+        /// The subscription id.
         id: SubscriptionId,
-        /// What it means.
+        /// The topic names and patterns.
         topics: Vec<TopicPattern>,
-        /// Where it begins.
+        /// The start position.
         from: StartFrom,
-        /// How its messages are delivered.
+        /// The delivery settings.
         delivery: Delivery,
-        /// Cluster time when it was asked for.
+        /// Cluster time of the request.
         at: WallTime,
     },
-    /// A topic is made, or kept in another way from now on. The number of partitions of a topic
-    /// that exists does not change.
+    /// Creates a topic or changes its configuration. The partition count of an existing topic
+    /// cannot change.
     ConfigureTopic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// What changes.
+        /// The settings to change.
         patch: ConfigPatch,
-        /// Whether what the patch does not name goes back to its default.
+        /// Whether settings that the patch omits are reset to their defaults.
         reset: bool,
     },
-    /// A topic that some cluster had, and whose partitions begin with what the object store has of
-    /// them, with who subscribes to it and does not yet; nothing happens when one of its name
-    /// exists.
+    /// Restores a topic from the object store, with those of its subscriptions that do not exist
+    /// yet. Does nothing if a topic with that name exists.
     RestoreTopic {
         /// The topic.
         topic: RestoredTopic,
-        /// Cluster time when it was asked for.
+        /// Cluster time of the request.
         at: WallTime,
     },
-    /// A topic and all that it holds is gone; nothing happens when one of its name was made since.
+    /// Deletes a topic and its data. Does nothing if the topic was re-created meanwhile.
     DeleteTopic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// Its first partition: no two topics have the same.
+        /// The topic's first partition, which distinguishes it from a re-created topic.
         first: PartitionId,
-        /// Who waits for it.
+        /// The request that waits for the deletion.
         asked: Option<Asker>,
     },
-    /// A subscription is gone; nothing happens when one of its id was made since.
+    /// Deletes a subscription. Does nothing if it was re-created meanwhile.
     Unsubscribe {
-        /// Its id.
+        /// The subscription id.
         id: SubscriptionId,
-        /// The change that made it.
+        /// The change that created the subscription.
         created: ChangeIndex,
-        /// Only if nobody used it after this.
+        /// If set, the subscription is deleted only if it has not been used after this time.
         unused_since: Option<WallTime>,
-        /// Who waits for it; nobody where the cluster does it by itself.
+        /// The request that waits for the deletion; `None` for expiry.
         asked: Option<Asker>,
     },
-    /// Subscriptions that were used.
+    /// Records the use of subscriptions, which postpones their expiry.
     Used {
-        /// Which ones.
+        /// The subscriptions.
         subscriptions: Vec<SubscriptionId>,
-        /// Until when, in cluster time.
+        /// The cluster time of the use.
         at: WallTime,
     },
-    /// The controller decides about partitions; those that have moved meanwhile stay as they are.
+    /// Applies the controller's partition changes. Partitions that have changed meanwhile are
+    /// skipped.
     Rule {
-        /// What it decides, at most [`RULINGS_MAX`].
+        /// At most [`PARTITION_CHANGES_MAX`] changes.
         rulings: Vec<Ruling>,
     },
-    /// A node decides about partitions that it leads; those that have moved stay as they are.
+    /// Applies a leader's ISR changes. Partitions that have changed meanwhile are skipped.
     Adjust {
-        /// The node and its run.
+        /// The leader and its boot.
         by: (DiskId, Boot),
-        /// What it decides, at most [`ADJUSTMENTS_MAX`].
+        /// At most [`ISR_CHANGES_MAX`] changes.
         adjustments: Vec<Adjustment>,
     },
-    /// The disks of nodes take no more, or do again.
+    /// Records that the disks of nodes are full, or have free space again.
     Fill {
-        /// The runs that have said so.
+        /// The boots that reported it.
         nodes: Vec<(DiskId, Boot)>,
-        /// Which of the two.
+        /// Whether the disks are full.
         is_full: bool,
     },
-    /// A node goes on without a majority of the others, who may have agreed on more than it knows.
-    /// Nobody agrees to this.
+    /// Unsafe recovery: one node continues without a quorum, although the lost nodes may have
+    /// committed changes that it lacks. This change is written to the log without consensus.
     Succeed {
-        /// Who is retired, with what they alone hold.
+        /// The nodes to retire, along with any data that only they have.
         lost: Vec<DiskId>,
     },
-    /// Partitions that no disk holds any more begin anew; nothing happens to others.
+    /// Replaces lost partitions, which no disk holds any more, with new ones. Other partitions are
+    /// skipped.
     Regain {
-        /// Their topic.
+        /// The topic of the partitions.
         topic: TopicName,
-        /// Which ones, and with what; `None` is with nothing.
+        /// The partitions, each with the checkpoint to start from; `None` starts it empty.
         partitions: Vec<(PartitionId, Option<Origin>)>,
     },
-    /// The cluster archives in another object store, or for the first time in one.
+    /// Sets or replaces the object store that the cluster archives to.
     Archive {
-        /// What marks it.
+        /// The marker of the new store.
         store: StoreMark,
-        /// What marks the one until now: where that is another one by now, nothing changes.
+        /// The expected current marker. The change does nothing if the marker differs.
         instead_of: Option<StoreMark>,
     },
     /// Writes or removes settings, all or none; see

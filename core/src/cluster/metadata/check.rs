@@ -1,4 +1,4 @@
-//! What always holds of the metadata.
+//! Checks of the metadata's invariants.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use super::{ExpiryIndex, NODES_MAX, RETIRED_MAX, View};
 use crate::ids::{DiskId, PartitionId, SubscriptionId, TopicName};
 
 impl View {
-    /// Checks the invariants that [`View`] lists.
+    /// Checks the invariants of [`View`].
     ///
     /// # Errors
     ///
-    /// Says what breaks which.
+    /// Describes the violated invariant.
     pub fn check(&self) -> Result<(), String> {
         self.check_nodes()?;
         let mut held: OrdMap<DiskId, OrdSet<PartitionId>> = OrdMap::new();

@@ -1,5 +1,5 @@
-//! The hash by which nodes compare their metadata: that of a version is found from the one before,
-//! in time that grows with what differs.
+//! An incremental hash by which views are compared. Its cost is proportional to the difference from
+//! the previously hashed view.
 
 use std::hash::{Hash, Hasher as _};
 
@@ -9,21 +9,21 @@ use imbl::ordmap::DiffItem;
 use super::View;
 use crate::digest::Digest;
 
-/// A view and its hash: all of it but what is derived.
+/// A view and its hash, which covers everything except derived indexes.
 ///
-/// Each entry of a map is hashed by itself and a map is the sum of its entries, so that what comes
-/// and goes is added and taken away. It resists accidents, not adversaries. The value depends on
-/// the build, so it must never be stored or sent.
+/// Each map entry is hashed separately and a map's hash is the sum, so entries can be added and
+/// subtracted. It detects accidents, not attacks. The value depends on the build, so it must never
+/// be stored or sent.
 #[derive(Clone, Debug, Default)]
 pub struct Fingerprint {
     view: View,
-    /// Nodes, retired identities, topics, partitions, subscriptions, settings.
+    /// The sums for nodes, retired disk ids, topics, partitions, subscriptions and settings.
     sums: [u64; 6],
 }
 
 impl Fingerprint {
-    /// The hash of this view, which is now the one that the next is compared with: any other, but
-    /// the less they share, the longer it takes.
+    /// Returns the hash of `view`, which becomes the baseline for the next call. Any view works,
+    /// but the less it shares with the baseline, the longer this takes.
     pub fn of(&mut self, view: &View) -> u64 {
         let [nodes, retired, topics, partitions, subscriptions, settings] = &mut self.sums;
         add(nodes, &self.view.nodes, &view.nodes);
@@ -61,7 +61,7 @@ fn hash_of(value: &impl Hash) -> u64 {
 }
 
 impl View {
-    /// Its hash, found from nothing.
+    /// Computes the view's hash from scratch.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         Fingerprint::default().of(self)

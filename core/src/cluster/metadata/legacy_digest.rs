@@ -46,7 +46,7 @@ fn sum<T>(entries: impl IntoIterator<Item = T>, feed: impl Fn(Input, T) -> Input
     hashes.fold(0, u64::wrapping_add)
 }
 
-/// A digest that is being fed.
+/// A builder that feeds values into the digest.
 #[derive(Default)]
 struct Input(Digest);
 

@@ -1,7 +1,7 @@
-//! What the cluster has agreed on: the state machine that the metadata log drives.
+//! The cluster metadata: the replicated state machine of the metadata Raft group.
 //!
-//! Every node applies the same changes in the same order and so holds the same [`View`]. A view
-//! shares what did not change with its predecessors, so that showing one costs what changed.
+//! Every node applies the same changes in the same order and so has the same [`View`]. Views share
+//! unchanged data with their predecessors, so publishing one costs only as much as the change.
 
 mod candidates;
 mod change;
@@ -47,31 +47,34 @@ use crate::cluster::origin::StoreMark;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, NodeId, PartitionId, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
 
-/// The metadata after the change at `version`: immutable for whoever it is shown to.
+/// The metadata after the change at `version`. A published view is immutable.
 ///
-/// Invariants, checked by [`View::check`]: (1) a partition's leader is in its in-sync set, and that
-/// set is part of its replicas; (2) its replicas are different identities, each of a node or
-/// retired; (3) its topic has it under its number; (4) no identity is both a node and retired, no
-/// two nodes have one name, and every identity has a Raft id of its own; (5) no more nodes and
-/// retired identities than there is room for; (6) no node understands less than the feature level;
-/// (7) what is derived (`by_id`, `held`, `subscribers`, `plain`, `patterned`, `expiry`) is what
-/// the rest leads to;
-/// (8) only a member that is marked as lost is no node any more; (9) an in-sync set has
-/// as many members as it keeps at least, and that is no more than it is to keep; (10) a set is
-/// frozen only for a member that does not answer; (11) the owner of every setting exists.
+/// Invariants, checked by [`View::check`]:
+///
+/// 1. A partition's leader is in its ISR, and the ISR is a subset of its replicas.
+/// 2. A partition's replicas are distinct disk ids, each registered or retired.
+/// 3. A partition's topic lists it under its number.
+/// 4. No disk id is both registered and retired, and node names and Raft ids are unique.
+/// 5. The numbers of nodes and retired disk ids are within their limits.
+/// 6. Every node supports the feature level.
+/// 7. The indexes (`by_id`, `held`, `subscribers`, `plain`, `patterned`, `expiry`) are accurate.
+/// 8. An ISR member that is no longer a node is marked as lost.
+/// 9. An ISR has at least `min_in_sync` members, which is at most the configured minimum.
+/// 10. A partition is frozen only if an ISR member is not live.
+/// 11. The owner of every setting exists.
 #[derive(Clone, Default)]
 pub struct View {
-    /// The last change that it contains.
+    /// The index of the last applied change.
     pub version: ChangeIndex,
-    /// The cluster, once founded.
+    /// The cluster id, once bootstrapped.
     pub cluster: Option<ClusterId>,
-    /// The nodes that belong to the cluster, alive or not.
+    /// The registered nodes, up or down.
     pub nodes: OrdMap<DiskId, Arc<Node>>,
-    /// The identities that belonged to it and never will again.
+    /// The disk ids that have permanently left the cluster.
     pub retired: OrdMap<DiskId, Arc<Retired>>,
-    /// The feature level: what may be used, because every node understands it.
+    /// The feature level. Every node supports the features up to it.
     pub level: u32,
-    /// What marks the object store in which the cluster archives.
+    /// The marker of the object store that the cluster archives to.
     pub store: Option<StoreMark>,
     /// The topics.
     pub topics: OrdMap<TopicName, Arc<Topic>>,
@@ -79,38 +82,38 @@ pub struct View {
     pub partitions: OrdMap<PartitionId, Arc<Partition>>,
     /// The subscriptions.
     pub subscriptions: OrdMap<SubscriptionId, Arc<Subscription>>,
-    /// The subscriptions of each topic, ascending.
+    /// The subscriptions of each topic, sorted.
     pub subscribers: OrdMap<TopicName, Arc<Vec<SubscriptionId>>>,
     /// Options of the cluster, of topics and of subscriptions that have no field of their own.
     pub settings: OrdMap<SettingKey, Arc<SettingValue>>,
     /// The encoded size of `settings`.
     settings_bytes: usize,
-    /// Who means a topic by its plain name, whether it exists or not.
+    /// The subscriptions that name a topic without wildcards, whether or not the topic exists.
     plain: OrdSet<(TopicName, SubscriptionId)>,
-    /// Who has a pattern.
+    /// The subscriptions that have a wildcard pattern.
     patterned: OrdSet<SubscriptionId>,
     /// The subscriptions that can expire.
     expiry: ExpiryIndex,
-    /// The identity behind each Raft id, retired ones included.
+    /// The disk id of each Raft id, including retired ones.
     by_id: OrdMap<NodeId, DiskId>,
-    /// The partitions of which each node is to hold a copy.
+    /// The partitions that have a replica on each node.
     held: OrdMap<DiskId, OrdSet<PartitionId>>,
-    /// The newest partition's name.
+    /// The highest partition id assigned so far.
     last_partition: PartitionId,
-    /// The names that partitions may have of which this part of the history knows nothing, from the
-    /// first to the last.
+    /// Inclusive ranges of partition ids that unsafe recoveries skipped, because the lost nodes may
+    /// have assigned them.
     passed: Arc<Vec<(PartitionId, PartitionId)>>,
-    /// Partitions that were lost, and which began anew in their place.
+    /// Pairs of a lost partition and the partition that replaced it.
     heirs: Arc<Vec<(PartitionId, PartitionId)>>,
 }
 
 impl View {
-    /// Applies the change at `index`. The same changes give the same view everywhere.
+    /// Applies the change at `index`. The same changes give the same view on every node.
     ///
     /// # Panics
     ///
-    /// When `index` is not above the view's version. Indexes rise, but they are not consecutive:
-    /// the log holds entries of its own between the changes.
+    /// Panics if `index` is not above the view's version. Indexes rise but are not consecutive,
+    /// because the log also holds Raft's own entries.
     pub fn apply(&mut self, index: ChangeIndex, change: &Change) {
         assert!(index > self.version, "change {index} comes after {}", self.version);
         self.version = index;
@@ -163,8 +166,8 @@ impl View {
         }
     }
 
-    /// The partition of `topic` into whose range `slot` falls. The slot, which is the price of a
-    /// hash, is asked for only when there is more than one.
+    /// Returns the partition of `topic` whose range contains `slot`. The slot costs a hash, so it
+    /// is computed only if the topic has more than one partition.
     #[must_use]
     pub fn partition_at(
         &self,
@@ -181,14 +184,14 @@ impl View {
         }
     }
 
-    /// The partition of `topic` with this number.
+    /// Returns the partition of `topic` with this number.
     #[must_use]
     pub fn partition_number(&self, topic: &TopicName, number: u32) -> Option<&Arc<Partition>> {
         let range = self.topics.get(topic)?.partitions.get(number as usize)?;
         self.partitions.get(&range.partition)
     }
 
-    /// The partitions that a subscription receives from.
+    /// Returns the partitions that a subscription consumes from.
     pub fn partitions_of<'a>(
         &'a self,
         subscription: &'a Subscription,
@@ -198,19 +201,19 @@ impl View {
         ranges.filter_map(|range| self.partitions.get(&range.partition))
     }
 
-    /// The newest partition that there ever was.
+    /// Returns the highest partition id assigned so far.
     #[must_use]
     pub fn last_partition(&self) -> PartitionId {
         self.last_partition
     }
 
-    /// Whether there was a partition of this name, and is none any more; there never will be.
+    /// Returns whether this partition id was assigned and no longer exists. Ids are never reused.
     #[must_use]
     pub fn has_deleted(&self, id: PartitionId) -> bool {
         self.has_known(id) && !self.partitions.contains_key(&id)
     }
 
-    /// Whether there was ever a partition of this name.
+    /// Returns whether this partition id was ever assigned.
     #[must_use]
     pub fn has_known(&self, id: PartitionId) -> bool {
         id <= self.last_partition
@@ -218,7 +221,7 @@ impl View {
 }
 
 impl Hash for View {
-    /// A version names one view, so the version stands for it.
+    /// Hashes only the version, which identifies the view.
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.version.hash(state);
     }
@@ -230,7 +233,7 @@ impl fmt::Debug for View {
     }
 }
 
-/// A founded cluster with the one node 1, for the tests beside the code.
+/// A bootstrapped cluster with the single node 1, for unit tests.
 #[cfg(test)]
 pub(crate) fn founded() -> View {
     let mut view = View::default();
@@ -239,7 +242,7 @@ pub(crate) fn founded() -> View {
     view
 }
 
-/// The registration of a run of node 1.
+/// The registration of a boot of node 1.
 #[cfg(test)]
 pub(crate) fn restarted(boot: u64) -> Change {
     let address = core::net::SocketAddr::from(([127, 0, 0, 1], 7946));

@@ -1,4 +1,4 @@
-//! The nodes of the cluster: who has registered, who is down, who is never to come back.
+//! Node metadata: registration, failure, decommissioning and retirement.
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -10,100 +10,102 @@ use crate::ids::{Boot, ChangeIndex, DiskId, NAME_BYTES_MAX, NodeId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted, seat};
 
-/// How many nodes a cluster has at most.
+/// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_000;
-/// How many identities a cluster remembers as retired, at most; no node is retired beyond it, so
-/// that none of them is ever taken for a newcomer.
+/// The maximum number of retired disk ids. At the limit no further node is retired, so that a
+/// retired disk id is never mistaken for a new node.
 pub const RETIRED_MAX: usize = 100_000;
-/// The largest capacity of a node.
+/// The maximum capacity of a node.
 pub const CAPACITY_MAX: u32 = 10_000;
 
-/// A node that has registered.
+/// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Node {
-    /// Its Raft id.
+    /// The node's Raft id.
     pub id: NodeId,
-    /// Its name, for people.
+    /// The node's display name.
     pub name: String,
-    /// Its newest run.
+    /// The latest registered boot.
     pub boot: Boot,
-    /// What tells this run from one of a copied directory under the same boot.
+    /// A random id of the process. It distinguishes copies of a directory that have the same boot.
     pub run: u64,
-    /// Where other nodes reach it.
+    /// The address for traffic between nodes.
     pub address: SocketAddr,
-    /// Where clients reach it.
+    /// The address for clients.
     pub http: SocketAddr,
-    /// What it shares a fate with: a rack, a room; empty where nobody said.
+    /// The failure domain, such as a rack or availability zone; empty if not configured.
     pub zone: String,
-    /// How much it is to hold, beside others; see [`Registration::capacity`].
+    /// The placement weight; see [`Registration::capacity`].
     pub capacity: u32,
-    /// The highest feature level that it understands.
+    /// The highest feature level that the node supports.
     pub level: u32,
-    /// Whether it is to leave the cluster for good, and how.
+    /// The decommission mode, if the node is being decommissioned.
     pub leaving: Option<Leaving>,
-    /// Since when it is known to be down, in cluster time.
+    /// The cluster time at which the node was declared down, if it is down.
     pub down: Option<WallTime>,
-    /// Whether its disk takes no more.
+    /// Whether the node's disk is full.
     pub is_full: bool,
 }
 
 impl Node {
-    /// Whether it is to hold what is placed now: it lives and stays.
+    /// Returns whether the node is eligible for new replicas: it is up and not being
+    /// decommissioned.
     #[must_use]
     pub fn takes_partitions(&self) -> bool {
         self.leaving.is_none() && self.down.is_none()
     }
 }
 
-/// An identity that has left the cluster and never comes back.
+/// A node that has permanently left the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Retired {
-    /// Its Raft id.
+    /// The node's Raft id.
     pub id: NodeId,
-    /// Its name, which another node may have now.
+    /// The node's name, which another node may have by now.
     pub name: String,
-    /// Its zone.
+    /// The node's zone.
     pub zone: String,
-    /// Its last run.
+    /// The node's last boot.
     pub boot: Boot,
-    /// The change that retired it.
+    /// The change that retired the node.
     pub at: ChangeIndex,
 }
 
-/// Why a registration changes nothing.
+/// The reason why a registration cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Unfit {
-    /// The cluster is not founded.
+    /// The cluster has not been bootstrapped.
     #[error("the cluster is not founded")]
     Unfounded,
-    /// The identity was retired.
+    /// The disk id was retired.
     #[error("the identity was retired")]
     Retired,
-    /// The run is not newer than the one that is registered.
+    /// The boot is not newer than the registered one.
     #[error("boot {0} of this identity is registered already")]
     Boot(Boot),
     /// Another node has the name.
     #[error("another node has this name")]
     Name(DiskId),
-    /// There is no room for another node.
+    /// The cluster has the maximum number of nodes.
     #[error("the cluster has as many nodes as it takes")]
     Full,
-    /// It does not understand what the cluster has agreed to use.
+    /// The node does not support the cluster's feature level.
     #[error("the cluster uses feature level {0}, which this version does not know")]
     Level(u32),
-    /// A name, a zone or a capacity is out of range.
+    /// The name, zone or capacity is out of range.
     #[error("its name, zone or capacity is out of range")]
     Range,
 }
 
 impl View {
-    /// Whether a node's disk is known to take no more.
+    /// Returns whether a node's disk is marked as full.
     #[must_use]
     pub fn is_full(&self, disk: DiskId) -> bool {
         self.nodes.get(&disk).is_some_and(|node| node.is_full)
     }
 
-    /// Why a registration would change nothing now; `None` when it is accepted.
+    /// Returns the reason why a registration would be rejected now, or `None` if it would be
+    /// accepted.
     #[must_use]
     pub fn unfit(&self, said: &Registration) -> Option<Unfit> {
         let fits = (1..=NAME_BYTES_MAX).contains(&said.name.len())
@@ -127,25 +129,25 @@ impl View {
         }
     }
 
-    /// The node of this name.
+    /// Returns the node with this name.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<DiskId> {
         self.nodes.iter().find(|(_, node)| node.name == name).map(|(disk, _)| *disk)
     }
 
-    /// The identity, present or retired, that has this Raft id.
+    /// Returns the registered or retired disk id that has this Raft id.
     #[must_use]
     pub fn disk_of(&self, id: NodeId) -> Option<DiskId> {
         self.by_id.get(&id).copied()
     }
 
-    /// Whether this run is the registered one.
+    /// Returns whether this boot is the registered one.
     #[must_use]
     pub fn has_registered(&self, disk: DiskId, boot: Boot) -> bool {
         self.nodes.get(&disk).is_some_and(|node| node.boot == boot)
     }
 
-    /// How many partitions a node holds.
+    /// Returns the number of partitions that have a replica on a node.
     #[must_use]
     pub fn partitions_held(&self, disk: DiskId) -> usize {
         self.held.get(&disk).map_or(0, |held| held.len())
@@ -161,7 +163,7 @@ impl View {
         }
     }
 
-    /// A run begins that is fit to.
+    /// Applies a registration that has passed validation.
     fn enter(&mut self, said: &Registration) {
         let disk = said.disk;
         let known = self.nodes.get(&disk);
@@ -198,15 +200,14 @@ impl View {
         }
     }
 
-    /// The identity leaves for ever, if it can be spared.
+    /// Retires a node if the cluster can spare it.
     pub(super) fn retire(&mut self, disk: DiskId, boot: Boot) {
         if self.has_registered(disk, boot) && self.can_spare(disk) {
             self.dismiss(disk);
         }
     }
 
-    /// The identity leaves for ever, with all that it holds; the node that would be left alone by
-    /// it stays.
+    /// Retires a node regardless of the data that it has. The last node is never retired.
     pub(super) fn dismiss(&mut self, disk: DiskId) {
         if self.nodes.contains_key(&disk)
             && self.nodes.len() > 1
@@ -218,7 +219,7 @@ impl View {
         }
     }
 
-    /// An identity leaves for ever, and another one is there in its place.
+    /// Retires a node and registers its replacement in one step.
     pub(super) fn replace(&mut self, (disk, boot): (DiskId, Boot), by: &Registration) {
         let is_former = |node: &Arc<Node>| node.boot == boot && node.name == by.name;
         if self.nodes.contains_key(&by.disk)
@@ -232,8 +233,8 @@ impl View {
         next.remove(disk);
         if next.unfit(by).is_none() {
             next.enter(by);
-            // With both counted: what a set keeps at least falls when a node leaves, and never
-            // because its disk was lost.
+            // Do this after the new node is counted: the minimum ISR drops when a node is
+            // decommissioned, but never because a disk was lost.
             next.bereave(disk);
             next.recount_all();
             *self = next;
@@ -247,7 +248,8 @@ impl View {
         self.retired.insert(disk, Arc::new(retired));
     }
 
-    /// A node is to leave; the last one that stays does not. Who runs is not given up.
+    /// Starts decommissioning a node, unless it is the last one that stays. A running node cannot
+    /// be given up.
     pub(super) fn decommission(&mut self, disk: DiskId, how: Leaving) {
         let how = if self.is_up(disk) { how.min(Leaving::AtOnce) } else { how };
         let stays = |(other, node): (&DiskId, &Arc<Node>)| *other != disk && node.leaving.is_none();
@@ -257,7 +259,7 @@ impl View {
         }
     }
 
-    /// These runs are down.
+    /// Marks these boots as down.
     pub(super) fn fail(&mut self, nodes: &[(DiskId, Boot)], at: WallTime) {
         let at = WallTime(at.0 ^ seat(Bug::DownByOwnClock) as u64);
         for &(disk, boot) in nodes {
@@ -267,7 +269,7 @@ impl View {
         }
     }
 
-    /// These runs are not down.
+    /// Marks these boots as up.
     pub(super) fn revive(&mut self, nodes: &[(DiskId, Boot)]) {
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {
@@ -280,7 +282,7 @@ impl View {
         }
     }
 
-    /// The disks of these runs take no more, or do again.
+    /// Sets the disk-full flag of these boots.
     pub(super) fn fill(&mut self, nodes: &[(DiskId, Boot)], is_full: bool) {
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {
@@ -289,7 +291,7 @@ impl View {
         }
     }
 
-    /// What every node understands may be used from now on.
+    /// Raises the feature level if every node supports it.
     pub(super) fn raise(&mut self, level: u32) {
         let common = self.nodes.values().map(|node| node.level).min();
         if common.is_some_and(|common| level <= common) {

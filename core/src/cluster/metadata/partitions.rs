@@ -1,9 +1,9 @@
-//! Partitions as the cluster agrees on them: who leads, who holds a copy, whose copy counts.
+//! Partition metadata: the leader, the replicas and the in-sync replica set (ISR).
 //!
-//! A change of a partition names the epoch and the version that it was decided by, and does nothing
-//! when either has moved. Two kinds of nodes decide: the leader of the current epoch, who alone
-//! adds to the set that counts, because it alone knows who holds what it acknowledged; and the
-//! controller, who removes, names a new leader, and says where copies are to be.
+//! A partition change names the epoch and version that it is based on, and does nothing if either
+//! has changed. Only the current leader adds ISR members, because only it knows which replicas have
+//! the entries that it acknowledged. The controller removes members, elects leaders and assigns
+//! replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,117 +18,117 @@ use crate::cluster::topic::TopicConfig;
 use crate::ids::{Boot, ChangeIndex, DiskId, Epoch, PartitionId, TopicName};
 use crate::zoo::{Bug, planted};
 
-/// The feature level from which on partitions have more than one copy.
+/// The feature level from which partitions have more than one replica.
 pub const REPLICATION_LEVEL: u32 = 2;
-/// How many nodes are to hold a copy of one partition at most: its owners, and as many again while
-/// these take their places.
+/// The maximum number of replicas of a partition: the maximum replication factor, and as many again
+/// during moves.
 pub const REPLICAS_MAX: usize = 2 * OWNERS_MAX;
 
-/// How a member of an in-sync set stands to what it has acknowledged.
+/// The state of an ISR member's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Standing {
-    /// It holds every entry that is retained: it may lead.
+    /// Complete: the replica has every retained entry and may lead.
     Whole,
-    /// It holds a state and every entry after it: it counts for commits, and does not lead before
-    /// it holds the older ones too.
+    /// Backfilling: the replica has a snapshot and every entry after it. It counts for commits, but
+    /// cannot lead until it has the older entries too.
     Tail,
-    /// It does not hold what it acknowledged, and stays because too few would be left: it counts
-    /// as one that does not answer, and does not lead.
+    /// The replica has lost acknowledged entries, but stays because the ISR would be too small
+    /// without it. It counts as unresponsive and cannot lead.
     Lost,
-    /// Its run has ended without order: it holds what it had synced, and so all that is committed,
-    /// and may lack what it acknowledged before. It counts as one that does not answer, and leads
-    /// on trust, where nobody is whole.
+    /// The node shut down uncleanly. The replica has all synced entries, and so all committed ones,
+    /// but may lack entries that were acknowledged before the sync. It counts as unresponsive, and
+    /// leads only after an unclean election, when no member is complete.
     Unsure,
 }
 
-/// A member of an in-sync set.
+/// A member of an ISR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Member {
     /// The node.
     pub disk: DiskId,
-    /// What it holds.
+    /// The state of the node's replica.
     pub standing: Standing,
 }
 
 impl Member {
-    /// A member that holds everything.
+    /// Creates a member with a complete replica.
     #[must_use]
     pub fn whole(disk: DiskId) -> Self {
         Self { disk, standing: Standing::Whole }
     }
 
-    /// Whether it may lead.
+    /// Returns whether the member is eligible for leadership.
     #[must_use]
     pub fn is_electable(&self) -> bool {
         self.standing == Standing::Whole
             || self.standing == Standing::Tail && planted(Bug::TailMayLead)
     }
 
-    /// Whether it is one that acknowledges, as long as its node runs.
+    /// Returns whether the member counts for commits while its node is up.
     #[must_use]
     pub fn counts(&self) -> bool {
         matches!(self.standing, Standing::Whole | Standing::Tail)
     }
 
-    /// Whether all that is committed and retained is on its disk, if that is as it was written.
+    /// Returns whether the member's disk has all committed, retained entries, barring undetected
+    /// corruption.
     #[must_use]
     pub fn holds_committed(&self) -> bool {
         matches!(self.standing, Standing::Whole | Standing::Unsure)
     }
 }
 
-/// A partition: who leads it, who holds it, who counts.
+/// The metadata of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Partition {
-    /// The partition's own name.
+    /// The partition id, which is unique in the cluster.
     pub id: PartitionId,
-    /// The topic that it is part of.
+    /// The partition's topic.
     pub topic: TopicName,
-    /// How the topic is kept.
+    /// The topic's configuration.
     pub config: Arc<TopicConfig>,
-    /// Its number within the topic.
+    /// The partition's number within the topic.
     pub number: u32,
-    /// The change that made it.
+    /// The change that created the partition.
     pub created: ChangeIndex,
-    /// The current reign.
+    /// The current leader epoch.
     pub epoch: Epoch,
-    /// Raised by each accepted change to this partition, and by each that its leader asked for and
-    /// did not get: whoever asked knows then that it is decided.
+    /// Incremented by each accepted change to this partition, and by each rejected ISR change, so
+    /// that the leader learns that its proposal was decided.
     pub version: u64,
-    /// Who leads, or, where [`Partition::led_by`] gives nobody, who did last.
+    /// The leader, or the last leader if [`Partition::led_by`] returns `None`.
     pub leader: DiskId,
-    /// Who is to hold a copy.
+    /// The nodes that are assigned a replica.
     pub replicas: Vec<DiskId>,
-    /// Whose copies count for commits.
+    /// The ISR: the replicas that count for commits.
     pub in_sync: Vec<Member>,
-    /// How many live members the set keeps at least: one is removed only from a larger one.
+    /// The minimum number of live ISR members. No member is removed if fewer would remain.
     pub min_in_sync: u32,
-    /// Whether the set holds somebody who does not answer and cannot be removed: nothing commits.
+    /// Whether the ISR has an unresponsive member that cannot be removed, so that nothing commits.
     pub frozen: bool,
-    /// Whether it acknowledges, or ever did, what is not synced on every member of the set: there
-    /// may be some of that.
+    /// Whether the partition has ever acknowledged messages before all ISR members synced them.
     pub early: bool,
-    /// How often a copy was taken on trust: it leads, and may lack the newest that was acknowledged
-    /// before it was synced, because every member of the set had ended without order.
+    /// The number of unclean elections. They follow an unclean shutdown of all ISR members, and the
+    /// new leader may lack messages that were acknowledged before they were synced.
     pub trusted: u64,
-    /// What it begins with, where another cluster had it before.
+    /// The checkpoint that the partition was restored from, if any.
     pub origin: Option<Origin>,
 }
 
 impl Partition {
-    /// Who leads; nobody, where whoever did last does not hold what it acknowledged.
+    /// Returns the leader, or `None` if the last leader is no longer eligible to lead.
     #[must_use]
     pub fn led_by(&self) -> Option<DiskId> {
         self.member(self.leader).filter(Member::is_electable).map(|member| member.disk)
     }
 
-    /// The node's place in the set that counts.
+    /// Returns the node's ISR entry, if it is in the ISR.
     #[must_use]
     pub fn member(&self, disk: DiskId) -> Option<Member> {
         self.in_sync.iter().find(|member| member.disk == disk).copied()
     }
 
-    /// The identities of the set that counts.
+    /// Returns the disk ids of the ISR members.
     pub fn members(&self) -> impl Iterator<Item = DiskId> {
         self.in_sync.iter().map(|member| member.disk)
     }
@@ -140,7 +140,7 @@ impl Partition {
 }
 
 impl View {
-    /// How many nodes are to hold each partition of a topic that is kept like this.
+    /// Returns the effective replication factor for a topic with this configuration.
     #[must_use]
     pub fn replicas_wanted(&self, config: &TopicConfig) -> usize {
         if self.level < REPLICATION_LEVEL {
@@ -149,23 +149,23 @@ impl View {
         (config.replication as usize).clamp(1, OWNERS_MAX).min(self.staying().max(1))
     }
 
-    /// How many live members the sets of such a topic are to keep: half of the copies, rounded up,
-    /// unless it says otherwise.
+    /// Returns the minimum ISR size for a topic with this configuration. The default is half of the
+    /// replicas, rounded up.
     #[must_use]
     pub fn min_in_sync_wanted(&self, config: &TopicConfig) -> u32 {
         let copies = self.replicas_wanted(config) as u32;
         config.min_in_sync.map_or(copies.div_ceil(2), |least| least.clamp(1, copies))
     }
 
-    /// Whether a member can acknowledge: its node is not known to be down, and it holds what it
-    /// acknowledged before.
+    /// Returns whether a member can acknowledge entries: its node is up, and its replica counts for
+    /// commits.
     #[must_use]
     pub fn is_live(&self, member: &Member) -> bool {
         member.counts() && self.is_up(member.disk)
     }
 
-    /// Whether a set may be what is left after a removal: it has enough live members, and one of
-    /// them holds everything.
+    /// Returns whether `set` is a valid ISR after a removal: it has enough live members, and one of
+    /// them is complete.
     #[must_use]
     pub fn is_enough(&self, set: &[Member], min_in_sync: u32) -> bool {
         let live = || set.iter().filter(|member| self.is_live(member));
@@ -173,28 +173,29 @@ impl View {
         is_large && live().any(Member::is_electable)
     }
 
-    /// Whether a partition that acknowledges what is not synced has nobody left who holds that for
-    /// sure, but somebody who holds what is committed: one may be taken on trust.
+    /// Returns whether a partition needs an unclean election: no member is certain to have all
+    /// acknowledged entries, but one has all committed entries.
     #[must_use]
     pub fn is_forsaken(&self, partition: &Partition) -> bool {
         let members = || partition.in_sync.iter();
         !members().any(Member::is_electable) && members().any(Member::holds_committed)
     }
 
-    /// Whether a node is registered and not known to be down.
+    /// Returns whether a node is registered and not marked as down.
     #[must_use]
     pub fn is_up(&self, disk: DiskId) -> bool {
         self.nodes.get(&disk).is_some_and(|node| node.down.is_none())
     }
 
-    /// Whether nobody who runs leads a partition.
+    /// Returns whether a partition has no live leader.
     #[must_use]
     pub fn is_leaderless(&self, partition: &Partition) -> bool {
         let leader = partition.led_by().and_then(|disk| partition.member(disk));
         leader.is_none_or(|leader| !self.is_live(&leader))
     }
 
-    /// Whether fewer nodes that run hold all that a partition has committed than are to.
+    /// Returns whether a partition has fewer live, complete ISR members than its replication
+    /// factor.
     #[must_use]
     pub fn is_under_replicated(&self, partition: &Partition) -> bool {
         let topic = self.topics.get(&partition.topic);
@@ -203,13 +204,13 @@ impl View {
         partition.in_sync.iter().filter(whole).count() < wanted
     }
 
-    /// The partitions of which a node is to hold a copy.
+    /// Returns the partitions that have a replica on a node.
     pub fn held_by(&self, disk: DiskId) -> impl Iterator<Item = &Arc<Partition>> {
         let held = self.held.get(&disk).into_iter().flat_map(|held| held.iter());
         held.filter_map(|id| self.partitions.get(id))
     }
 
-    /// The controller has decided about these partitions.
+    /// Applies the controller's partition changes.
     pub(super) fn rule(&mut self, rulings: &[Ruling]) {
         for ruling in rulings.iter().take(RULINGS_MAX) {
             if let Some(next) = self.ruled(ruling) {
@@ -250,7 +251,8 @@ impl View {
         }
         if let Some(leader) = leader {
             if self.is_forsaken(before) && self.is_up(*leader) {
-                // It may have been taken out of the set while others were thought to live.
+                // The new leader may have been removed from the ISR while other members were
+                // believed to be live.
                 next.in_sync.retain(|member| member.disk != *leader);
                 next.in_sync.push(Member::whole(*leader));
                 next.trusted += 1;
@@ -259,7 +261,7 @@ impl View {
             next.member(*leader).filter(up)?;
             next.leader = *leader;
         }
-        // Whoever is not to lead any more must not be heard by members who do not know it yet.
+        // A new epoch fences the deposed leader from members that do not know of the change yet.
         let is_other = leader.is_some() || next.led_by() != before.led_by();
         if is_other && !planted(Bug::EpochInherited) {
             next.epoch = next.epoch.next();
@@ -270,7 +272,7 @@ impl View {
         fits.then_some(next)
     }
 
-    /// A leader has decided about the sets of partitions that it leads.
+    /// Applies a leader's ISR changes.
     pub(super) fn adjust(&mut self, by: (DiskId, Boot), adjustments: &[Adjustment]) {
         for adjustment in adjustments.iter().take(ADJUSTMENTS_MAX) {
             let Some(before) = self.partitions.get(&adjustment.partition) else { continue };
@@ -282,7 +284,8 @@ impl View {
                 continue;
             }
             let next = self.adjusted(before, adjustment);
-            // What is refused for what it asks is decided too: nobody has to count with it.
+            // An invalid change still increments the version, so that the leader stops waiting for
+            // it.
             self.put(next.unwrap_or_else(|| Partition::clone(before)));
         }
     }
@@ -297,13 +300,15 @@ impl View {
         for Addition { disk, boot, standing } in added {
             let member = Member { disk: *disk, standing: *standing };
             let known = self.has_registered(*disk, *boot) && self.is_live(&member);
-            // It was proposed before messages were answered early, and may lack some of these.
+            // The change was proposed before early acknowledgements were enabled, so the replica
+            // may lack some acknowledged messages.
             let is_late = before.early && *standing == Standing::Tail;
             if !known || is_late || !before.replicas.contains(disk) || removed.contains(disk) {
                 return None;
             }
             match next.in_sync.iter_mut().find(|member| member.disk == *disk) {
-                // Nobody holds less than before without having lost it.
+                // A complete replica never goes back to backfilling without first being marked as
+                // lost.
                 Some(held) if held.standing == Standing::Whole && *held != member => return None,
                 Some(held) => *held = member,
                 None => next.in_sync.push(member),
@@ -313,7 +318,7 @@ impl View {
         fits.then_some(next)
     }
 
-    /// A partition after a change that was accepted.
+    /// Stores a changed partition and increments its version.
     pub(super) fn put(&mut self, mut next: Partition) {
         let id = next.id;
         let before = self.partitions.get(&id).expect("what changes is there").clone();
@@ -326,8 +331,8 @@ impl View {
         self.partitions.insert(id, Arc::new(next));
     }
 
-    /// What follows from the set and the nodes. The number of members that a set keeps falls at
-    /// once, and rises when the set has that many.
+    /// Recomputes `min_in_sync` and `frozen`. The minimum drops at once, but rises only when the
+    /// ISR has that many live members.
     fn settle(&self, next: &mut Partition) {
         let wanted = self.min_in_sync_wanted(&next.config);
         let live = next.in_sync.iter().filter(|member| self.is_live(member)).count();
@@ -337,12 +342,13 @@ impl View {
         next.frozen = live < next.in_sync.len() || next.frozen && planted(Bug::FrozenForGood);
     }
 
-    /// The number of nodes, or how a topic is kept, has changed: what follows for these partitions.
+    /// Recomputes the minimum ISR of these partitions after the node count or the topic's
+    /// configuration has changed.
     pub(super) fn recount(&mut self, ids: &[PartitionId]) {
         for id in ids {
             let Some(before) = self.partitions.get(id) else { continue };
             let mut next = Partition::clone(before);
-            // Whether a set is frozen is not changed in passing: somebody has to see it.
+            // A change of `frozen` alone is not stored here: the controller has to decide it.
             self.settle(&mut next);
             if next.min_in_sync != before.min_in_sync {
                 self.put(next);
@@ -350,14 +356,15 @@ impl View {
         }
     }
 
-    /// How many nodes are to stay, as far as that matters for how many copies there are to be.
+    /// Returns the number of nodes that are not being decommissioned, capped just above the maximum
+    /// replication factor.
     fn staying(&self) -> usize {
         let staying = self.nodes.values().filter(|node| node.leaving.is_none());
         staying.take(OWNERS_MAX + 1).count()
     }
 
-    /// A node has come, or is to go, which matters while there are no more than a partition may
-    /// want.
+    /// Recomputes every minimum ISR after a node has joined or started leaving. This matters only
+    /// while the node count can cap a replication factor.
     pub(super) fn recount_all(&mut self) {
         if self.staying() <= OWNERS_MAX && self.level >= REPLICATION_LEVEL {
             let ids: Vec<PartitionId> = self.partitions.keys().copied().collect();
@@ -365,11 +372,12 @@ impl View {
         }
     }
 
-    /// A run of a node begins: the reign of its former run ends over every partition that it led,
-    /// and what was proposed for that run is decided. Where a former run has not ended in order, it
-    /// may have received what its disk does not hold: where that was acknowledged it is unsure
-    /// from now on. It leaves the set when somebody who stays is heard, and not before: all the
-    /// others may be gone, and their disks with them.
+    /// Updates a node's partitions for a new boot. Those that it led get a new epoch, and the
+    /// version increment voids proposals about the previous boot.
+    ///
+    /// After an unclean shutdown the disk may lack entries that the node received. In partitions
+    /// that acknowledge before syncing, its replica becomes `Unsure`. It leaves the ISR only once a
+    /// remaining member has responded, because all other members and their disks may be gone.
     pub(super) fn begin_run(&mut self, disk: DiskId, clean: bool) {
         let held: Vec<Partition> = self.held_by(disk).map(|held| Partition::clone(held)).collect();
         for mut next in held {
@@ -379,7 +387,8 @@ impl View {
             let standing = next.member(disk).map(|member| member.standing);
             let standing = match standing {
                 Some(Standing::Whole) => Some(Standing::Unsure),
-                // Where there is a tail what is answered is committed, and so it has that.
+                // With a backfilling member, only committed entries are acknowledged, and it has
+                // those.
                 Some(Standing::Tail | Standing::Lost | Standing::Unsure) | None => None,
             };
             let matters = next.early && !clean && !planted(Bug::UncleanRunCounts);
@@ -388,8 +397,8 @@ impl View {
         }
     }
 
-    /// Takes a member out of the set, where that has enough without it; marks it otherwise, as one
-    /// that does not hold what it acknowledged. Says whether it is out.
+    /// Removes a member from the ISR if enough members remain, and otherwise marks it as lost.
+    /// Returns whether it is out of the ISR.
     fn exclude(&self, next: &mut Partition, disk: DiskId) -> bool {
         let others = next.in_sync.iter().filter(|member| member.disk != disk).copied();
         let others: Vec<Member> = others.collect();
@@ -402,7 +411,7 @@ impl View {
         may_go
     }
 
-    /// A node is heard again: sets that waited for it alone go on.
+    /// Unfreezes the partitions that were waiting only for this node.
     pub(super) fn thaw(&mut self, disk: DiskId) {
         let whole = |held: &Partition| held.in_sync.iter().all(|member| self.is_live(member));
         let frozen = self.held_by(disk).filter(|held| held.frozen && whole(held));
@@ -410,8 +419,8 @@ impl View {
         held.into_iter().for_each(|next| self.put(next));
     }
 
-    /// An identity has been retired: it is out of the sets that have enough without it, and in the
-    /// others it is somebody who will never answer.
+    /// Removes a retired node from each ISR that has enough members without it, and marks it as
+    /// lost in the others.
     pub(super) fn bereave(&mut self, disk: DiskId) {
         let held: Vec<Partition> = self.held_by(disk).map(|held| Partition::clone(held)).collect();
         for mut next in held {

@@ -1,5 +1,5 @@
-//! What a cluster goes on with when nodes are lost for good: without what they alone had counted,
-//! and with partitions that begin anew from the object store.
+//! Recovery from the permanent loss of nodes: continuing without a quorum, and replacing lost
+//! partitions from the object store.
 
 use std::sync::Arc;
 
@@ -8,12 +8,14 @@ use crate::cluster::origin::Origin;
 use crate::cluster::topic::Topic;
 use crate::ids::{DiskId, PartitionId, TopicName};
 
-/// How many partitions others may have made of which a node that goes on alone knows nothing.
+/// The number of partition ids that an unsafe recovery skips, because the lost nodes may have
+/// assigned them.
 const PARTITIONS_PASSED: u64 = 1 << 20;
 
 impl View {
-    /// Whether nobody ever leads a partition again: no member of the set holds what it
-    /// acknowledged. A tail may yet get the rest, as long as there is another copy.
+    /// Returns whether a partition can never have a leader again, because no ISR member has its
+    /// committed entries. A backfilling member can still complete as long as another replica
+    /// exists.
     #[must_use]
     pub fn is_lost(&self, partition: &Partition) -> bool {
         let copies = partition.replicas.iter().filter(|disk| self.nodes.contains_key(*disk));
@@ -21,7 +23,7 @@ impl View {
             && (copies.count() == 1 || !partition.in_sync.iter().any(Member::counts))
     }
 
-    /// How many partitions would be lost with a node's disk.
+    /// Returns the number of partitions that would be lost with a node's disk.
     pub(in crate::cluster) fn alone_on(&self, disk: DiskId) -> usize {
         let mut without = self.clone();
         without.remove(disk);
@@ -33,8 +35,9 @@ impl View {
         self.held_by(disk).filter(is_lost).count()
     }
 
-    /// Whether a node may be retired: another one that runs may lead each partition that it holds,
-    /// or it was given up. What was decided when there was another one may come late.
+    /// Returns whether a node may be retired: each of its partitions has another live member that
+    /// can lead, or the operator gave the node up. This is checked when the retirement is applied,
+    /// because the ISR may have shrunk since it was proposed.
     #[must_use]
     pub fn can_spare(&self, disk: DiskId) -> bool {
         let may_lead = |one: &Member| one.disk != disk && one.is_electable() && self.is_live(one);
@@ -44,9 +47,9 @@ impl View {
             || self.held_by(disk).all(|held| has_heir(held) || self.is_lost(held))
     }
 
-    /// One node goes on without a majority of the others. These may have made partitions and begun
-    /// reigns of which it knows nothing: no partition and no reign from now on is called like one
-    /// of them, on no disk and not in the object store. Those that are lost leave for ever.
+    /// Continues without a quorum and retires the `lost` nodes. They may have assigned partition
+    /// ids and leader epochs that this node does not know, so both jump ahead to avoid collisions
+    /// on disks and in the object store.
     pub(super) fn succeed(&mut self, lost: &[DiskId]) {
         let beyond = PartitionId(self.last_partition.0 + PARTITIONS_PASSED);
         Arc::make_mut(&mut self.passed).push((self.last_partition.next(), beyond));
@@ -59,8 +62,8 @@ impl View {
         lost.iter().for_each(|disk| self.dismiss(*disk));
     }
 
-    /// Lost partitions begin anew, under new names, with what the object store has of them; others
-    /// stay as they are.
+    /// Replaces lost partitions with new ones, under new ids, restored from the object store.
+    /// Partitions that are not lost are skipped.
     pub(super) fn regain(&mut self, name: &TopicName, lost: &[(PartitionId, Option<Origin>)]) {
         let Some(mut topic) = self.topics.get(name).map(|topic| Topic::clone(topic)) else {
             return;
@@ -83,29 +86,29 @@ impl View {
         self.topics.insert(name.clone(), Arc::new(topic));
     }
 
-    /// The partition that began anew in the place of a lost one, as long as that is there.
+    /// Returns the existing partition that replaced a lost one, following repeated replacements.
     #[must_use]
     pub fn heir(&self, lost: PartitionId) -> Option<PartitionId> {
         let (_, heir) = self.heirs.iter().find(|(id, _)| *id == lost)?;
         if self.partitions.contains_key(heir) { Some(*heir) } else { self.heir(*heir) }
     }
 
-    /// Whether a partition began anew in the place of a lost one.
+    /// Returns whether a partition is the replacement of a lost one.
     #[must_use]
     pub fn is_heir(&self, id: PartitionId) -> bool {
         self.heirs.iter().any(|(_, heir)| *heir == id)
     }
 
-    /// Whether what a partition that is no more has in the object store stays there: another one
-    /// begins with it, or nodes had it that are lost.
+    /// Returns whether a removed partition's objects must stay in the object store: a replacement
+    /// starts from them, or the id was skipped and may belong to lost nodes.
     #[must_use]
     pub fn spares(&self, id: PartitionId) -> bool {
         let others_may_have = |(first, last): &(_, _)| (first..=last).contains(&&id);
         self.passed.iter().any(others_may_have) || self.heir(id).is_some()
     }
 
-    /// How many parts of its history the cluster went on without. What it says of itself in the
-    /// object store counts before all that it said with fewer.
+    /// Returns the number of unsafe recoveries in the cluster's history. In the object store,
+    /// metadata with a higher count supersedes all metadata with a lower one.
     #[must_use]
     pub fn successions(&self) -> u64 {
         self.passed.len() as u64

@@ -43,7 +43,7 @@ pub struct SettingKey {
 /// This is a stored form: append new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SettingValue {
-    /// A switch.
+    /// A boolean.
     Flag(bool),
     /// An unsigned number.
     Number(u64),

@@ -1,10 +1,10 @@
-//! The metadata as one run of bytes: what a node stores beside its log, and what a node receives
-//! that is too far behind for the log.
+//! The metadata snapshot format. A node stores a snapshot beside its Raft log, and receives one if
+//! it is too far behind to catch up from the log.
 //!
-//! A snapshot is a sequence of pieces, each a length and a frame of the codec, so that none is
-//! larger than a frame may be however much the cluster has agreed on. What can be found again from
-//! the rest (who means which topic) is not written. From feature level 3 on, the last piece is a
-//! CRC32C of all bytes before it. Below that level it is the [`legacy_digest`] of the view.
+//! A snapshot is a sequence of chunks, each a length and a codec frame, so that no frame exceeds
+//! the size limit however large the metadata is. Derived indexes are not written. From feature
+//! level 3 on, the last chunk is a CRC32C of all bytes before it. Below that level it is the
+//! [`legacy_digest`] of the view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,16 +24,16 @@ use crate::wire;
 use crate::wire::BadFrame;
 use crate::zoo::{Bug, planted};
 
-/// How many nodes, topics or partitions one piece holds at most.
+/// The maximum number of nodes, topics or partitions in one chunk.
 const PIECE_ITEMS_MAX: usize = 1_024;
-/// How many subscriptions; each may name a thousand topics.
+/// The maximum number of subscriptions in one chunk; each may name a thousand topics.
 const PIECE_SUBSCRIPTIONS_MAX: usize = 64;
-/// The most settings in one piece; each may have 64 KiB.
+/// The maximum number of settings in one chunk; each may have 64 KiB.
 const PIECE_SETTINGS_MAX: usize = 256;
-/// How many bytes say how long a piece is.
+/// The size of a chunk's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// One piece.
+/// One chunk of a snapshot.
 #[derive(Serialize, Deserialize)]
 enum Piece {
     Head {
@@ -78,13 +78,13 @@ impl Versioned for Piece {
     }
 }
 
-/// The value in a snapshot's last piece that verifies the rest.
+/// The value in a snapshot's last chunk that verifies the rest.
 enum Trailer {
     LegacyDigest(u64),
     Crc(u32),
 }
 
-/// A partition without what its topic says.
+/// The stored form of a partition, without the fields that come from its topic.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     id: PartitionId,
@@ -101,7 +101,7 @@ struct Stored {
     origin: Option<Origin>,
 }
 
-/// A subscription without the topics that it happens to match.
+/// The stored form of a subscription, without the derived list of matching topics.
 #[derive(Serialize, Deserialize)]
 struct Held {
     id: SubscriptionId,
@@ -112,25 +112,26 @@ struct Held {
     used: WallTime,
 }
 
-/// Why bytes are no snapshot. Nothing of them was used, and they are never taken for an empty one.
+/// The reason why a snapshot is invalid. An invalid snapshot is never used in part, or treated as
+/// empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadSnapshot {
-    /// It ends in the middle.
+    /// The snapshot is truncated.
     #[error("the snapshot is cut off")]
     CutOff,
-    /// A piece does not read.
+    /// A chunk cannot be decoded.
     #[error("a piece of the snapshot does not read: {0}")]
     Piece(#[from] BadFrame),
-    /// The pieces do not fit together.
+    /// The chunks are inconsistent with each other.
     #[error("the snapshot contradicts itself: {0}")]
     Contradiction(String),
-    /// The checksum or digest in the last piece does not match.
+    /// The checksum or digest in the last chunk does not match.
     #[error("the snapshot is corrupt: its checksum does not match")]
     Checksum,
 }
 
 impl View {
-    /// The view as bytes.
+    /// Encodes the view as a snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -159,11 +160,11 @@ impl View {
         bytes
     }
 
-    /// The view that a snapshot was made of.
+    /// Decodes a snapshot.
     ///
     /// # Errors
     ///
-    /// [`BadSnapshot`]; it never panics, whatever the bytes.
+    /// Returns [`BadSnapshot`] if the bytes are invalid. No input causes a panic.
     pub fn restore(bytes: &[u8]) -> Result<Self, BadSnapshot> {
         let mut restoring = Restoring::default();
         let mut left = bytes;
@@ -185,7 +186,8 @@ impl View {
     }
 }
 
-/// The feature level that a node needs to read this snapshot, judged by its readable pieces.
+/// Returns the feature level that a node needs to read this snapshot, judged by its readable
+/// chunks.
 #[must_use]
 pub fn snapshot_level(mut snapshot: &[u8]) -> u32 {
     let pieces = std::iter::from_fn(|| next_piece(&mut snapshot).ok());
@@ -254,7 +256,7 @@ impl Held {
     }
 }
 
-/// A view that is being read.
+/// A view that is being decoded from a snapshot.
 #[derive(Default)]
 struct Restoring {
     view: View,
@@ -263,7 +265,7 @@ struct Restoring {
 }
 
 impl Restoring {
-    /// Adds a piece to the view. Returns the trailer if it is the last piece.
+    /// Adds a chunk to the view. Returns the trailer if it is the last chunk.
     fn take(&mut self, piece: Piece) -> Option<Trailer> {
         match piece {
             Piece::Head { version, cluster, level, store, last_partition, passed, heirs } => {
@@ -391,7 +393,7 @@ mod tests {
         })
     }
 
-    /// A view with some of everything.
+    /// A view with nodes, a retired node, topics and subscriptions.
     fn view() -> View {
         let name = |text: &str| text.parse::<TopicName>().expect("a name");
         let pattern = |text: &str| text.parse::<TopicPattern>().expect("a pattern");

@@ -1,4 +1,4 @@
-//! Durable subscriptions, and which topics each of them means.
+//! Subscription metadata: creation, updates, deletion, and the index of matching topics.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl View {
         self.subscribe_only(id, topics, from, delivery, used);
     }
 
-    /// A subscription to topics that need not exist.
+    /// Creates a subscription without creating its topics.
     pub(super) fn subscribe_only(
         &mut self,
         id: &SubscriptionId,
@@ -78,7 +78,8 @@ impl View {
         self.subscriptions.insert(id, Arc::new(subscription));
     }
 
-    /// The existing topics that a pattern matches. Visits only those with its literal prefix.
+    /// Returns the existing topics that a pattern matches. Visits only those with its literal
+    /// prefix.
     #[must_use]
     pub fn topics_matching(&self, pattern: &TopicPattern) -> Vec<TopicName> {
         if let Some(name) = pattern.plain() {
@@ -92,8 +93,9 @@ impl View {
         candidates.filter(|name| pattern.matches(name)).cloned().collect()
     }
 
-    /// What removes a subscription as it is now, and none that is made under its id later; with a
-    /// time only if nobody has used it after that.
+    /// Returns the change that deletes this subscription, but not a later one with the same id.
+    /// With `unused_since`, the change applies only if the subscription has not been used after
+    /// that time.
     #[must_use]
     pub fn unsubscription(
         &self,
@@ -142,7 +144,7 @@ impl View {
         }
     }
 
-    /// The change that updates a subscription, and none that is created under its id later.
+    /// Returns the change that updates this subscription, but not a later one with the same id.
     pub(crate) fn update_of(
         &self,
         id: &SubscriptionId,

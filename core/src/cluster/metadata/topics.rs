@@ -1,4 +1,4 @@
-//! Topics and their partitions: made, configured, deleted.
+//! Topic metadata: creating, restoring, configuring and deleting topics and their partitions.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl View {
         self.match_topic(name);
     }
 
-    /// A partition, placed on nodes that live and have room, as far as there are such.
+    /// Creates a partition, preferring live nodes with free disk space for its replicas.
     pub(super) fn make_partition(
         &mut self,
         topic: &TopicName,
@@ -42,7 +42,8 @@ impl View {
         let mut replicas = Candidates::of(self).choose(key, wanted);
         let missing = wanted.saturating_sub(replicas.len());
         if missing > 0 {
-            // These hold it as well as the others, when they are back or have room.
+            // Fall back on nodes that are down or full. They catch up when they return or have
+            // space.
             let mut later = Candidates::which(self, |node| {
                 node.leaving.is_none() && (node.down.is_some() || node.is_full)
             });
@@ -62,7 +63,7 @@ impl View {
             leader,
             in_sync: replicas.iter().copied().map(Member::whole).collect(),
             min_in_sync: min_in_sync.min(replicas.len() as u32),
-            // Enough who live go on without the others as soon as somebody rules so.
+            // If enough members are live, the controller removes the others from the ISR shortly.
             frozen: live < min_in_sync as usize,
             replicas,
             early: config.durability != Durability::Fsync,
@@ -74,8 +75,8 @@ impl View {
         self.last_partition
     }
 
-    /// A partition that was just made begins with what is archived. Whoever leads it fetches that;
-    /// the others count as soon as they have it.
+    /// Makes a new partition start from a checkpoint in the object store. The leader fetches it,
+    /// and the other replicas join the ISR once they have it.
     pub(super) fn begin_with(&mut self, id: PartitionId, origin: Origin) {
         let mut next = Partition::clone(&self.partitions[&id]);
         (next.origin, next.epoch) = (Some(origin), origin.epoch.next());
@@ -84,7 +85,7 @@ impl View {
         self.partitions.insert(id, Arc::new(next));
     }
 
-    /// A topic whose partitions begin with what another cluster has archived.
+    /// Creates a topic whose partitions start from another cluster's archive.
     pub(super) fn restore_topic(&mut self, topic: &RestoredTopic, at: WallTime) {
         let RestoredTopic { name, config, origins, beyond, subscribers } = topic;
         if self.topics.contains_key(name) {
@@ -105,14 +106,14 @@ impl View {
         }
     }
 
-    /// Notes who holds a partition that has come.
+    /// Adds a partition to the index of replicas by node.
     pub(super) fn hold(&mut self, partition: &Partition) {
         for disk in &partition.replicas {
             self.held.entry(*disk).or_default().insert(partition.id);
         }
     }
 
-    /// Notes that nobody holds a partition any more.
+    /// Removes a partition from the index of replicas by node.
     pub(super) fn let_go(&mut self, partition: &Partition) {
         for disk in &partition.replicas {
             if let Some(held) = self.held.get_mut(disk) {
@@ -124,7 +125,7 @@ impl View {
         }
     }
 
-    /// Finds who means a topic that has just come.
+    /// Adds a new topic to the subscriptions that match it.
     fn match_topic(&mut self, name: &TopicName) {
         let first: SubscriptionId = "-".parse().expect("the least name of all");
         let plain = self.plain.range((name.clone(), first)..);
@@ -172,7 +173,8 @@ impl View {
             return self.create_topic(name, &patch.apply(&TopicConfig::default()));
         };
         if patch.partitions.is_some_and(|wanted| wanted as usize != topic.partitions.len()) {
-            // Somebody made it meanwhile, and this is refused.
+            // The topic was created meanwhile with another partition count, so the request is
+            // rejected.
             return;
         }
         let base = if reset { TopicConfig::default() } else { topic.config.clone() };
@@ -196,7 +198,7 @@ impl View {
         self.recount(&ids);
     }
 
-    /// What removes a topic as it is now, and none that is made under its name later.
+    /// Returns the change that deletes this topic, but not a later one with the same name.
     #[must_use]
     pub fn deletion(&self, name: &TopicName, asked: Option<Asker>) -> Option<Change> {
         let first = self.topics.get(name)?.partitions.first()?.partition;

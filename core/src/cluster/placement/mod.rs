@@ -1,9 +1,9 @@
-//! Who should own a partition: weighted rendezvous with bounded load, over distinct zones.
+//! Replica placement: weighted rendezvous hashing with bounded load, spread over zones.
 //!
-//! A pure function of the nodes, of what they hold already and of the partition's key: whole
-//! numbers only, and no order of any input matters, so that every node that asks finds the same.
-//! Rendezvous hashing is Thaler and Ravishankar's (1998), its weights by the logarithm of the
-//! hash; the bound on the load is that of Mirrokni, Thorup and Zadimoghaddam (2018).
+//! Placement is a pure function of the nodes, their current replica counts and the partition's key.
+//! It uses only integers and does not depend on input order, so every node computes the same
+//! result. Rendezvous hashing is from Thaler and Ravishankar (1998), weighted by the logarithm of
+//! the hash. The load bound is from Mirrokni, Thorup and Zadimoghaddam (2018).
 
 mod moves;
 mod rank;
@@ -19,57 +19,58 @@ pub use moves::{Move, moves};
 use crate::ids::DiskId;
 use crate::zoo::{Bug, planted};
 
-/// How much more than its share a node holds at most, in hundredths.
+/// The maximum load of a node, as a percentage of its fair share.
 pub const LOAD_PERCENT_MAX: u64 = 105;
-/// How many owners a partition has at most.
+/// The maximum replication factor.
 pub const OWNERS_MAX: usize = 5;
 
-/// A node that may own.
+/// A node that is eligible for replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// The node.
     pub disk: DiskId,
-    /// What it shares a fate with.
+    /// The node's failure domain.
     pub zone: String,
-    /// Its share beside others, 1 or more.
+    /// The node's placement weight, 1 or more.
     pub weight: u32,
-    /// How many copies it holds.
+    /// The number of replicas on the node.
     pub held: u64,
 }
 
 impl Candidate {
-    /// How full it is.
+    /// Returns the node's weighted load.
     #[must_use]
     pub fn fill(&self) -> Fill {
         Fill { held: self.held, weight: self.weight }
     }
 }
 
-/// How full a node is: what it holds, by its weight.
+/// The load of a node relative to its weight.
 #[derive(Clone, Copy, Debug)]
 pub struct Fill {
-    /// How much it holds.
+    /// The number of replicas or leaderships on the node.
     pub held: u64,
-    /// Its share beside others.
+    /// The node's placement weight.
     pub weight: u32,
 }
 
 impl Fill {
-    /// Which of two is fuller.
+    /// Compares `held / weight` of two nodes.
     #[must_use]
     pub fn compare(&self, other: &Self) -> Ordering {
         let mine = u128::from(self.held) * u128::from(other.weight);
         mine.cmp(&(u128::from(other.held) * u128::from(self.weight)))
     }
 
-    /// Whether it is left no emptier than the other becomes when something goes there.
+    /// Returns whether this node is more loaded than `other` would be with one more unit, so that a
+    /// move improves the balance.
     #[must_use]
     pub fn may_give_to(&self, other: &Self) -> bool {
         self.compare(&Self { held: other.held + 1, ..*other }).is_gt()
     }
 }
 
-/// Who may be chosen, and what all of them hold together.
+/// The candidates for placement, with their total load and weight.
 #[derive(Clone, Debug)]
 pub struct Candidates {
     nodes: Vec<Candidate>,
@@ -78,7 +79,7 @@ pub struct Candidates {
 }
 
 impl Candidates {
-    /// These nodes, in whatever order.
+    /// Creates a candidate set from nodes in any order.
     #[must_use]
     pub fn new(mut nodes: Vec<Candidate>) -> Self {
         nodes.sort_by_key(|node| node.disk);
@@ -92,9 +93,9 @@ impl Candidates {
         self.nodes.binary_search_by_key(&disk, |node| node.disk).ok()
     }
 
-    /// Which of these owners is to give up its copy first, by its place among them: whoever shares
-    /// a zone with most of the others; of those, whoever holds the most for its size; of those, the
-    /// last. `None` where none of them is a candidate.
+    /// Returns the index in `owners` of the replica to drop first: the one that shares its zone
+    /// with the most others, then the most loaded, then the last. Returns `None` if no owner is a
+    /// candidate.
     #[must_use]
     pub fn surplus(&self, owners: &[DiskId]) -> Option<usize> {
         let node = |disk: &DiskId| self.at(*disk).map(|at| &self.nodes[at]);
@@ -107,14 +108,14 @@ impl Candidates {
         most.map(|(at, _)| at)
     }
 
-    /// Whether they are in more than one zone.
+    /// Returns whether the candidates span more than one zone.
     #[must_use]
     pub fn have_zones(&self) -> bool {
         self.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone)
     }
 
-    /// A zone that has a node to spare, and two fewer of these owners than another zone: its name,
-    /// how many of them it has, and how many the other one.
+    /// Finds a zone that has an unused node and at least two fewer of `owners` than another zone.
+    /// Returns its name, its replica count and the highest count of any zone.
     #[must_use]
     pub fn neglected(&self, owners: &[DiskId]) -> Option<(&str, usize, usize)> {
         let mut zones: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
@@ -128,7 +129,7 @@ impl Candidates {
         found.map(|(zone, (used, _))| (zone, used, most))
     }
 
-    /// One copy more is held there.
+    /// Counts one more replica on a node.
     pub fn take(&mut self, disk: DiskId) {
         if let Some(at) = self.at(disk) {
             self.nodes[at].held += 1;
@@ -136,7 +137,7 @@ impl Candidates {
         }
     }
 
-    /// One copy less is held there.
+    /// Counts one replica fewer on a node.
     pub fn give_up(&mut self, disk: DiskId) {
         if let Some(at) = self.at(disk) {
             self.nodes[at].held -= 1;
@@ -144,34 +145,38 @@ impl Candidates {
         }
     }
 
-    /// The nodes, ascending.
+    /// Returns the candidates, sorted by disk id.
     #[must_use]
     pub fn nodes(&self) -> &[Candidate] {
         &self.nodes
     }
 
-    /// The most that a node may hold when all of them together hold `total`.
+    /// Returns the load bound of a node with this weight when the cluster has `total` replicas.
     #[must_use]
     pub fn load_max(&self, weight: u32, total: u64) -> u64 {
         let share = u128::from(total) * u128::from(weight) * u128::from(LOAD_PERCENT_MAX);
         share.div_ceil(u128::from(self.weight.max(1)) * 100) as u64
     }
 
-    /// Chooses up to `factor` owners for the partition with this key, the first one to lead, and
-    /// counts what they hold with it. Zones come before load: a second owner in a zone is chosen
-    /// only when each zone that has another node has one. Within that a node above its bound is
-    /// chosen only when no other is left.
+    /// Chooses up to `factor` replicas for the partition with this key, leader first, and adds them
+    /// to the load.
+    ///
+    /// Zones take priority over load: a zone gets a second replica only when every zone with an
+    /// unused node has one. Within that rule, a node above its load bound is chosen only if no
+    /// other is left.
     pub fn choose(&mut self, key: u64, factor: usize) -> Vec<DiskId> {
         self.choose_beside(key, &[], factor)
     }
 
-    /// Chooses up to `count` owners more for a partition that these own already, by the same rules.
+    /// Chooses up to `count` more replicas for a partition that already has `owners`, by the same
+    /// rules as `choose`.
     pub fn choose_beside(&mut self, key: u64, owners: &[DiskId], count: usize) -> Vec<DiskId> {
         let count = count.min(OWNERS_MAX).min(self.nodes.len());
         let total = self.held + count as u64;
         let ranks: Vec<_> = self.nodes.iter().map(|node| rank::rank(key, node)).collect();
         let owning: Vec<_> = self.nodes.iter().filter(|node| owners.contains(&node.disk)).collect();
-        // Of each node: how many owners its zone has, and how far it would be above its bound.
+        // For each node: the number of replicas in its zone, and the amount by which it would
+        // exceed its load bound.
         let burden = |node: &Candidate| {
             let crowd = owning.iter().filter(|owner| owner.zone == node.zone).count();
             let excess = (node.held + 1).saturating_sub(self.load_max(node.weight, total));
@@ -201,7 +206,7 @@ impl Candidates {
     }
 }
 
-/// Whether nothing could be given away without another one becoming as full.
+/// Returns whether no single move would improve the balance.
 #[must_use]
 pub fn are_even(fills: impl Iterator<Item = Fill> + Clone) -> bool {
     let least = fills.clone().min_by(Fill::compare);

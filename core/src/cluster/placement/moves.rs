@@ -1,4 +1,4 @@
-//! What to move when nodes come and go: as little as brings the load back into its bounds.
+//! Plans replica moves after nodes join or leave: as few as are needed to restore the balance.
 
 use std::collections::BTreeMap;
 
@@ -6,33 +6,36 @@ use super::{Candidate, Candidates, Fill, rank};
 use crate::ids::{DiskId, PartitionId};
 use crate::zoo::{Bug, planted};
 
-/// One copy of a partition changes its place.
+/// The move of one replica to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Move {
     /// The partition.
     pub partition: PartitionId,
-    /// Who has held the copy.
+    /// The source node.
     pub from: DiskId,
-    /// Who is to hold it.
+    /// The target node.
     pub to: DiskId,
 }
 
-/// What is moved, while it is planned.
+/// The state of planning, including the moves so far.
 struct Plan<'a> {
     nodes: BTreeMap<DiskId, &'a Candidate>,
     held: BTreeMap<DiskId, BTreeMap<PartitionId, u64>>,
     owners: BTreeMap<PartitionId, Vec<DiskId>>,
     moves: Vec<Move>,
-    /// Which partitions may be moved.
+    /// Whether a partition may be moved.
     may: &'a dyn Fn(PartitionId) -> bool,
     most: usize,
 }
 
-/// The moves that bring copies of nodes that are gone to others, then those that share a zone into
-/// zones that lack one, and then even the load out: each node ends between the whole numbers around
-/// its share, as far as zones allow. A copy is moved at most once, to a node that holds none of its
-/// partition and, as long as there is one, in a zone that has none. Partitions that may not be
-/// moved count as load only. At most so many; the same question again, after these, gives the rest.
+/// Plans up to `limit` moves. Calling it again after they complete returns the rest.
+///
+/// It first moves replicas off nodes that are not candidates, then out of shared zones into zones
+/// without one, and then balances the load. Each node ends within one replica of its fair share, as
+/// far as zones allow.
+///
+/// A replica moves at most once, to a node without a replica of its partition and, if possible, to
+/// a zone without one. Partitions that are not movable only count as load.
 #[must_use]
 pub fn moves(
     candidates: &Candidates,
@@ -61,7 +64,7 @@ pub fn moves(
 }
 
 impl Plan<'_> {
-    /// Copies that nobody among the candidates holds go to whoever has the most room.
+    /// Moves replicas from nodes that are not candidates to the least loaded nodes.
     fn rescue(&mut self) {
         let gone = self.held.iter().filter(|(disk, _)| !self.nodes.contains_key(disk));
         let gone: Vec<_> = gone
@@ -81,7 +84,7 @@ impl Plan<'_> {
         }
     }
 
-    /// Copies that share a zone go to where one is lacking.
+    /// Moves replicas that share a zone to zones with fewer.
     fn spread(&mut self) {
         let partitions: Vec<PartitionId> = self.owners.keys().copied().collect();
         for partition in partitions {
@@ -91,8 +94,8 @@ impl Plan<'_> {
         }
     }
 
-    /// One of a partition's copies that shares a zone with most others, for whoever has the most
-    /// room where fewer are.
+    /// Returns a move from the partition's most crowded zone to the least loaded node of a zone
+    /// with fewer replicas.
     fn next_spread(&self, partition: PartitionId) -> Option<Move> {
         if self.moves.len() >= self.most || self.is_fixed(partition) {
             return None;
@@ -115,12 +118,12 @@ impl Plan<'_> {
         Some(Move { partition, from: from.disk, to: to.disk })
     }
 
-    /// Whether a partition may not be moved, or is already.
+    /// Returns whether a partition is not movable or already has a planned move.
     fn is_fixed(&self, partition: PartitionId) -> bool {
         !(self.may)(partition) || self.moves.iter().any(|done| done.partition == partition)
     }
 
-    /// Fills the emptiest node from the fullest, until a move would not even anything out.
+    /// Moves replicas from the most to the least loaded nodes until no move improves the balance.
     fn even_out(&mut self) {
         while self.moves.len() < self.most {
             let Some(next) = self.next_even() else { return };
@@ -145,7 +148,7 @@ impl Plan<'_> {
         None
     }
 
-    /// The copy of `from` that `to` is wanted for most.
+    /// Returns the move of the replica on `from` for which `to` has the best rendezvous rank.
     fn best(&self, from: DiskId, to: DiskId) -> Option<Move> {
         let node = self.nodes[&to];
         let fitting = self.held[&from].iter().filter(|&(&partition, _)| {
@@ -161,7 +164,7 @@ impl Plan<'_> {
         node.disk != from && !self.owners[&partition].contains(&node.disk)
     }
 
-    /// How many of the partition's other copies lie in the node's zone.
+    /// Returns the number of the partition's other replicas in the node's zone.
     fn crowd(&self, partition: PartitionId, from: DiskId, node: &Candidate) -> usize {
         let others = self.owners[&partition].iter().filter(|other| **other != from);
         let zones = others.filter_map(|other| self.nodes.get(other)).map(|other| &other.zone);

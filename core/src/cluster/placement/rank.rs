@@ -1,14 +1,14 @@
-//! How much a node is wanted for a key: its place in weighted rendezvous hashing.
+//! The rank of a node for a key in weighted rendezvous hashing.
 
 use std::cmp::Ordering;
 
 use super::Candidate;
 use crate::ids::DiskId;
 
-/// How many binary digits of a logarithm stand behind the point.
+/// The number of fractional bits in a fixed-point logarithm.
 const FRACTION_BITS: u32 = 32;
 
-/// A node's place for a key: the least is wanted most.
+/// A node's rank for a key. The lowest rank is preferred.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rank {
     /// −log₂ of the hash as a fraction of its range, in units of 2⁻³².
@@ -18,7 +18,7 @@ pub(super) struct Rank {
 }
 
 impl Rank {
-    /// Compares `distance / weight`, by multiplying across; of equals the lesser identity wins.
+    /// Compares `distance / weight` by cross-multiplying. Ties go to the lower disk id.
     pub(super) fn compare(&self, other: &Self) -> Ordering {
         let mine = u128::from(self.distance) * u128::from(other.weight);
         let others = u128::from(other.distance) * u128::from(self.weight);
@@ -26,15 +26,15 @@ impl Rank {
     }
 }
 
-/// The place of a node for a key.
+/// Returns the rank of a node for a key.
 pub(super) fn rank(key: u64, node: &Candidate) -> Rank {
     let disk = node.disk.0 ^ crate::zoo::seat(crate::zoo::Bug::PlacementUnordered);
     let hash = mix(key ^ mix(disk as u64 ^ mix((disk >> 64) as u64)));
     Rank { distance: distance(hash), weight: node.weight.max(1), disk: node.disk }
 }
 
-/// A bijection in which each bit of the input turns about half of the output over: the finalizer
-/// of SplitMix64 (Steele, Lea and Flood, 2014).
+/// A bijective mixer in which each input bit flips about half of the output bits: the finalizer of
+/// SplitMix64 (Steele, Lea and Flood, 2014).
 fn mix(word: u64) -> u64 {
     let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -42,11 +42,11 @@ fn mix(word: u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// 64 − log₂(hash), in units of 2⁻³²: the digits behind the point by repeated squaring.
+/// Returns 64 − log₂(hash) in units of 2⁻³². The fractional bits come from repeated squaring.
 fn distance(hash: u64) -> u64 {
     let hash = hash.max(1);
     let whole = 63 - hash.leading_zeros();
-    // Between 1 and 2, with 63 binary digits behind the point.
+    // A value between 1 and 2, with 63 fractional bits.
     let mut mantissa = hash << hash.leading_zeros();
     let mut logarithm = u64::from(whole);
     for _ in 0..FRACTION_BITS {

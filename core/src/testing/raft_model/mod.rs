@@ -1,11 +1,11 @@
-//! Raft's rules as a pure model: it is fed with what every node stored, said and applied, and says
-//! which rule was broken first.
+//! A checker for Raft's safety properties. It observes what every node stored, sent and applied,
+//! and reports the first violation.
 //!
-//! It observes and decides nothing. The rules are those of Ongaro and Ousterhout, "In Search of an
-//! Understandable Consensus Algorithm" (2014), figure 3, with the durability that they rest on. A
-//! term has one vote of each node, so an implementation that ranks candidates within a term hands
-//! in terms that rank them too. What the model remembers grows with the log: it is made for runs
-//! that end.
+//! It is not a Raft implementation. The properties are those of Ongaro and Ousterhout, "In Search
+//! of an Understandable Consensus Algorithm" (2014), figure 3, plus the durability that they depend
+//! on. Each node has one vote per term, so an implementation that ranks candidates within a term
+//! must encode that rank in the terms that it reports. Memory grows with the log, so the model
+//! suits only finite runs.
 
 mod server;
 
@@ -15,119 +15,119 @@ use self::server::Server;
 use crate::ids::NodeId;
 use crate::state_machine::Broken;
 
-/// The place of an entry, and the term of the leader that made it.
+/// The index of an entry, and the term of the leader that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
     /// The term.
     pub term: u64,
-    /// The place in the log, from 1.
+    /// The log index, from 1.
     pub index: u64,
 }
 
-/// The sets of voters that each must agree by majority: one, or two while they change.
+/// The voter sets that must each reach a majority: one, or two during joint consensus.
 pub type Voters = Vec<BTreeSet<NodeId>>;
 
 /// An entry as a node stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// Where it stands.
+    /// The entry's term and index.
     pub id: LogId,
-    /// A hash of its content.
+    /// A hash of the entry's content.
     pub content: u64,
-    /// Who votes from this entry on, if it says so.
+    /// The new voters, if this is a membership entry.
     pub voters: Option<Voters>,
 }
 
-/// What a node found on its disk.
+/// The Raft state that a node recovered from its disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Recovered {
-    /// The newest vote: its term, and for whom.
+    /// The latest vote: its term and candidate.
     pub vote: Option<(u64, NodeId)>,
-    /// The log, in its order.
+    /// The log entries, in order.
     pub log: Vec<Entry>,
-    /// Up to where the log was purged.
+    /// The last purged index.
     pub purged: u64,
     /// The last entry of the snapshot.
     pub snapshot: LogId,
-    /// Who votes after the snapshot.
+    /// The voters as of the snapshot.
     pub voters: Voters,
 }
 
-/// What a node did.
+/// An observable action of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RaftEvent {
-    /// Its process has started: what it had not synced is gone.
+    /// The process has started. Unsynced state is lost.
     Started,
-    /// It has read its disk, and takes part with what it found there.
+    /// The node has recovered this state from its disk.
     Recovered(Recovered),
-    /// Its vote is on the disk, synced.
+    /// The node has synced its vote.
     VoteStored {
         /// The term.
         term: u64,
-        /// For whom.
+        /// The candidate that got the vote.
         candidate: NodeId,
     },
-    /// It knows who leads, and has that on its disk, synced: it votes for nobody else in the term.
+    /// The node has synced the identity of the leader, and votes for no other node in the term.
     LeaderStored {
         /// The term.
         term: u64,
-        /// Who leads.
+        /// The leader.
         leader: NodeId,
     },
-    /// It granted its vote, to another node or to itself.
+    /// The node granted its vote to another node or to itself.
     VoteAnswered {
         /// The term.
         term: u64,
-        /// To whom.
+        /// The candidate that got the vote.
         candidate: NodeId,
     },
-    /// It leads.
+    /// The node became the leader.
     Elected {
         /// The term.
         term: u64,
     },
-    /// It handed consecutive entries to its disk.
+    /// The node submitted consecutive entries to its disk.
     Appended(Vec<Entry>),
-    /// Its disk has its log up to here, synced.
+    /// The node has synced its log up to this entry.
     Flushed(LogId),
-    /// It told a leader that it has the log up to here.
+    /// The node acknowledged its log up to an entry to a leader.
     AppendAnswered {
-        /// In which term that one leads.
+        /// The leader's term.
         term: u64,
-        /// The last entry.
+        /// The last acknowledged entry.
         last: LogId,
     },
-    /// It removed its log from this place on.
+    /// The node truncated the end of its log.
     Truncated {
-        /// The first index that is gone.
+        /// The first removed index.
         from: u64,
     },
-    /// It has a snapshot on its disk, synced and whole.
+    /// The node has synced a complete snapshot.
     SnapshotStored {
         /// The last entry that the snapshot contains.
         last: LogId,
-        /// Who votes after it.
+        /// The voters as of the snapshot.
         voters: Voters,
-        /// Whether it came from another node.
+        /// Whether the snapshot came from another node.
         is_installed: bool,
     },
-    /// It removed its log up to and including this place.
+    /// The node purged the start of its log.
     Purged {
-        /// The last index that is gone.
+        /// The last removed index.
         upto: u64,
     },
-    /// It holds its log for committed up to here.
+    /// The node considers its log committed up to this entry.
     Committed(LogId),
-    /// Its state machine has applied an entry.
+    /// The node's state machine applied an entry.
     Applied {
-        /// The entry's place.
+        /// The entry's index.
         index: u64,
-        /// The digest of the state after it.
+        /// The digest of the resulting state.
         digest: u64,
     },
 }
 
-/// How often things happened: a run in which they did not has shown nothing.
+/// Event counts, which show whether a run exercised each part of the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RaftCounts {
     /// Leaders elected.
@@ -138,28 +138,28 @@ pub struct RaftCounts {
     pub commits: u64,
     /// Entries applied, over all nodes.
     pub applied: u64,
-    /// Logs cut back.
+    /// Log truncations.
     pub truncations: u64,
-    /// Snapshots taken from another node.
+    /// Snapshots installed from another node.
     pub snapshots_installed: u64,
-    /// Entries committed that say who votes.
+    /// Membership entries committed.
     pub membership_changes: u64,
-    /// Logs purged.
+    /// Log purges.
     pub purges: u64,
-    /// Starts of processes.
+    /// Process starts.
     pub starts: u64,
 }
 
-/// Everything that was seen of one Raft group.
+/// The observed history of one Raft group.
 #[derive(Clone, Debug, Default)]
 pub struct RaftModel {
     servers: BTreeMap<NodeId, Server>,
-    /// Every entry that was ever handed to a disk: its content, and what stood before it.
+    /// Every entry ever submitted to a disk, with its content hash and its predecessor.
     entries: BTreeMap<LogId, (u64, LogId)>,
     leaders: BTreeMap<u64, NodeId>,
     granted: BTreeMap<(NodeId, u64), NodeId>,
     committed: BTreeMap<u64, LogId>,
-    /// The last entry that was committed in each term, which may be the entry's or a later one.
+    /// The last entry committed during each term, which is the entry's own term or a later one.
     committed_in: BTreeMap<u64, LogId>,
     digests: BTreeMap<u64, u64>,
     counts: RaftCounts,
@@ -170,13 +170,13 @@ fn violated(invariant: &'static str, detail: String) -> Result<(), Broken> {
 }
 
 impl RaftModel {
-    /// A node did something.
+    /// Records and checks an action of a node.
     ///
     /// # Errors
     ///
-    /// The rule that it broke, with the values: ElectionSafety, LogMatching, LeaderCompleteness,
-    /// StateMachineSafety, CommittedOnQuorum, VoteDurable, LogDurable, OneVotePerTerm or
-    /// SnapshotCoversPurged.
+    /// Returns the violated invariant, with details: ElectionSafety, LogMatching,
+    /// LeaderCompleteness, StateMachineSafety, CommittedOnQuorum, VoteDurable, LogDurable,
+    /// OneVotePerTerm or SnapshotCoversPurged.
     pub fn observe(&mut self, node: NodeId, event: &RaftEvent) -> Result<(), Broken> {
         let server = self.servers.entry(node).or_default();
         match event {
@@ -225,7 +225,7 @@ impl RaftModel {
         }
     }
 
-    /// How often things happened.
+    /// Returns the event counts.
     #[must_use]
     pub fn counts(&self) -> RaftCounts {
         self.counts
@@ -278,7 +278,7 @@ impl RaftModel {
         if holds {
             return Ok(());
         }
-        // A restart would forget it, and vote again.
+        // After a restart the node could vote again in this term.
         let detail = format!("{node} voted for {candidate} in term {term}, stored is {stored:?}");
         violated("OneVotePerTerm", detail)
     }
@@ -295,7 +295,8 @@ impl RaftModel {
                 format!("{node} leads in term {term}, its stored vote is {:?}", server.vote);
             return violated("OneVotePerTerm", detail);
         }
-        // Who was elected in an earlier term, and hears of it late, is deposed before it commits.
+        // Only earlier terms count: a node that learns late of its election in an old term is
+        // deposed before it commits.
         let before = self.committed_in.range(..term).next_back();
         let Some((_, last)) = before else { return Ok(()) };
         if self.servers.entry(node).or_default().has(*last) {
@@ -325,7 +326,8 @@ impl RaftModel {
 
     fn vouch(&mut self, node: NodeId, term: u64, last: LogId) -> Result<(), Broken> {
         let server = self.servers.entry(node).or_default();
-        // What it says to a leader that was deposed meanwhile was so when that one asked.
+        // An acknowledgement to a leader that has since been deposed only had to be true at the
+        // time of its request.
         let is_deposed = server.vote.is_some_and(|(newer, _)| newer > term);
         if server.has_durably(last) || is_deposed && server.had_durably(last) {
             return Ok(());
@@ -355,11 +357,11 @@ impl RaftModel {
         violated("SnapshotCoversPurged", detail)
     }
 
-    /// What a node takes for committed is what was committed.
+    /// Checks that an entry which a node considers committed is the one that was committed.
     fn agrees(&self, node: NodeId, id: LogId, what: &str) -> Result<(), Broken> {
         match self.committed.get(&id.index) {
             Some(known) if *known == id => Ok(()),
-            // Below what was committed first there is nothing to agree on.
+            // There is nothing to compare with below the first observed commit.
             None if self.committed.keys().next().is_none_or(|first| id.index < *first) => Ok(()),
             known => {
                 let detail = format!("{node} has {what} at {id:?}, committed is {known:?}");
@@ -377,7 +379,7 @@ impl RaftModel {
         if !first.has(last) {
             return violated("CommittedOnQuorum", format!("{node} commits {last:?} without it"));
         }
-        // Who voted is what the log of the leader says that made the entry or took it over.
+        // The voters come from the log of the leader that created or inherited the entry.
         let leader = self.leaders.values().next_back().and_then(|id| self.servers.get(id));
         let log = leader.filter(|leader| leader.has(last)).unwrap_or(&first);
         for set in log.voters() {

@@ -1,27 +1,27 @@
-//! One node of the model: its vote, its log and its snapshot, in memory and on the disk.
+//! One node in the Raft model: its vote, log and snapshot, in memory and on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Entry, LogId, Recovered, Voters};
 use crate::ids::NodeId;
 
-/// What is known of a node.
+/// The observed state of one node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Server {
     pub(super) vote: Option<(u64, NodeId)>,
-    /// Up to where the log is purged.
+    /// The last purged index.
     pub(super) purged: u64,
     /// The last entry of the newest snapshot.
     pub(super) snapshot: LogId,
-    /// Who votes after the snapshot.
+    /// The voters as of the snapshot.
     base: Voters,
     /// The terms of the log's entries, by index.
     log: BTreeMap<u64, u64>,
-    /// Who votes, from which index on.
+    /// The voters of each membership entry, by index.
     voters: BTreeMap<u64, Voters>,
-    /// Up to where the log is synced.
+    /// The last synced index.
     durable: u64,
-    /// Synced entries that this process has removed again.
+    /// Synced entries that this process has since truncated.
     cut: BTreeSet<LogId>,
 }
 
@@ -31,8 +31,8 @@ impl Server {
         self.cut.clear();
     }
 
-    /// What it found on its disk takes the place of what was known; gives an entry that had been
-    /// synced and is missing.
+    /// Replaces the state with the one recovered from disk. Returns a synced entry that is missing,
+    /// if any.
     pub(super) fn recover(&mut self, found: &Recovered) -> Option<LogId> {
         let (vote, base) = (found.vote, found.voters.clone());
         let (purged, snapshot) = (found.purged, found.snapshot);
@@ -72,7 +72,8 @@ impl Server {
         self.durable = self.durable.min(from.saturating_sub(1));
     }
 
-    /// A snapshot from elsewhere takes the place of a log that does not lead to it.
+    /// Records a snapshot. An installed snapshot discards a log that does not contain its last
+    /// entry.
     pub(super) fn take_snapshot(&mut self, last: LogId, voters: Voters, is_installed: bool) {
         if is_installed && !self.has(last) {
             self.log.clear();
@@ -88,7 +89,7 @@ impl Server {
         self.log = self.log.split_off(&(upto + 1));
     }
 
-    /// Whether its log has this entry, or its snapshot goes as far.
+    /// Returns whether the log has this entry, or the snapshot covers its index.
     pub(super) fn has(&self, id: LogId) -> bool {
         self.log.get(&id.index) == Some(&id.term) || self.snapshot.index >= id.index
     }
@@ -97,12 +98,12 @@ impl Server {
         self.has(id) && (self.durable >= id.index || self.snapshot.index >= id.index)
     }
 
-    /// Whether it had an entry synced that it has removed since.
+    /// Returns whether the entry was synced and later truncated.
     pub(super) fn had_durably(&self, id: LogId) -> bool {
         self.cut.contains(&id)
     }
 
-    /// Who votes by the newest entry that says so.
+    /// Returns the voters of the latest membership entry.
     pub(super) fn voters(&self) -> &Voters {
         let newest = self.voters.last_key_value();
         let newest = newest.filter(|(index, _)| **index > self.snapshot.index);
@@ -113,7 +114,7 @@ impl Server {
         self.voters.contains_key(&index)
     }
 
-    /// The entries of the log between two places.
+    /// Returns the log entries in an inclusive range of indexes.
     pub(super) fn range(&self, from: u64, to: u64) -> impl Iterator<Item = LogId> {
         self.log.range(from..=to).map(|(&index, &term)| LogId { term, index })
     }

@@ -1,4 +1,5 @@
-//! A cluster of control machines: its log never fails, and the test says who leads.
+//! Test harness: a cluster of control state machines with a reliable metadata log. The test chooses
+//! the Raft leader.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,33 +19,33 @@ use sprawl_core::time::{Now, Time, WallTime};
 
 use crate::world::registration;
 
-/// What right clocks show when the world begins, in milliseconds.
+/// The true wall time at the start of a test, in milliseconds.
 const WALL_BEGAN: u64 = 1_000_000_000_000;
-/// One step of the world, in microseconds.
+/// The simulation step, in microseconds.
 const STEP: u64 = 10_000;
 
-/// A process.
+/// One boot of a node.
 pub(super) struct Process {
     pub(super) control: Control,
     pub(super) said: Registration,
     pub(super) started: u64,
-    /// The metadata as far as it has them: how many entries of the log.
+    /// The number of metadata log entries that the process has applied.
     pub(super) applied: usize,
     pub(super) view: View,
-    /// Who it is in the Raft group, once it knows.
+    /// The Raft node id, once it is assigned.
     pub(super) node: Option<NodeId>,
     pub(super) halted: Option<Halt>,
-    /// Whether it was told that its run is registered.
+    /// Whether the process has learned that its boot is registered.
     pub(super) joined: bool,
     pub(super) is_paused: bool,
     pub(super) replies: Vec<ControlResponse>,
-    /// By how much its wall clock is wrong, in milliseconds.
+    /// The error of the wall clock, in milliseconds.
     pub(super) wall_off: i64,
-    /// What it has told the node's other parts of cluster time.
+    /// The cluster clock that the control state machine last published.
     clock: ClusterClock,
 }
 
-/// A cluster with a log that never fails, and a Raft group of which the test says who leads.
+/// The processes, their network, and a model of the metadata Raft group.
 pub(super) struct World {
     /// True time, in microseconds.
     pub(super) now: u64,
@@ -55,10 +56,10 @@ pub(super) struct World {
     pub(super) next_index: u64,
     pub(super) voters: BTreeSet<NodeId>,
     pub(super) learners: BTreeSet<NodeId>,
-    /// The process that leads, and the term.
+    /// The index of the process that is the Raft leader.
     pub(super) leads: Option<usize>,
     pub(super) term: u64,
-    /// The newest time on the disks of those who start.
+    /// The latest timestamp on the disks of processes started from now on.
     pub(super) newest: WallTime,
     pub(super) wire: VecDeque<(u64, usize, DiskId, ControlMessage)>,
     pub(super) voter_changes: Vec<BTreeSet<NodeId>>,
@@ -88,13 +89,13 @@ impl World {
         (self.dice >> 33) % below
     }
 
-    /// Starts a process on an empty disk; the first one founds.
+    /// Starts a process on an empty disk. The first one bootstraps the cluster.
     pub(super) fn start(&mut self, said: Registration) -> usize {
         let founds = self.processes.is_empty().then_some(ClusterId(7));
         self.start_from(said, founds, 0)
     }
 
-    /// Starts one whose disk has the first `applied` entries of the log.
+    /// Starts a process whose disk has the first `applied` entries of the log.
     pub(super) fn start_from(
         &mut self,
         said: Registration,
@@ -105,14 +106,14 @@ impl World {
         self.log[..applied].iter().for_each(|(index, change)| view.apply(*index, change));
         let node = view.nodes.get(&said.disk).map(|node| node.id);
         let node = node.or(founds.map(|_| NodeId(0)));
-        // One clock of three is a quarter of an hour late.
+        // Every third clock is 15 minutes slow.
         let wall_off = if said.disk.0.is_multiple_of(3) { -900_000 } else { 0 };
         let wall = WallTime((WALL_BEGAN + self.now / 1_000).saturating_add_signed(wall_off));
         let origin = Now { since_start: Time(0), wall };
         let (shown, newest) = (Arc::new(view.clone()), self.newest);
         let seed = ControlSeed { said: said.clone(), founds, view: shown, origin, newest };
         let mut control = Control::recover(seed);
-        // Gossip knows whoever runs.
+        // Gossip reports all processes that have not halted as live.
         let running = self.processes.iter().filter(|other| other.halted.is_none());
         let known = running.map(|other| (other.said.disk, Verdict::Live)).collect();
         let judged = ControlInput::Judged(Arc::new(Verdicts(known)));
@@ -139,7 +140,7 @@ impl World {
         at
     }
 
-    /// `count` nodes, in three zones, that have become a cluster.
+    /// Starts `count` nodes in three zones, and runs until they have formed a cluster.
     pub(super) fn cluster(count: u128, dice: u64, loss_percent: u64) -> Self {
         let mut world = Self::new(dice, loss_percent);
         for disk in 1..=count {
@@ -228,7 +229,7 @@ impl World {
         }
     }
 
-    /// Whoever acts by a view knows what time it is.
+    /// Checks that a registered process has the correct cluster time when it publishes a view.
     fn expect_time(&self, at: usize, view: &View) {
         let Process { said, clock, .. } = &self.processes[at];
         let is_run = |node: &Arc<Node>| (node.boot, node.run) == (said.boot, said.run);
@@ -243,7 +244,7 @@ impl World {
         self.log.push((ChangeIndex(self.next_index), change));
     }
 
-    /// Gives a process what it lacks of the log, if it receives the log.
+    /// Applies the missing log entries to a process, if it is a voter or a learner.
     pub(super) fn replicate(&mut self, at: usize) {
         let receives = |id: &NodeId| self.voters.contains(id) || self.learners.contains(id);
         if !self.processes[at].node.as_ref().is_some_and(receives) {
@@ -284,7 +285,7 @@ impl World {
         }
     }
 
-    /// Lets so many milliseconds pass.
+    /// Advances time by `millis` milliseconds.
     pub(super) fn pass(&mut self, millis: u64) {
         let end = self.now + millis * 1_000;
         while self.now < end {
@@ -312,8 +313,8 @@ impl World {
         }
     }
 
-    /// To every process of that identity at which the network may take the message to arrive: the
-    /// one that was heard last by its address is not told apart from a copy.
+    /// Delivers a message to every other process with the disk id `to`, because the network cannot
+    /// tell a node from its clone.
     pub(super) fn deliver(&mut self, from: usize, to: DiskId, message: ControlMessage) {
         let said = &self.processes[from].said;
         let sender = (said.disk, said.boot);
@@ -331,7 +332,7 @@ impl World {
         }
     }
 
-    /// Another voter that runs leads.
+    /// Makes the next running voter the leader.
     pub(super) fn elect(&mut self) {
         let able = |at: &usize| {
             self.runs(*at) && self.processes[*at].node.is_some_and(|id| self.voters.contains(&id))
@@ -343,7 +344,7 @@ impl World {
         self.lead(leader);
     }
 
-    /// The metadata as the log has them.
+    /// Returns the metadata after applying the whole log.
     pub(super) fn view(&self) -> View {
         let mut view = View::default();
         self.log.iter().for_each(|(index, change)| view.apply(*index, change));

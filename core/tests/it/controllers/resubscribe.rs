@@ -9,7 +9,8 @@ use sprawl_core::ids::*;
 use super::cluster::World;
 use crate::world::topic;
 
-/// Subscribes at process `at`, has every live leader fix the start, and returns the response.
+/// Subscribes on process `at`, has every live leader commit the start offset, and returns the
+/// response.
 fn subscribe(world: &mut World, at: usize, name: &str, from: StartFrom) -> Option<ControlResponse> {
     let id: SubscriptionId = name.parse().expect("a name");
     let (topics, delivery) = (vec![topic().into()], DeliveryAsked::default());

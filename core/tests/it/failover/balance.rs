@@ -1,5 +1,5 @@
-//! What is moved though nothing has failed: to nodes that have come, away from nodes that are to
-//! leave, and back to nodes that lead nothing any more.
+//! Rebalancing: moving replicas and leadership to new nodes, off decommissioning or full nodes, and
+//! back to restarted nodes.
 
 use std::time::Duration;
 
@@ -10,13 +10,14 @@ use sprawl_core::ids::*;
 use super::World;
 
 impl World {
-    /// How many copies the nodes hold, and how many partitions they lead, ascending by node.
+    /// Returns each node's replica count and leader count, in node order.
     fn loads(&self) -> Vec<(usize, usize)> {
         let led = |disk| self.view.partitions.values().filter(|one| one.leader == disk).count();
         self.view.nodes.keys().map(|disk| (self.view.partitions_held(*disk), led(*disk))).collect()
     }
 
-    /// Every copy that is being made is whole: its leader says that it counts.
+    /// Adds every new replica on a disk with free space to the ISR, as its leader would after
+    /// catch-up.
     fn fill(&mut self) {
         for partition in self.view.partitions.values().cloned().collect::<Vec<_>>() {
             let Partition { id, epoch, version, leader, .. } = *partition;
@@ -36,7 +37,7 @@ impl World {
         }
     }
 
-    /// Lets what is moved arrive, for so many looks.
+    /// Runs `ticks` balancing ticks, letting new replicas catch up before each.
     fn settle(&mut self, looks: usize) {
         for _ in 0..looks {
             self.fill();
@@ -116,7 +117,7 @@ fn who_leaves_does_not_wait_for_a_disk_that_is_full() {
     world.settle(60);
     world.agree(&Change::Decommission { disk: DiskId(1), how: Leaving::Empty });
     world.look(Duration::ZERO);
-    // Some of the copies that are being made instead are on its way to it.
+    // Node 2 is the target of some replacement replicas.
     world.is_full(2, true);
     world.settle(120);
     assert_eq!(world.loads()[0], (0, 0));
@@ -153,7 +154,7 @@ fn the_lead_goes_back_to_who_lost_it_one_step_at_a_time() {
 fn the_lead_goes_by_way_of_others_where_the_most_and_the_least_share_nothing() {
     let mut world = World::new(10, 50);
     world.all_answer();
-    // Whoever has the lowest number leads.
+    // Make the replica with the lowest disk id the leader of each partition.
     for partition in world.view.partitions.values().cloned().collect::<Vec<_>>() {
         let Partition { id: partition, epoch, version, leader, ref replicas, .. } = *partition;
         let first = replicas.iter().min().copied().filter(|first| *first != leader);
@@ -189,7 +190,7 @@ fn who_does_not_say_what_it_holds_or_was_slow_is_not_handed_the_lead_for_a_while
     world.failover.rebalance();
     world.settle(60);
     assert_eq!(world.loads()[0].1, 4);
-    // It leads, and says that it, or somebody whom it needs, is slow.
+    // The node reports, as leader, that it or a required follower is slow.
     let led: Vec<_> =
         world.view.partitions.values().filter(|one| one.leader == DiskId(1)).collect();
     let led: Vec<_> = led.iter().map(|one| (one.id, one.epoch)).collect();
@@ -241,7 +242,7 @@ fn whoever_has_a_full_disk_leads_nothing_that_others_can_go_on_with() {
     assert_eq!(world.loads()[0], (6, 0));
     world.settle(20);
     assert_eq!(world.loads(), [(6, 0), (6, 3), (6, 3)], "the others share it");
-    // Of two who are full neither has anybody to give it to: one is not enough.
+    // With two full disks, the one remaining node cannot commit alone, so leadership stays.
     let changes = world.decided.len();
     world.is_full(2, true);
     world.settle(20);

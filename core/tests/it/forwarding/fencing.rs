@@ -1,4 +1,5 @@
-//! Only a leader that can still commit says that an offset lies beyond the end.
+//! Fencing of stale leaders: only a leader that can still commit may report that an offset is past
+//! the end of the log.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use sprawl_core::ids::Offset;
 
 use super::nodes::{Nodes, message, name};
 
-/// Three replicas of an empty topic, and their leader.
+/// Creates an empty topic with three replicas. Returns the nodes and the leader.
 fn replicated() -> (Nodes, u128) {
     let mut nodes = Nodes::new(3);
     nodes.agree(Change::Raise { level: REPLICATION_LEVEL });
@@ -20,7 +21,7 @@ fn replicated() -> (Nodes, u128) {
     (nodes, leader)
 }
 
-/// A read, a conditional publish and a purge, all at offset 5.
+/// Returns a fetch, a conditional publish and a purge, all at offset 5.
 fn beyond_the_end() -> [Request; 3] {
     let (offset, wait) = (Offset(5), Duration::from_secs(30));
     let from = FetchFrom::Offset(offset);

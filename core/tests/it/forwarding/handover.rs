@@ -1,4 +1,4 @@
-//! Planned leader moves carry the delivery state to the next leader.
+//! Leadership handover: a planned move carries the delivery state to the next leader.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The shards of several nodes on a network that does what a test says, and metadata of which the
-//! test says who has seen how much.
+//! Test harness: the shards of several nodes. The test controls the network, and how much of the
+//! metadata log each node has applied.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,31 +26,31 @@ use crate::world::{draft, registration};
 
 const SHARDS: u16 = 2;
 
-/// What becomes of what is sent to a node.
+/// The fate of calls to a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Link {
-    /// It arrives, and the answer comes.
+    /// The request and its response arrive.
     #[default]
     Good,
-    /// It does not arrive, and the sender knows.
+    /// The request is not delivered, and the sender knows that.
     Down,
-    /// It does not arrive, and the sender does not know.
+    /// The request is lost, and the sender gets an unknown outcome.
     Lossy,
-    /// It arrives, and the answer is lost.
+    /// The request arrives, and its response is lost.
     Deaf,
-    /// It does not arrive, and the sender waits.
+    /// The request is lost, and the sender keeps waiting.
     Silent,
 }
 
 struct Member {
     shards: Vec<Shard>,
     view: View,
-    /// How many changes it has seen.
+    /// The number of metadata changes that the node has applied.
     seen: usize,
     logs: BTreeMap<PartitionId, Vec<Bytes>>,
     unsynced: VecDeque<(ShardId, Store)>,
     link: Link,
-    /// Whose calls it works on, by its own names for them.
+    /// The callers of the peer requests in progress, by local request id.
     callers: BTreeMap<RequestId, (DiskId, ShardId, RequestId)>,
 }
 
@@ -60,11 +60,11 @@ pub(super) struct Nodes {
     log: Vec<Change>,
     next: RequestId,
     pub(super) answers: BTreeMap<RequestId, Response>,
-    /// What replicas have said and others have not heard: from whom, to whom.
+    /// Replication messages in flight: sender, receiver and message.
     told: VecDeque<(DiskId, DiskId, (PartitionId, ReplicaMessage))>,
-    /// Replicas do not hear one another.
+    /// Whether the delivery of replication messages is paused.
     pub(super) apart: bool,
-    /// Every call: from whom, to whom, after how many hops.
+    /// Every forwarded call: sender, receiver and hop count.
     pub(super) calls: Vec<(DiskId, DiskId, u8)>,
 }
 
@@ -78,7 +78,7 @@ pub(super) fn message(topic: &str, id: &str) -> Submission {
 }
 
 impl Nodes {
-    /// So many nodes, 1 and up, of one cluster.
+    /// Creates a cluster of nodes 1 to `count`.
     pub(super) fn new(count: u128) -> Self {
         let now = Now { since_start: Time(1), wall: WallTime(1_000_000) };
         let options = ShardOptions::default();
@@ -118,12 +118,12 @@ impl Nodes {
         nodes
     }
 
-    /// A change is agreed on; nobody sees it yet.
+    /// Appends a change to the metadata log, without applying it on any node.
     pub(super) fn decide(&mut self, change: Change) {
         self.log.push(change);
     }
 
-    /// A change is agreed on, and everybody sees it.
+    /// Appends a change and applies it on all nodes.
     pub(super) fn agree(&mut self, change: Change) {
         self.decide(change);
         for disk in self.disks() {
@@ -132,12 +132,12 @@ impl Nodes {
         self.run();
     }
 
-    /// A node sees all changes.
+    /// Applies all changes on a node.
     pub(super) fn catch_up(&mut self, disk: DiskId) {
         self.see(disk, self.log.len());
     }
 
-    /// A node sees the first changes, so many.
+    /// Applies the first `count` changes on a node.
     pub(super) fn see(&mut self, disk: DiskId, count: usize) {
         let member = self.members.get_mut(&disk).expect("a node");
         for (at, change) in self.log.iter().enumerate().take(count).skip(member.seen) {
@@ -150,12 +150,13 @@ impl Nodes {
         }
     }
 
-    /// How many changes there are.
+    /// Returns the number of changes in the metadata log.
     pub(super) fn agreed(&self) -> usize {
         self.log.len()
     }
 
-    /// Decides that a topic is made anew, and led by this node; nobody sees it yet.
+    /// Appends the changes that create or recreate a topic with this leader. No node applies them
+    /// yet.
     pub(super) fn place(&mut self, topic: &str, leader: DiskId) {
         let others = self.disks().into_iter().filter(|disk| *disk != leader);
         let nodes: Vec<_> = others.map(|disk| (disk, Boot(1))).collect();
@@ -169,7 +170,7 @@ impl Nodes {
         self.decide(Change::Revive { nodes });
     }
 
-    /// The same, and everybody sees it.
+    /// Like `append_topic`, but also applies the changes on all nodes.
     pub(super) fn lead(&mut self, topic: &str, leader: DiskId) {
         self.place(topic, leader);
         for disk in self.disks() {
@@ -195,7 +196,7 @@ impl Nodes {
         }
     }
 
-    /// A client asks a node for something.
+    /// Sends a client request to a node.
     pub(super) fn ask(&mut self, disk: u128, request: Request) -> RequestId {
         self.next = self.next.next();
         let (id, disk) = (self.next, DiskId(disk));
@@ -209,7 +210,7 @@ impl Nodes {
         self.ask(disk, Request::Publish(message(topic, id)))
     }
 
-    /// Syncs every disk, and has replicas hear one another, until nothing is left.
+    /// Syncs all disks and delivers replication messages until none are left.
     pub(super) fn run(&mut self) {
         self.sync();
         while !self.apart
@@ -221,7 +222,7 @@ impl Nodes {
         }
     }
 
-    /// Replicas hear what has been said up to now, and nobody hears what they answer.
+    /// Delivers the replication messages in flight, and drops the responses.
     pub(super) fn hear_once(&mut self) {
         for (from, to, message) in std::mem::take(&mut self.told) {
             let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
@@ -231,12 +232,13 @@ impl Nodes {
         self.told.clear();
     }
 
-    /// Loses the replication messages that are in flight.
+    /// Drops the replication messages in flight.
     pub(super) fn drop_replication(&mut self) {
         self.told.clear();
     }
 
-    /// Asks a node for the end of a topic's first partition, as the controller does before a move.
+    /// Queries a node for the log end of a topic's first partition, as the controller does before a
+    /// move.
     pub(super) fn ask_log_end(&mut self, disk: u128, topic: &str) {
         let id = self.partition(topic).id;
         let (by, ask) = (DiskId(1), AskLogEnds { number: 1, partitions: vec![id] });
@@ -244,7 +246,7 @@ impl Nodes {
         self.run();
     }
 
-    /// How the first partition of a topic stands, as the first node sees it.
+    /// Returns the metadata of a topic's first partition, as node 1 sees it.
     pub(super) fn partition(&self, topic: &str) -> Partition {
         let view = &self.members[&DiskId(1)].view;
         Partition::clone(view.partition_number(&name(topic), 0).expect("it was made"))
@@ -264,7 +266,7 @@ impl Nodes {
         }
     }
 
-    /// Time passes, in steps of a millisecond.
+    /// Advances time in steps of one millisecond.
     pub(super) fn pass(&mut self, span: Duration) {
         for _ in 0..span.as_millis() {
             self.now.since_start = self.now.since_start + Duration::from_millis(1);
@@ -351,7 +353,7 @@ impl Nodes {
         }
     }
 
-    /// What the shards of a node have counted.
+    /// Returns the forwarding counters of a node, summed over its shards.
     pub(super) fn counters(&self, disk: u128) -> Counters {
         let mut all = Counters::default();
         for shard in &self.members[&DiskId(disk)].shards {
@@ -365,12 +367,12 @@ impl Nodes {
         all
     }
 
-    /// How many answers named a later owner.
+    /// Returns the number of responses that redirected the node to a newer leader.
     pub(super) fn redirects(&self, disk: u128) -> u64 {
         self.members[&DiskId(disk)].shards.iter().map(|one| one.status().lookups.redirects).sum()
     }
 
-    /// What stands in a topic, as a node reads it.
+    /// Fetches a topic's message ids through a node.
     pub(super) fn read(&mut self, disk: u128, topic: &str) -> Vec<String> {
         let (from, count_max, wait) = (FetchFrom::Offset(Offset(0)), 1_000, Duration::ZERO);
         let topic = name(topic);
@@ -381,7 +383,7 @@ impl Nodes {
         }
     }
 
-    /// The nodes that were called since the last look.
+    /// Returns the targets of the calls made since the last use of this method.
     pub(super) fn called(&mut self) -> Vec<u128> {
         std::mem::take(&mut self.calls).into_iter().map(|(_, to, _)| to.0).collect()
     }
@@ -394,12 +396,12 @@ pub(super) fn id_of(record: &Record) -> String {
     }
 }
 
-/// The identities of nodes.
+/// Returns the disk ids with these numbers.
 pub(super) fn disks(numbers: &[u128]) -> BTreeSet<DiskId> {
     numbers.iter().copied().map(DiskId).collect()
 }
 
-/// An answer as it arrives.
+/// Encodes and decodes a response, as the network would.
 fn through(answer: &Answer) -> Answer {
     wire::decode_answer(wire::encode_answer(answer)).expect("what was encoded")
 }

@@ -22,7 +22,7 @@ fn keyed(topic: &str, key: &str, number: u64) -> Submission {
     item
 }
 
-/// A message of one producer, whose keys alternate.
+/// Returns a message with a producer sequence number. Its key rotates among three values.
 fn numbered(topic: &str, number: u64) -> Submission {
     let mut item = keyed(topic, &format!("k{}", number % 3), number);
     item.draft.envelope.sequence =

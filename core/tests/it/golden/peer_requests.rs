@@ -1,5 +1,5 @@
-//! The bytes of forwarded requests and their responses. Nodes of different versions exchange them
-//! during a rolling upgrade.
+//! Golden encodings of forwarded requests and their responses. Nodes of different versions exchange
+//! them during a rolling upgrade.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The replicas of one partition on disks that lose what is not synced and a network that loses,
-//! doubles and turns round, under metadata that are agreed on somewhere else.
+//! Test harness: the replicas of one partition. Disks lose unsynced writes in a crash, the network
+//! loses, duplicates and reorders packets, and the test commits metadata changes directly.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,24 +20,25 @@ use super::laws::Laws;
 use crate::world::registration;
 
 pub(crate) const PARTITION: PartitionId = PartitionId(1);
-/// After how many entries a state is stored: often, so that recovery begins with one.
+/// The checkpoint interval. It is small, so that recovery usually starts from a checkpoint.
 const CHECKPOINT_ENTRIES: u64 = 3;
 
-/// How far apart messages are, in milliseconds: so that a block of retention ends with each, and
-/// the dedup window forgets soon.
+/// The gap between message timestamps, in milliseconds. It is large, so that each message ends a
+/// retention block and ids soon leave the dedup window.
 const APART: u64 = 50_000;
-/// How many ids come again and again, whenever they have been forgotten.
+/// The number of message ids that are reused once they have left the dedup window.
 const IDS: u64 = 4;
-/// How many stores a copy has at most, before it is dropped and placed again.
+/// The range of write numbers reserved for each replica, so that a recreated replica does not reuse
+/// them.
 const STORES_EACH: u64 = 1 << 20;
 
-/// What a disk has synced.
+/// The synced contents of a disk.
 #[derive(Clone, Default)]
 pub(crate) struct Disk {
     pub(crate) log: BTreeMap<u64, Bytes>,
-    /// Where the log begins, if not with the first entry.
+    /// The index at which the log starts, or 0 if nothing was deleted.
     pub(crate) begins: u64,
-    /// The last entry of the state that it was given, if it was.
+    /// The last index of the installed snapshot, or 0 if there is none.
     given: u64,
     accepted: Epoch,
     state: Option<Bytes>,
@@ -79,7 +80,7 @@ impl Disk {
     }
 }
 
-/// A run of a node.
+/// The in-memory state of one boot of a node.
 pub(crate) struct Run {
     pub(crate) replica: Replica,
     pub(crate) replication: Replication,
@@ -93,15 +94,15 @@ pub(crate) struct Node {
     pub(crate) hard: Disk,
     pub(crate) unsynced: VecDeque<Store>,
     pub(crate) run: Option<Run>,
-    /// Whether its last run ended in order.
+    /// Whether the last boot shut down cleanly.
     clean: bool,
     pub(crate) view: View,
-    /// How many copies the run has had.
+    /// The number of replicas that this boot has created.
     copies: u64,
     now: Time,
 }
 
-/// A message on its way.
+/// A replication message in flight.
 #[derive(Clone)]
 pub(crate) struct Packet {
     from: (DiskId, Boot),
@@ -109,34 +110,34 @@ pub(crate) struct Packet {
     pub(crate) message: ReplicaMessage,
 }
 
-/// A read of a disk that was asked for.
+/// A disk read that has not completed yet.
 pub(crate) struct Reading {
     of: (DiskId, Boot),
     to: DiskId,
     from: EntryIndex,
 }
 
-/// All of it.
+/// The nodes, the network, the metadata and the injected faults.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) packets: Vec<Packet>,
     pub(crate) reads: Vec<Reading>,
-    /// So many reads from now on the disk does not do.
+    /// The number of upcoming disk reads that fail.
     pub(crate) failing_reads: usize,
-    /// An entry that one disk does not read.
+    /// A disk, and the index of an entry that is corrupt on it.
     pub(crate) rotten: Option<(DiskId, u64)>,
-    /// What is older than a state is not read for who was given that.
+    /// Whether backfill reads are dropped.
     pub(crate) withholds_older: bool,
-    /// Of what this one says, nothing arrives but what it asks for.
+    /// A node whose outgoing messages are all lost, except for backfill requests.
     pub(crate) muted: Option<DiskId>,
-    /// Nor what leaders say without entries: how far these are committed.
+    /// Whether empty appends, which carry only the commit index, are lost.
     pub(crate) loses_commits: bool,
     newest_first_bytes: u64,
     pub(crate) proposals: Vec<Change>,
-    /// The metadata, as they are agreed on.
+    /// The committed metadata.
     pub(crate) view: View,
     pub(crate) laws: Laws,
-    /// Who was found not to hold what it acknowledged.
+    /// The nodes that were reported to have lost acknowledged entries.
     pub(crate) damaged: Vec<DiskId>,
     failover: Failover,
     /// The controller's time.
@@ -145,17 +146,18 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A partition of `replication` copies on the first of `count` nodes, all of which run.
+    /// Starts `count` nodes with one partition of `replication` replicas.
     pub(crate) fn new(count: u128, replication: u32) -> Self {
         Self::kept(count, replication, Durability::Fsync)
     }
 
-    /// The same, which acknowledges at this level.
+    /// Like `new`, with the given durability level.
     pub(crate) fn kept(count: u128, replication: u32, durability: Durability) -> Self {
         Self::with(count, replication, durability, u64::MAX)
     }
 
-    /// The same, where new copies are given the newest first from so many bytes on.
+    /// Like `with_durability`. A new replica starts from a snapshot and backfills if the log has at
+    /// least `newest_first_bytes` bytes.
     pub(crate) fn with(
         count: u128,
         replication: u32,
@@ -217,7 +219,7 @@ impl Cluster {
         Partition::clone(&self.view.partitions[&PARTITION])
     }
 
-    /// A change is agreed on; nodes see it when they are shown it.
+    /// Commits a metadata change. A node sees it after `update_view`.
     pub(crate) fn agree(&mut self, change: &Change) {
         self.view.apply(self.view.version.next(), change);
         assert_eq!(self.view.check(), Ok(()), "after {change:?}");
@@ -227,7 +229,7 @@ impl Cluster {
         disk.0 as usize - 1
     }
 
-    /// Lets a node's replica do something, and does what it wants done.
+    /// Calls `f` on a node's replica, and performs the resulting actions.
     pub(crate) fn act(&mut self, at: usize, how: impl FnOnce(&mut Replication, &mut Scene<'_>)) {
         let node = &mut self.nodes[at];
         let Some(run) = &mut node.run else { return };
@@ -267,7 +269,7 @@ impl Cluster {
         }
     }
 
-    /// A read that was asked for ends, if the run that asked goes on.
+    /// Completes a pending read, unless its node has restarted since.
     pub(crate) fn read(&mut self, at: usize) {
         let Reading { of, to, from } = self.reads.swap_remove(at);
         let node = self.position(of.0);
@@ -294,7 +296,7 @@ impl Cluster {
         self.act(node, |replication, scene| replication.read_done((to, from), records, scene));
     }
 
-    /// A packet arrives, once or again.
+    /// Delivers a packet. With `duplicate`, the packet also stays in flight.
     pub(crate) fn deliver(&mut self, at: usize, stays: bool) {
         let packet = match stays {
             true => self.packets[at].clone(),
@@ -308,20 +310,20 @@ impl Cluster {
         self.act(to, |replication, scene| replication.received(from, message, scene));
     }
 
-    /// What is on its way from one node to another.
+    /// Returns the packets in flight from one node to another.
     pub(crate) fn said_to(&self, to: DiskId, from: DiskId) -> Vec<Packet> {
         let packets = self.packets.iter().filter(|packet| packet.to == to);
         packets.filter(|packet| packet.from.0 == from).cloned().collect()
     }
 
-    /// The controller hears who was found not to hold what it acknowledged.
+    /// Passes the corruption reports on to the controller.
     pub(crate) fn tell_damage(&mut self) {
         for member in std::mem::take(&mut self.damaged) {
             self.failover.damaged(PARTITION, member);
         }
     }
 
-    /// The first `count` stores of a node are synced; it hears of it, if it runs.
+    /// Syncs a node's first `count` writes, and notifies the replica if the node is running.
     pub(crate) fn sync(&mut self, at: usize, count: usize) {
         let node = &mut self.nodes[at];
         let count = count.min(node.unsynced.len());
@@ -335,14 +337,14 @@ impl Cluster {
         }
     }
 
-    /// A node dies; `synced` stores of it were synced, and nobody was told.
+    /// Crashes a node. Its first `synced` pending writes reach the disk, without a notification.
     pub(crate) fn crash(&mut self, at: usize, synced: usize) {
         (self.nodes[at].run, self.nodes[at].clean) = (None, false);
         self.sync(at, synced);
         self.nodes[at].unsynced.clear();
     }
 
-    /// A node ends in order: all that it was given is synced.
+    /// Shuts a node down cleanly, syncing all its writes.
     pub(crate) fn stop(&mut self, at: usize) {
         if self.nodes[at].run.is_some() {
             self.crash(at, usize::MAX);
@@ -350,7 +352,7 @@ impl Cluster {
         }
     }
 
-    /// A node starts, and registers before it does anything.
+    /// Starts a new boot of a node and registers it. A running node crashes first.
     pub(crate) fn restart(&mut self, at: usize) {
         if self.nodes[at].run.is_some() {
             self.crash(at, 0);
@@ -368,7 +370,7 @@ impl Cluster {
         self.show(at);
     }
 
-    /// A copy comes to live on a node.
+    /// Starts replication of `replica` on a node.
     pub(crate) fn live_here(&mut self, at: usize, replica: Replica) {
         let node = &mut self.nodes[at];
         let (me, accepted) = ((node.disk, node.boot), node.hard.accepted);
@@ -383,14 +385,14 @@ impl Cluster {
         node.run = Some(Run { replica, replication, images: Images::default() });
     }
 
-    /// Whether a node is to have a copy, as far as it knows.
+    /// Returns whether a node is assigned a replica, according to its own view.
     fn has_copy(&self, at: usize) -> bool {
         let node = &self.nodes[at];
         let partition = node.view.partitions.get(&PARTITION);
         partition.is_none_or(|partition| partition.replicas.contains(&node.disk))
     }
 
-    /// A copy that is not wanted any more is erased.
+    /// Erases a replica that is no longer assigned to its node.
     fn erase(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         (node.hard, node.unsynced) = (Disk::default(), VecDeque::new());
@@ -400,7 +402,7 @@ impl Cluster {
         self.live_here(at, Recovery::begin(PARTITION, None).finish());
     }
 
-    /// A node sees what is agreed on by now.
+    /// Gives a node the latest committed metadata.
     pub(crate) fn show(&mut self, at: usize) {
         self.nodes[at].view = self.view.clone();
         if self.nodes[at].run.is_some() && !self.has_copy(at) {
@@ -409,7 +411,7 @@ impl Cluster {
         self.act(at, |replication, scene| replication.adopt(WallTime(1), scene));
     }
 
-    /// Time passes on a node.
+    /// Advances one node's clock.
     pub(crate) fn pass(&mut self, at: usize, span: Duration) {
         let node = &mut self.nodes[at];
         node.now = node.now + span;
@@ -420,8 +422,8 @@ impl Cluster {
         }
     }
 
-    /// The controller looks at what there is to do, and is told that these are silent. Of those
-    /// whom it asks, those answer that `hears` lets; what it decides is on its way then.
+    /// Runs the controller's failover logic, with the `unresponsive` nodes reported as failed. A
+    /// node responds to log end queries if `responds` allows it. Decisions are queued as proposals.
     pub(crate) fn govern(
         &mut self,
         silent: &[usize],
@@ -456,8 +458,8 @@ impl Cluster {
         }
     }
 
-    /// Whoever leads on a node removes what is older than the newest `stay` messages, when the
-    /// window has just forgotten the last one.
+    /// Trims all but the latest `keep` messages, if the node leads. Time first advances so that the
+    /// last message has just left the dedup window.
     pub(crate) fn trim(&mut self, at: usize, stay: u64) {
         let below = Offset(self.published.saturating_sub(stay));
         self.published += IDS - 1;
@@ -470,7 +472,7 @@ impl Cluster {
         });
     }
 
-    /// A client publishes on a node; nothing happens unless that leads, as far as it knows.
+    /// Publishes a message on a node. Does nothing unless the node believes that it is the leader.
     pub(crate) fn publish(&mut self, at: usize) -> Option<EntryIndex> {
         let parse = |text: String| text.parse::<MessageId>().expect("an id");
         let (again, new) =
@@ -482,7 +484,7 @@ impl Cluster {
             if !replication.leads() {
                 return;
             }
-            // What is remembered would not be stored again.
+            // An id in the dedup window would not be stored again, so use a new one.
             let id = if scene.replica.remembers(again.hash()) { new } else { again };
             let (hash, key, sequence) = (id.hash(), None, None);
             let (content_type, headers) = (None, Vec::new());

@@ -1,4 +1,5 @@
-//! What is acknowledged before it is synced: who may lead, and who may come to the set.
+//! `replicated` durability, which acknowledges before the sync: leader election after crashes, and
+//! ISR changes.
 
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use sprawl_core::ids::EntryIndex;
 
 use super::cluster::Cluster;
 
-/// Three copies of a partition that acknowledges what is received, a message that all have and no
-/// disk, and who leads.
+/// Creates three replicas with `replicated` durability, and a message that all have received and
+/// none has synced. Returns the cluster and the leader.
 fn received_and_not_synced() -> (Cluster, usize) {
     let mut cluster = Cluster::kept(3, 3, Durability::Replicated);
     cluster.heal(Duration::from_secs(1));
@@ -97,7 +98,7 @@ fn whoever_holds_the_most_leads_on_trust_though_the_others_were_thought_to_live(
     cluster.crash(second, usize::MAX);
     cluster.crash(leader, 0);
     cluster.crash(third, 0);
-    // When it registers, nobody has noticed yet that the others are gone.
+    // The node registers before the failure of the other two is detected.
     cluster.restart(second);
     let disk = cluster.nodes[second].disk;
     let standing = cluster.partition().member(disk).map(|member| member.standing);

@@ -1,4 +1,5 @@
-//! Copies that are given the state before the entries that it was made from.
+//! Snapshot install and backfill: replicas that receive the state before the entries that it
+//! covers.
 
 use std::time::Duration;
 
@@ -8,13 +9,13 @@ use sprawl_core::ids::*;
 
 use super::cluster::Cluster;
 
-/// Whether a node's replica has its state before its log.
+/// Returns whether a node's replica is still backfilling.
 fn fills(cluster: &Cluster, at: usize) -> bool {
     cluster.nodes[at].run.as_ref().is_some_and(|run| run.replica.is_filling())
 }
 
-/// A cluster of four of which one member is dead; who leads; and who has just been given the state
-/// in its place, and nothing else.
+/// Creates four nodes with one failed ISR member, whose replacement has just installed a snapshot
+/// and has nothing else. Returns the cluster, the leader and the replacement.
 fn given_the_state() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::new(4, 3);
     cluster.work(Duration::from_secs(1));
@@ -26,11 +27,11 @@ fn given_the_state() -> (Cluster, usize, usize) {
     }
     cluster.trim(leader, 4);
     cluster.work(Duration::from_secs(1));
-    // What follows takes the state along, and with that the log is cut.
+    // The next entry triggers a checkpoint, which deletes the trimmed entries.
     assert!(cluster.publish(leader).is_some());
     cluster.work(Duration::from_secs(1));
     assert!(cluster.nodes[leader].hard.begins > 10, "{}", cluster.nodes[leader].hard.begins);
-    // Nor does anybody's memory have what was removed.
+    // Restart all nodes, so that no cache has the trimmed entries.
     (0..4).for_each(|at| cluster.restart(at));
     cluster.work(Duration::from_secs(2));
     let leader = cluster.position(cluster.partition().leader);
@@ -58,7 +59,7 @@ fn given_the_state() -> (Cluster, usize, usize) {
 fn a_copy_that_lacks_what_was_removed_is_given_the_state() {
     let (mut cluster, leader, at) = given_the_state();
     let newcomer = cluster.nodes[at].disk;
-    // It dies while it fills its log, and goes on from there.
+    // The replica crashes during backfill, and resumes after the restart.
     cluster.crash(at, 0);
     cluster.restart(at);
     assert!(fills(&cluster, at), "it knows that something is missing");
@@ -79,7 +80,8 @@ fn what_is_behind_a_log_that_was_just_filled_is_compared() {
     let may = |at: usize| at != leader && cluster.nodes[at].run.is_some();
     let other = cluster.partition().members().find(|disk| may(cluster.position(*disk)));
     let next = cluster.position(other.expect("two are left"));
-    // What it lacks comes, and behind it what nobody else has; nothing of it is durable.
+    // The replica receives the backfill, followed by entries that no other follower has. None of
+    // them is durable.
     assert!((0..3).all(|_| cluster.publish(leader).is_some()));
     for _ in 0..200 {
         (0..cluster.reads.len()).for_each(|_| cluster.read(0));
@@ -99,7 +101,7 @@ fn what_is_behind_a_log_that_was_just_filled_is_compared() {
     cluster.crash(leader, 0);
     (0..4).for_each(|at| cluster.show(at));
     assert!((0..5).all(|_| cluster.publish(next).is_some()));
-    // It is asked where the logs part before its disk is done.
+    // The new leader starts reconciliation before the replica has synced.
     (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
     assert!(fills(&cluster, at));
     cluster.work(Duration::from_secs(5));
@@ -109,8 +111,9 @@ fn what_is_behind_a_log_that_was_just_filled_is_compared() {
     assert!(logs[1].iter().all(|(index, bytes)| logs[0].get(index) == Some(bytes)));
 }
 
-/// A cluster of five of which two of three members are dead; who leads; and who has come to the set
-/// in their place, with the state and what follows it and nothing that is older.
+/// Creates five nodes, where two of three ISR members have failed. A replacement has joined the ISR
+/// with a snapshot and the entries after it, and its backfill is blocked. Returns the cluster, the
+/// leader and the replacement.
 fn a_tail() -> (Cluster, usize, DiskId) {
     let mut cluster = Cluster::with(5, 3, Durability::Fsync, 0);
     cluster.work(Duration::from_secs(1));
@@ -141,7 +144,8 @@ fn where_a_tail_counts_nothing_is_answered_before_it_is_committed() {
     (0..5).for_each(|at| cluster.show(at));
     let index = cluster.publish(leader).expect("it leads");
     (0..2).for_each(|_| (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false)));
-    // If the leader crashed now, the tail could not lead, and would be made to cut it.
+    // If the leader crashed now, the backfilling member could not lead, and would have to truncate
+    // the entry.
     let run = cluster.nodes[leader].run.as_ref().expect("it runs");
     assert!(run.replication.received_by_all() < index);
 }
@@ -156,12 +160,12 @@ fn a_tail_counts_and_does_not_lead() {
     let at = cluster.position(tail);
     let log = &cluster.nodes[at].hard.log;
     assert!(log.contains_key(&(before + 3)) && !log.contains_key(&2), "and has what is new");
-    // Who holds everything dies: nobody is left who does.
+    // The only complete replica crashes.
     cluster.crash(leader, 0);
     cluster.work(Duration::from_secs(3));
     let partition = cluster.partition();
     assert!(cluster.view.is_leaderless(&partition) && partition.frozen, "{partition:?}");
-    // Back, it goes on, and gives what is missing.
+    // After its restart it leads again and serves the backfill.
     cluster.withholds_older = false;
     cluster.restart(leader);
     cluster.work(Duration::from_secs(10));
@@ -183,7 +187,7 @@ fn a_tail_that_dies_is_one_afterwards() {
     cluster.work(Duration::from_secs(1));
     assert_eq!(cluster.partition().member(tail).map(|one| one.standing), Some(Standing::Tail));
     cluster.withholds_older = false;
-    // It has some of what is older when it dies again.
+    // Crash again when the backfill is partly done.
     for _ in 0..200 {
         if cluster.nodes[at].hard.log.contains_key(&2) {
             break;
@@ -205,7 +209,7 @@ fn who_was_replaced_by_a_tail_makes_it_whole() {
     let (mut cluster, leader, tail) = a_tail();
     assert!((0..3).all(|_| cluster.publish(leader).is_some()));
     cluster.work(Duration::from_secs(1));
-    // Who holds everything is gone for good. Who held it before is back, and does not count.
+    // The only complete member fails permanently. A former member returns, outside the ISR.
     let gone = cluster.nodes[leader].disk;
     cluster.crash(leader, 0);
     let before = cluster.partition();
@@ -238,7 +242,7 @@ fn a_tail_lacks_nothing_when_all_that_it_lacked_is_removed() {
     cluster.restart(at);
     assert!(!fills(&cluster, at));
     cluster.work(Duration::from_secs(1));
-    // Whoever held everything dies, and it leads.
+    // The leader crashes, and the now complete replica is elected.
     cluster.crash(leader, 0);
     cluster.work(Duration::from_secs(3));
     assert_eq!(cluster.partition().led_by(), Some(tail));
@@ -248,7 +252,7 @@ fn a_tail_lacks_nothing_when_all_that_it_lacked_is_removed() {
 fn a_tail_keeps_what_it_has_when_some_of_what_it_lacks_is_removed() {
     let (mut cluster, leader, tail) = a_tail();
     assert!((0..9).all(|_| cluster.publish(leader).is_some()));
-    // For so long the log stays as it is for who does not come on.
+    // Wait until the leader no longer retains its log for a stalled backfill.
     cluster.work(Duration::from_secs(61));
     cluster.trim(leader, 10);
     cluster.work(Duration::from_secs(1));
@@ -257,7 +261,8 @@ fn a_tail_keeps_what_it_has_when_some_of_what_it_lacks_is_removed() {
     let at = cluster.position(tail);
     assert!(cluster.nodes[leader].hard.begins > 2 && fills(&cluster, at));
     assert_eq!(cluster.partition().member(tail).map(|one| one.standing), Some(Standing::Tail));
-    // It asks, and is given a newer state: not before it counts no more, as the laws have it.
+    // The replica requests backfill and gets a newer snapshot. The invariants require it to leave
+    // the ISR first.
     cluster.withholds_older = false;
     cluster.work(Duration::from_secs(20));
     assert_eq!(cluster.partition().member(tail), Some(Member::whole(tail)));
@@ -269,7 +274,7 @@ fn a_tail_keeps_what_it_has_when_some_of_what_it_lacks_is_removed() {
 fn that_a_tail_is_whole_is_said_again() {
     let (mut cluster, _, tail) = a_tail();
     cluster.withholds_older = false;
-    // Nothing arrives of what it says to who leads.
+    // Drop the replica's responses to the leader.
     cluster.muted = Some(tail);
     let at = cluster.position(tail);
     for _ in 0..400 {
@@ -298,7 +303,7 @@ fn a_copy_of_what_cannot_be_read_whole_is_given_the_state_and_counts() {
     cluster.work(Duration::from_secs(1));
     let other = before.members().find(|disk| *disk != before.leader).expect("there are two");
     cluster.crash(cluster.position(other), 0);
-    // Nothing is in its memory then.
+    // The restart empties the leader's cache.
     cluster.crash(leader, usize::MAX);
     cluster.restart(leader);
     cluster.rotten = Some((before.leader, 5));

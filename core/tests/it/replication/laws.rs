@@ -1,4 +1,4 @@
-//! What must hold of all replicas of a partition together, after every step.
+//! Invariants across all replicas of a partition, checked after every step.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,26 @@ use sprawl_core::ids::*;
 
 use super::cluster::Cluster;
 
-/// What was ever true of the partition.
+/// The history of the partition that the invariants are checked against.
 #[derive(Default)]
 pub(crate) struct Laws {
-    /// What each epoch wrote at each index.
+    /// The entry that each leader epoch wrote at each index.
     named: BTreeMap<(Epoch, EntryIndex), Bytes>,
-    /// What was ever committed at each index.
+    /// The committed entry at each index.
     committed: BTreeMap<u64, Bytes>,
-    /// What everybody who counted had received, and somebody may have been told, at each index.
+    /// The entries that the whole ISR had received, which may have been acknowledged to a client.
     received: BTreeMap<u64, Bytes>,
-    /// How far each run has known the log to be committed.
+    /// The highest commit index that each boot has known.
     commits: BTreeMap<(DiskId, Boot), EntryIndex>,
-    /// From which entry on each member holds everything that came to the set as a tail, as long as
-    /// it is one.
+    /// For each backfilling member, the first index after the snapshot that it joined the ISR with.
     tails: BTreeMap<DiskId, u64>,
-    /// What the state was at each commit.
+    /// The state digest at each commit index.
     states: BTreeMap<EntryIndex, u64>,
     broken: Vec<String>,
 }
 
 impl Laws {
-    /// A replica writes.
+    /// Records a replica's write.
     pub(crate) fn written(&mut self, store: &Store) {
         for record in &store.records {
             let (epoch, index) = (record.header().epoch, record.header().index);
@@ -41,19 +40,19 @@ impl Laws {
         }
     }
 
-    /// A run has given up its copy.
+    /// Resets a boot's commit index after its replica is erased.
     pub(crate) fn erased(&mut self, run: (DiskId, Boot)) {
         self.commits.remove(&run);
     }
 
-    /// How far the log was ever committed.
+    /// Returns the highest index that was ever committed.
     pub(crate) fn committed(&self) -> u64 {
         self.committed.last_key_value().map_or(0, |(index, _)| *index)
     }
 }
 
 impl Cluster {
-    /// Checks all laws; says which is broken.
+    /// Checks all invariants, and returns the first violation.
     pub(crate) fn check(&mut self) -> Result<(), String> {
         self.note_received();
         self.note_commits();
@@ -67,8 +66,8 @@ impl Cluster {
         }
     }
 
-    /// AcknowledgedIsKept: where that is acknowledged, what everybody had received is what is
-    /// committed, until a copy is taken on trust.
+    /// Records the entries for AcknowledgedIsKept: with `replicated` durability, entries that the
+    /// whole ISR received must be committed, unless there was an unclean election.
     fn note_received(&mut self) {
         let partition = self.partition();
         if partition.config.durability == Durability::Fsync || partition.trusted > 0 {
@@ -85,8 +84,8 @@ impl Cluster {
         }
     }
 
-    /// CommitNeverRegresses and LogsAgreeBelowCommit. NoCutBelowCommit is what a replica asserts of
-    /// itself; of all of them together it follows from these and InSyncHoldsCommitted.
+    /// Checks CommitNeverRegresses and LogsAgreeBelowCommit. Each replica asserts NoCutBelowCommit
+    /// itself; across replicas it follows from these two and InSyncHoldsCommitted.
     fn note_commits(&mut self) {
         let Cluster { nodes, laws, .. } = self;
         for node in nodes {
@@ -103,7 +102,7 @@ impl Cluster {
             if *laws.states.entry(commit).or_insert(state) != state {
                 laws.broken.push(format!("StatesAgree: {} at {commit}", node.disk));
             }
-            // What was applied by this run before was compared then.
+            // Skip the entries that were already compared for this boot.
             let first = if *known == EntryIndex(0) { 1 } else { known.0 + 1 };
             *known = commit.max(*known);
             for index in first.max(run.replica.begins().0)..=commit.0 {
@@ -124,8 +123,8 @@ impl Cluster {
         }
     }
 
-    /// InSyncHoldsCommitted: every member of the agreed set that may lead or answer has on its disk
-    /// what was ever committed; one that is a tail, what follows the state that it came with.
+    /// Checks InSyncHoldsCommitted: every ISR member that is not marked lost has all committed
+    /// entries on disk. A backfilling member needs only those after its snapshot.
     fn check_in_sync(&mut self) {
         let partition = self.partition();
         let is_tail = |disk: DiskId| {
@@ -137,12 +136,12 @@ impl Cluster {
             let replica = hard.recover();
             let tail = is_tail(member.disk)
                 .then(|| *self.laws.tails.entry(member.disk).or_insert(replica.commit().next().0));
-            // What was removed is not missed.
+            // Trimmed entries are not required.
             let begins = hard.begins.max(tail.unwrap_or_default());
             let differs = |(index, bytes): &(&u64, &Bytes)| {
                 **index >= begins && hard.log.get(*index) != Some(*bytes)
             };
-            // The youngest first: it is what is lost first.
+            // Search from the end, because the latest entries are lost first.
             if let Some((index, _)) = self.laws.committed.iter().rev().find(differs) {
                 let disk = member.disk;
                 let what = format!("InSyncHoldsCommitted: {disk} does not have entry {index}");

@@ -1,4 +1,4 @@
-//! Who is slow or far away: when it counts again.
+//! Conditions under which slow or distant followers rejoin the ISR.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn who_is_farther_away_than_the_others_comes_back_while_messages_come_without_a_
     assert_eq!(cluster.partition().in_sync, [Member::whole(leader)]);
     cluster.restart(away);
     for _ in 0..if cfg!(debug_assertions) { 1_500 } else { 4_000 } {
-        // The next message is on the leader's disk before this one is answered.
+        // The leader syncs the next message before the follower acknowledges this one.
         let (packets, reads) = (cluster.packets.len(), cluster.reads.len());
         assert!(cluster.publish(at).is_some());
         cluster.sync(at, usize::MAX);

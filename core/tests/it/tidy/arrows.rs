@@ -1,4 +1,4 @@
-//! L1 and L2: who may depend on whom, read out of the manifests.
+//! Checks the dependencies declared in the workspace's manifests.
 
 use toml::{Table, Value};
 
@@ -12,8 +12,8 @@ const ARROWS: [(&str, &[&str]); 4] = [
     ("server", &["sprawl-core", "sprawl-io"]),
     ("sim-tests", &["sprawl-core", "sprawl-io", "sprawl-server"]),
 ];
-/// What core may use: encoding, hashing, a hash under a key (gossip's datagrams), seeded
-/// randomness, shared structure. Nothing that acts.
+/// The crates that core may use: encoding, hashing, HMAC (for gossip datagrams), seeded randomness
+/// and persistent collections. None of them does I/O.
 const CORE_MAY: [&str; 10] = [
     "bincode",
     "bytes",
@@ -26,19 +26,19 @@ const CORE_MAY: [&str; 10] = [
     "thiserror",
     "tracing",
 ];
-/// What core's tests may use beside.
+/// Additional crates that core's tests may use.
 const CORE_TESTS_MAY: [&str; 3] = ["insta", "proptest", "toml"];
-/// What must never be linked into a simulation.
+/// Crates that must never be linked into a simulation.
 const NEVER_SIMULATED: [&str; 5] = ["rocksdb", "reqwest", "sysinfo", "aws-sdk-s3", "rustix"];
 
 const REAL: &str = "cfg(not(madsim))";
 const SIMULATED: &str = "cfg(madsim)";
 
-/// One line of a dependency table.
+/// One entry of a dependency table.
 struct Need {
     name: String,
     for_tests: bool,
-    /// The condition of the target table that it stands in.
+    /// The `cfg` of the enclosing target table.
     target: Option<String>,
 }
 
@@ -66,7 +66,7 @@ fn tables(holder: &Table, target: Option<&str>) -> Vec<Need> {
     all
 }
 
-/// L1: arrows between members point one way.
+/// Dependencies between members point in one direction.
 fn arrows(member: &str, manifest: &str) -> Vec<String> {
     let (_, allowed) = ARROWS.iter().find(|(name, _)| *name == member).expect("a member");
     needs(manifest)
@@ -76,7 +76,7 @@ fn arrows(member: &str, manifest: &str) -> Vec<String> {
         .collect()
 }
 
-/// L2: core uses what is on its list.
+/// Core depends only on allowed crates.
 fn core_allowed(manifest: &str) -> Vec<String> {
     let fits = |need: &&Need| {
         CORE_MAY.contains(&&*need.name) || need.for_tests && CORE_TESTS_MAY.contains(&&*need.name)
@@ -88,7 +88,7 @@ fn core_allowed(manifest: &str) -> Vec<String> {
         .collect()
 }
 
-/// L1: what touches the real world is compiled for the real world only.
+/// Crates that do real I/O are excluded from the simulated build.
 fn conditions(member: &str, manifest: &str) -> Vec<String> {
     let wanted = |need: &Need| match &*need.name {
         name if NEVER_SIMULATED.contains(&name) => need.target.as_deref() == Some(REAL),
@@ -106,7 +106,7 @@ fn conditions(member: &str, manifest: &str) -> Vec<String> {
         .collect()
 }
 
-/// L1: the members are those of this list.
+/// The workspace members match `MEMBERS`.
 fn members(manifest: &str) -> Vec<String> {
     let manifest: Table = manifest.parse().expect("a manifest is TOML");
     let listed = manifest["workspace"]["members"].as_array().expect("a list of members");
@@ -114,7 +114,7 @@ fn members(manifest: &str) -> Vec<String> {
     if listed == MEMBERS { vec![] } else { vec![format!("Cargo.toml: members are {listed:?}")] }
 }
 
-/// Every member takes version, edition, licence and lints from the workspace.
+/// Every member inherits version, edition, licence and lints from the workspace.
 fn shares(member: &str, manifest: &str) -> Vec<String> {
     let manifest: Table = manifest.parse().expect("a manifest is TOML");
     let shared = |value: Option<&Value>| {

@@ -1,10 +1,10 @@
-//! What is not written here: unfinished work, tests that do not run, unbiased choice, queues
-//! without a bound.
+//! Forbids unfinished work, ignored or sleeping tests, unbiased `select!`, unbounded queues,
+//! unexplained lint exceptions and unsafe code.
 
 use super::source::{Source, read, words};
 use super::{complaints, holds_everywhere, none};
 
-/// Words that own up to unfinished work, spelt so that this file does not use them.
+/// Markers of unfinished work, split so that this file does not contain them.
 const UNFINISHED: [&str; 6] = [
     concat!("TO", "DO"),
     concat!("FIX", "ME"),
@@ -14,7 +14,7 @@ const UNFINISHED: [&str; 6] = [
     concat!("place", "holder"),
 ];
 
-/// The documents that speak of the present.
+/// Documents that must not mention unfinished work.
 const DOCS: [&str; 6] = [
     "README.md",
     "docs/ARCHITECTURE.md",
@@ -38,7 +38,7 @@ fn unfinished_in(path: &str, text: &str) -> Vec<String> {
     found
 }
 
-/// A test runs, and waits for a state by asking for it, never by sleeping through a time.
+/// Tests are not ignored, and wait by polling for a condition instead of sleeping.
 fn tests_run(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for (at, _) in source.code.match_indices("#[ignore") {
@@ -54,8 +54,8 @@ fn tests_run(source: &Source) -> Vec<String> {
     found
 }
 
-/// `select!` polls in the order in which it is written: an unbiased one draws from randomness
-/// that no seed governs.
+/// `select!` must be biased. An unbiased one uses randomness that the simulator's seed does not
+/// control.
 fn biased(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for (at, _) in source.code.match_indices("select!") {
@@ -67,8 +67,8 @@ fn biased(source: &Source) -> Vec<String> {
     found
 }
 
-/// L5: a queue between tasks has a named bound; one without says who bounds it. The bounds of
-/// core's own queues are asserted by its machines' `check`.
+/// A channel between tasks has a named capacity, or a comment says what it is bounded by. Core's
+/// own queues are checked by each state machine's `check`.
 fn bounded(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     if !source.path.contains("/src/") {
@@ -87,7 +87,7 @@ fn bounded(source: &Source) -> Vec<String> {
     found
 }
 
-/// A lint that is set aside has a reason that can be checked.
+/// Every lint exception gives a reason.
 fn reasons(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for word in ["allow", "expect"] {
@@ -103,7 +103,7 @@ fn reasons(source: &Source) -> Vec<String> {
     found
 }
 
-/// Memory safety is the compiler's; no member of the workspace takes it over.
+/// No workspace member uses `unsafe`.
 fn safe(source: &Source) -> Vec<String> {
     words(&source.code, "unsafe").map(|at| source.complain(at, "unsafe")).collect()
 }

@@ -1,4 +1,4 @@
-//! L2: what may not be among the packages that Cargo.lock names.
+//! Checks Cargo.lock for banned packages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,23 +7,23 @@ use toml::{Table, Value};
 use super::none;
 use super::source::read;
 
-/// Packages that are refused wherever they come from, with the reason.
+/// Packages that are banned even as transitive dependencies, with the reason.
 const BANNED: [(&str, &str); 3] = [
     ("openssl", "TLS is rustls; a second stack is a second set of holes"),
     ("openssl-sys", "TLS is rustls; it needs a C library of the right version"),
     ("native-tls", "TLS is rustls; its behaviour differs by platform"),
 ];
-/// Packages whose randomness the simulator does not govern: they read it by a raw system call,
-/// so that the same seed gives another run. Only the simulator itself may pull them in.
+/// Packages that get entropy from a raw system call, which the simulator cannot intercept, so the
+/// same seed gives a different run. Only the simulator itself may depend on them.
 const UNGOVERNED: [(&str, &str); 2] = [("rand", "0.8."), ("getrandom", "0.2.")];
-/// Packages that run while others are compiled and are linked into nothing, with who needs them.
+/// Packages that run only at build time and are never linked, with their purpose.
 const AT_BUILD: [(&str, &str); 1] =
     [("chrono-tz-build", "makes tables for openraft's display-more")];
 
-/// Packages that are not compiled for simulation: io/Cargo.toml has them under `cfg(not(madsim))`.
+/// Packages excluded from the simulated build: io/Cargo.toml lists them under `cfg(not(madsim))`.
 const REAL: [&str; 3] = ["aws-sdk-s3", "aws-smithy-http-client", "rustls"];
 
-/// The packages of a lock file, by name and version, each with those that it needs.
+/// Maps each package of a lock file, by name and version, to its dependencies.
 fn graph(lock: &str) -> BTreeMap<(String, String), Vec<String>> {
     let lock: Table = lock.parse().expect("Cargo.lock is TOML");
     let text = |package: &Value, key: &str| {
@@ -50,8 +50,8 @@ fn banned(lock: &str) -> Vec<String> {
         .collect()
 }
 
-/// Walks from the members, round the simulator's own packages and those that run at build time;
-/// each ungoverned one that is reached is a complaint with the way to it.
+/// Reports each nondeterministic package that a member depends on, with the dependency path. Skips
+/// the simulator's packages and those that it never links.
 fn ungoverned(lock: &str) -> Vec<String> {
     let graph = graph(lock);
     let members = graph.keys().filter(|(name, _)| name.starts_with("sprawl-"));

@@ -1,21 +1,20 @@
-//! docs/ARCHITECTURE.md against the tree: the code map, and the names of the invariants.
+//! Checks the code map and the invariant names in the documentation against the source tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::none;
 use super::source::{Source, read, tree};
 
-/// Where both stand.
 const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
-/// The text between a heading of the second level and the next one.
+/// Returns the text from a second-level heading to the next one.
 fn section<'a>(document: &'a str, heading: &str) -> &'a str {
     let start = document.find(&format!("\n## {heading}\n"));
     let rest = &document[start.unwrap_or_else(|| panic!("no section '{heading}'")) + 1..];
     rest.find("\n## ").map_or(rest, |end| &rest[..end])
 }
 
-/// The files that a code map names: a heading of the third level names a folder, the first cell
-/// of each row below it a file there.
+/// Lists the files in a code map. A third-level heading names a folder, and the first cell of each
+/// row under it names a file.
 fn mapped(map: &str) -> Vec<String> {
     let mut folder = "";
     let mut files = Vec::new();
@@ -29,7 +28,7 @@ fn mapped(map: &str) -> Vec<String> {
     files
 }
 
-/// Every file is named once, and every named file exists.
+/// Every file is listed once, and every listed file exists.
 fn compare(mapped: &[String], present: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
@@ -61,7 +60,7 @@ fn listed_once(names: &[&str]) -> Vec<String> {
     twice.map(|(name, _)| format!("{ARCHITECTURE}: {name} is listed twice")).collect()
 }
 
-/// The names under which a file reports that an invariant does not hold.
+/// The invariant names that a file reports violations of.
 fn reported(source: &Source) -> BTreeSet<&str> {
     let named = |marker: &'static str| {
         let calls = source.text.match_indices(marker).map(|(at, _)| at + marker.len());
@@ -71,7 +70,7 @@ fn reported(source: &Source) -> BTreeSet<&str> {
     named("violated(").chain(named("invariant:")).collect()
 }
 
-/// What is listed is reported by somebody, and what is reported is listed.
+/// Every listed invariant is checked in code, and every checked invariant is listed.
 fn same(listed: &[&str], reported: &BTreeSet<&str>) -> Vec<String> {
     let listed: BTreeSet<&str> = listed.iter().copied().collect();
     let unchecked = listed.difference(reported);

@@ -1,10 +1,10 @@
-//! No catch-all arm where the enums between the core and the world are matched: a new variant
-//! is to break every match.
+//! Forbids catch-all arms in matches on the enums at the core's boundary, so that a new variant
+//! causes a compile error in every match.
 
 use super::none;
 use super::source::{Source, read, words};
 
-/// Where those enums are declared.
+/// The files that declare those enums.
 const DECLARED: [&str; 10] = [
     "core/src/machine/mod.rs",
     "core/src/machine/archive.rs",
@@ -18,7 +18,7 @@ const DECLARED: [&str; 10] = [
     "core/src/broker/replica/replication.rs",
 ];
 
-/// The enums that `code` makes public.
+/// The names of the public enums in `code`.
 fn enums(code: &str) -> Vec<String> {
     let named = |(at, _): (usize, &str)| {
         let rest = &code[at + "pub enum ".len()..];
@@ -27,12 +27,12 @@ fn enums(code: &str) -> Vec<String> {
     code.match_indices("pub enum ").filter_map(named).collect()
 }
 
-/// Each `match` of the code: where it stands, and its arms' patterns.
+/// The position and the arm patterns of each `match`.
 fn matches(code: &str) -> Vec<(usize, Vec<&str>)> {
     words(code, "match").filter_map(|at| Some((at, arms(block(&code[at..])?)))).collect()
 }
 
-/// The inside of the first block that is in no parenthesis.
+/// The content of the first block outside any parentheses.
 fn block(code: &str) -> Option<&str> {
     let open = find_level(code, |rest| rest.starts_with('{'))?;
     let inside = &code[open + 1..];
@@ -40,7 +40,7 @@ fn block(code: &str) -> Option<&str> {
     Some(&inside[..close])
 }
 
-/// Where, in no bracket that opened since the beginning, the rest of the text pleases `wanted`.
+/// Finds the first position outside all brackets at which `predicate` accepts the remaining text.
 fn find_level(code: &str, wanted: impl Fn(&str) -> bool) -> Option<usize> {
     let mut depth = 0_usize;
     for (at, c) in code.char_indices() {
@@ -71,7 +71,7 @@ fn arms(mut inside: &str) -> Vec<&str> {
     patterns
 }
 
-/// Whether an arm takes whatever is left: a wildcard or a bare name, without a guard.
+/// Whether a pattern is a catch-all: a wildcard or a bare binding, without a guard.
 fn catches_all(pattern: &str) -> bool {
     pattern == "_"
         || pattern.starts_with(|c: char| c.is_ascii_lowercase())
@@ -82,7 +82,7 @@ fn catches_all(pattern: &str) -> bool {
 fn catch_all(source: &Source, enums: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     if !source.path.contains("/src/") {
-        return found; // a test expects one variant, and says so when another comes
+        return found; // a test may expect one variant and panic on the others
     }
     for (at, patterns) in matches(&source.code) {
         let heads = patterns.iter().flat_map(|pattern| pattern.split('|'));

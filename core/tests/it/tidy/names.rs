@@ -1,9 +1,9 @@
-//! L4: names that say nothing.
+//! Forbids vague module names.
 
 use super::source::{Source, words};
 use super::{complaints, holds_everywhere};
 
-/// Names under which a second idea always finds a place.
+/// Names that attract unrelated code.
 const EMPTY: [&str; 9] =
     ["util", "utils", "helper", "helpers", "common", "impls", "misc", "types", "shared"];
 

@@ -1,9 +1,10 @@
-//! L1, L2 and L3 inside core: what its source may name.
+//! Keeps core sans-IO: restricts the APIs that its source may use, its layering, and its use of
+//! serde.
 
 use super::source::{Source, words};
 use super::{complaints, holds_everywhere};
 
-/// What the world offers and core does not take, with the reason.
+/// Standard library paths that core may not use, with the reason.
 const WORLD: [(&str, &str); 8] = [
     ("std::fs", "the driver has the disk"),
     ("std::net", "the driver has the network"),
@@ -15,13 +16,13 @@ const WORLD: [(&str, &str); 8] = [
     ("std::time::SystemTime", "time is handed in"),
 ];
 
-/// Where core may derive serde: what leaves the process, as it is stored or agreed on, and of the
-/// machines' time the wall's alone.
+/// The files, and optionally single types, in which core may derive serde traits: data that is
+/// stored or sent. Of the time types, only wall-clock time qualifies.
 const SERDE: [(&str, Option<&str>); 36] = [
     ("core/src/wire.rs", None),
     ("core/src/ids.rs", None),
     ("core/src/machine/time.rs", Some("WallTime")),
-    // The nodes that lead a subscription's partitions tell the one that was asked for it.
+    // Partition leaders send a subscription's backlog to the node that received the request.
     ("core/src/machine/status.rs", Some("Backlog")),
     ("core/src/cluster/message.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
@@ -61,7 +62,7 @@ fn in_core(source: &Source) -> bool {
     source.path.starts_with("core/src/")
 }
 
-/// Every path that begins with `std`, with its place: `use` groups are taken apart.
+/// Lists every path that starts with `std`, with its position. `use` groups are expanded.
 fn std_paths(code: &str) -> Vec<(usize, String)> {
     let mut all = Vec::new();
     for at in words(code, "std") {
@@ -72,7 +73,7 @@ fn std_paths(code: &str) -> Vec<(usize, String)> {
     all
 }
 
-/// Reads one branch of a path tree behind `prefix::`; gives what follows it.
+/// Parses one branch of a `use` tree after `prefix::`, and returns the remaining text.
 fn branch<'a>(prefix: &str, rest: &'a str, at: usize, all: &mut Vec<(usize, String)>) -> &'a str {
     let rest = rest.trim_start();
     if let Some(mut group) = rest.strip_prefix('{') {
@@ -106,7 +107,7 @@ fn branch<'a>(prefix: &str, rest: &'a str, at: usize, all: &mut Vec<(usize, Stri
     }
 }
 
-/// L2: core takes nothing from the world by itself.
+/// Core does no I/O, and reads no clock or environment.
 fn world(source: &Source) -> Vec<String> {
     if !in_core(source) {
         return vec![];
@@ -130,7 +131,7 @@ fn world(source: &Source) -> Vec<String> {
         let complaint = format!("core may not say {word}: {why}");
         found.extend(words(&source.code, word).map(|at| source.complain(at, &complaint)));
     }
-    // The planted bug of a run belongs to its thread; nothing else in core does.
+    // The planted bug of a simulation run is core's only thread-local state.
     if source.path != "core/src/zoo.rs" {
         let locals = words(&source.code, "thread_local");
         found.extend(locals.map(|at| source.complain(at, "core keeps nothing per thread")));
@@ -138,7 +139,7 @@ fn world(source: &Source) -> Vec<String> {
     found
 }
 
-/// L1: the control plane does not know the data plane; `machine/` is what they share.
+/// The control plane does not depend on the data plane.
 fn cluster_apart(source: &Source) -> Vec<String> {
     if !source.path.starts_with("core/src/cluster/") {
         return vec![];
@@ -147,7 +148,7 @@ fn cluster_apart(source: &Source) -> Vec<String> {
     words(&source.code, "broker").map(|at| source.complain(at, complaint)).collect()
 }
 
-/// L3: serde is derived for what leaves the process.
+/// Serde traits are derived only for types that are stored or sent.
 fn serde(source: &Source) -> Vec<String> {
     if !in_core(source) {
         return vec![];
@@ -170,7 +171,7 @@ fn serde(source: &Source) -> Vec<String> {
     found
 }
 
-/// `anyhow` is for binaries: a library's errors have types.
+/// Only binaries use `anyhow`. Libraries have typed errors.
 fn typed_errors(source: &Source) -> Vec<String> {
     let library = ["core/src/", "io/src/", "server/src/"];
     if !library.iter().any(|root| source.path.starts_with(root))

@@ -1,4 +1,5 @@
-//! What the documents list against what the code has: options, metrics, planted bugs.
+//! Checks that all options and metrics are documented, and that the simulator covers every planted
+//! bug.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use super::source::{read, tree};
 const OPERATIONS: &str = "docs/operations.md";
 const ZOO: &str = "sim-tests/src/zoo/bugs.rs";
 
-/// The strings of a text that begin with `start` and go on in capitals, letters, digits or `_`.
+/// Finds string literals that begin with `start`, and returns their leading identifier.
 fn literals<'a>(text: &'a str, start: &str) -> BTreeSet<&'a str> {
     let from = |(at, _): (usize, &str)| {
         let rest = &text[at + 1..];
@@ -17,13 +18,13 @@ fn literals<'a>(text: &'a str, start: &str) -> BTreeSet<&'a str> {
     text.match_indices(&format!("\"{start}")).map(from).collect()
 }
 
-/// The names that `document` does not write as code.
+/// Reports the names that `document` does not mention in backticks.
 fn missing(document: &str, path: &str, names: &BTreeSet<&str>) -> Vec<String> {
     let lacks = |name: &&&str| !document.contains(&format!("`{name}`"));
     names.iter().filter(lacks).map(|name| format!("{path} does not name {name}")).collect()
 }
 
-/// Every option that this version serves: what stands before the list of those that it does not.
+/// The supported options: those declared before the list of unsupported ones.
 fn options(text: &str) -> BTreeSet<&str> {
     let served = text.split("const ABSENT").next().unwrap_or(text);
     literals(served, "SPRAWL_")
@@ -36,7 +37,7 @@ fn variants(text: &str) -> Vec<&str> {
     lines.filter(|line| !line.starts_with("//")).filter_map(|line| line.strip_suffix(',')).collect()
 }
 
-/// Each bug that can be planted is sought.
+/// Reports planted bugs that are missing from the simulator's table.
 fn sought(zoo: &str, bugs: &[&str]) -> Vec<String> {
     let words: BTreeSet<&str> = zoo.split(|c: char| !c.is_alphanumeric()).collect();
     let lost = bugs.iter().filter(|bug| !words.contains(*bug));

@@ -5,7 +5,7 @@ use super::{complaints, holds_everywhere};
 
 /// The module that may decode JSON.
 const DECODER: &str = "server/src/api/decode";
-/// The ways to decode JSON without it.
+/// APIs that decode JSON without going through that module.
 const DECODERS: [&str; 7] = [
     "serde_json::from_",
     "serde_json::Deserializer",

@@ -1,13 +1,13 @@
-//! L4: how large things may be. Functions are clippy's.
+//! Limits file length and line width. Clippy limits function length.
 
 use super::source::{Source, read};
 use super::{complaints, holds_everywhere, none};
 
-/// The longest file, in lines.
+/// Maximum lines per file.
 const LINES_MAX: usize = 600;
-/// The longest line, in characters.
+/// Maximum characters per line.
 const COLUMNS_MAX: usize = 100;
-/// The longest function, in lines, as both `.clippy.toml` files must say.
+/// Maximum lines per function. Both `.clippy.toml` files must set it.
 const FUNCTION_LINES_MAX: i64 = 70;
 
 fn lines(source: &Source) -> Vec<String> {
@@ -28,7 +28,8 @@ fn columns(source: &Source) -> Vec<String> {
     source.text.lines().enumerate().filter_map(long).collect()
 }
 
-/// The threshold stands in this clippy configuration: a member's own replaces the root's.
+/// Checks the threshold in one Clippy configuration. Each must set it, because a member's file
+/// replaces the root's.
 fn function_threshold(path: &str, text: &str) -> Vec<String> {
     let table: toml::Table = text.parse().expect("clippy's configuration is TOML");
     match table.get("too-many-lines-threshold").and_then(toml::Value::as_integer) {

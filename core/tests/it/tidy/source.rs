@@ -1,4 +1,4 @@
-//! The source files of the workspace, with and without what is not code.
+//! Loads the workspace's source files, and separates code from comments and literals.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,9 +7,9 @@ use super::MEMBERS;
 
 /// One source file.
 pub(super) struct Source {
-    /// From the root of the workspace, with `/` between the parts.
+    /// The path from the workspace root, separated by `/`.
     pub(super) path: String,
-    /// As it is.
+    /// The unmodified text.
     pub(super) text: String,
     /// With literals and comments blanked out.
     pub(super) code: String,
@@ -27,13 +27,13 @@ impl Source {
         }
     }
 
-    /// A complaint about the place `at` in the code.
+    /// Formats a violation at byte position `at` as `path:line: message`.
     pub(super) fn complain(&self, at: usize, what: &str) -> String {
         let line = self.code[..at].matches('\n').count() + 1;
         format!("{}:{line}: {what}", self.path)
     }
 
-    /// Whether the file belongs to the tests of a member.
+    /// Whether the file is part of a member's integration tests.
     pub(super) fn is_test(&self) -> bool {
         self.path.contains("/tests/")
     }
@@ -44,12 +44,12 @@ pub(super) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A file of the workspace, by its path from the root.
+/// Reads a file, given its path from the workspace root.
 pub(super) fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// All Rust files of the members, ascending by path.
+/// All Rust files of the members, sorted by path.
 pub(super) fn tree() -> Vec<Source> {
     let mut paths = Vec::new();
     MEMBERS.iter().for_each(|member| walk(member, &mut paths));
@@ -72,7 +72,7 @@ fn walk(folder: &str, paths: &mut Vec<String>) {
     }
 }
 
-/// Replaces literals by spaces, and comments too if so asked; every byte keeps its place.
+/// Replaces literals, and optionally comments, with spaces. Byte positions are preserved.
 pub(super) fn blank(text: &str, comments_too: bool) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -96,7 +96,7 @@ enum What {
     Literal,
 }
 
-/// The length of what `rest` begins with, and what it is.
+/// Returns the length and kind of the first token of `rest`.
 fn token(rest: &str) -> (usize, What) {
     if rest.starts_with("//") {
         return (rest.find('\n').unwrap_or(rest.len()), What::Comment);
@@ -122,7 +122,7 @@ fn token(rest: &str) -> (usize, What) {
     }
 }
 
-/// Whether a quote begins a character, and not a lifetime.
+/// Whether a quote starts a character literal rather than a lifetime.
 fn is_character(rest: &str) -> bool {
     let mut characters = rest.chars();
     characters.next() == Some('\'')
@@ -160,7 +160,7 @@ fn block_comment(rest: &str) -> usize {
     rest.len()
 }
 
-/// Where `word` stands in `code` as a whole word.
+/// The positions at which `word` occurs in `code` as a whole word.
 pub(super) fn words<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     let part_of_word = |c: char| c.is_alphanumeric() || c == '_';
     code.match_indices(word).map(|(at, _)| at).filter(move |&at| {

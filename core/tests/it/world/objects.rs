@@ -1,4 +1,4 @@
-//! The object store of a disk of lists, and what is done there.
+//! The harness's in-memory object store, which performs `ArchiveWork`.
 
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
 use sprawl_core::broker::log::{Compaction, CompactionTerms, Record, Segment};
@@ -9,7 +9,7 @@ use sprawl_core::ids::*;
 use super::Disk;
 
 impl Disk {
-    /// Puts entries into the object store.
+    /// Uploads entries as one segment.
     fn put(
         &mut self,
         (cluster, partition): (ClusterId, PartitionId),
@@ -47,7 +47,7 @@ impl Disk {
         segment
     }
 
-    /// Writes segments anew as one.
+    /// Compacts several segments into one.
     fn compact(
         &mut self,
         (cluster, partition): (ClusterId, PartitionId),
@@ -71,7 +71,7 @@ impl Disk {
         segment
     }
 
-    /// Does what is wanted of the object store.
+    /// Performs one object store operation.
     pub(super) fn archive(
         &mut self,
         (cluster, partition): (ClusterId, PartitionId),

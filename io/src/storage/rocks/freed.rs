@@ -1,4 +1,4 @@
-//! What was deleted from the logs of partitions and still takes room in tables.
+//! Tracks deleted log ranges that still occupy space in tables, so that they can be compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,22 +7,22 @@ use sprawl_core::ids::{EntryIndex, NUMBER_MAX, PartitionId};
 use super::log_key;
 use crate::storage::Batch;
 
-/// Of how many partitions it is remembered; the tables of others shrink in their own time.
+/// Maximum number of tracked partitions. Others are left to background compaction.
 const PARTITIONS_MAX: usize = 1 << 16;
 
-/// A range of which tables say that it takes no more than this is taken for empty: they tell by
-/// whole blocks.
+/// A range with an estimated size up to this counts as empty, because estimates have block
+/// granularity.
 pub(super) const LEFT_BYTES_MAX: u64 = 1 << 20;
 
-/// From one key of the log to before another one.
+/// A half-open range of log keys.
 pub(super) type Keys = ([u8; 16], [u8; 16]);
 
-/// Up to where the logs of partitions were deleted, since their tables were last rewritten.
+/// For each partition, the index below which its log was deleted since the last compaction.
 #[derive(Debug, Default)]
 pub(super) struct Freed(BTreeMap<PartitionId, EntryIndex>);
 
 impl Freed {
-    /// A batch was written.
+    /// Records the deletions of a written batch.
     pub(super) fn note(&mut self, batch: &Batch) {
         let trimmed = batch.stores.iter().filter(|store| store.checkpoint.is_some());
         let trimmed = trimmed.filter_map(|store| Some((store.partition, store.cut?)));
@@ -35,7 +35,7 @@ impl Freed {
         }
     }
 
-    /// The keys, partition by partition.
+    /// The deleted key range of each partition.
     pub(super) fn ranges(&self) -> impl Iterator<Item = Keys> {
         self.0.iter().map(|(partition, below)| {
             (log_key(*partition, EntryIndex(0)), log_key(*partition, *below))
@@ -46,14 +46,15 @@ impl Freed {
         self.0.is_empty()
     }
 
-    /// Those that take more than `bytes`, and the others; `taken` says how many, by their order.
+    /// Splits into the ranges larger than `bytes`, and the rest. `sizes` is in the order of
+    /// `ranges`.
     pub(super) fn split(self, taken: &[u64], bytes: u64) -> (Self, Self) {
         let mut taken = taken.iter();
         let (more, less) = self.0.into_iter().partition(|_| taken.next() > Some(&bytes));
         (Self(more), Self(less))
     }
 
-    /// These are to be remembered too.
+    /// Merges `other` into these ranges.
     pub(super) fn append(&mut self, other: Self) {
         for (partition, below) in other.0 {
             let known = self.0.entry(partition).or_default();
@@ -62,7 +63,7 @@ impl Freed {
     }
 }
 
-/// All keys of the log, divided where a partition of these ends.
+/// Covers the whole key space of the log with ranges that end at the given partitions.
 pub(super) fn all(partitions: &BTreeSet<PartitionId>) -> Vec<Keys> {
     let ends = partitions.iter().map(|partition| PartitionId(partition.0 + 1));
     let ends = ends.chain([PartitionId(u64::MAX)]);

@@ -1,9 +1,13 @@
-//! The database of a production node: one RocksDB, written by one task and synced by another.
+//! Production storage: one RocksDB instance, written by one task and synced by another.
 //!
-//! Column families: `log` (partition ‖ index, big-endian → entry), `state` (partition → state, and
-//! behind it partition ‖ 0 → the highest epoch that was accepted), `metadata` (change → bytes, and
-//! a cell for each value beside that log). A partition that has entries but no state yet has an
-//! empty value in `state`, so that partitions are known without a look at their entries.
+//! Column families (keys are big-endian):
+//!
+//! - `log`: partition ‖ index → entry.
+//! - `state`: partition → checkpoint, and partition ‖ 0 → highest accepted epoch.
+//! - `metadata`: change index → entry, plus one key per cell.
+//!
+//! A partition with entries but no checkpoint has an empty value in `state`, so that partitions can
+//! be listed without scanning `log`.
 
 mod freed;
 mod log_starts;
@@ -36,19 +40,19 @@ use super::{
     Batch, Cell, CommitError, OpenError, Progress, ReadError, ReadRange, Reclaim, Storage, Usage,
 };
 
-/// How the database is kept.
+/// Options of the database.
 #[derive(Clone, Debug, Default)]
 pub struct RocksOptions {
-    /// Bytes that the database may take; without it, the whole disk.
+    /// Limit on the database's size in bytes. `None` allows the whole disk.
     pub disk_max_bytes: Option<u64>,
 }
 
-/// How long tables may be rewritten on while the database is to be closed.
+/// Time that a running compaction gets to finish when the database closes.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
-/// Of how many ranges tables are dropped while nobody writes.
+/// Number of ranges whose tables are dropped per hold of the write lock.
 const DROPPED_TOGETHER: usize = 64;
 
-/// An open database. Clones are handles to the same one; it is closed for all of them at once.
+/// An open database. Clones are handles to the same database, and closing one closes all.
 #[derive(Clone, Debug)]
 pub struct RocksStorage {
     shared: Arc<Shared>,
@@ -59,13 +63,13 @@ struct Shared {
     path: Box<Path>,
     disk_max_bytes: Option<u64>,
     sizes: Sizes,
-    /// `None` when it is closed. Held for reading while the database is in use.
+    /// `None` once closed. Every operation holds the read lock.
     open: RwLock<Option<Open>>,
-    /// Why no more batch is taken, once one has failed.
+    /// The first write or sync failure. Once set, all writes are rejected.
     failed: Mutex<Option<String>>,
-    /// Held by whoever rewrites tables.
+    /// Held during a manual compaction.
     rewriting: tokio::sync::Mutex<()>,
-    /// Whether it is about to be closed: no more tables are rewritten.
+    /// Set when closing begins, to stop further compactions.
     closes: AtomicBool,
 }
 
@@ -73,20 +77,20 @@ struct Shared {
 struct Open {
     db: DB,
     note: Note,
-    /// The partitions that `state` has a value of.
+    /// The partitions that have a key in `state`.
     partitions: Mutex<BTreeSet<PartitionId>>,
-    /// What was deleted and still takes room.
+    /// Deleted ranges that still occupy disk space.
     freed: Mutex<Freed>,
     /// The keys at which the next trims begin.
     starts: Mutex<LogStarts>,
 }
 
 impl RocksStorage {
-    /// Opens the database in `path`, or makes an empty one.
+    /// Opens the database in `path`, or creates an empty one.
     ///
     /// # Errors
     ///
-    /// [`OpenError`] in one line. A damaged database is left as it was.
+    /// A one-line [`OpenError`]. A corrupt database is left unchanged.
     pub fn open(path: &Path, options: &RocksOptions) -> Result<Self, OpenError> {
         let disk = space::of_disk(path.parent().unwrap_or(path));
         let disk = disk.map_err(|error| OpenError::Failed(error.to_string()))?;
@@ -110,7 +114,7 @@ impl RocksStorage {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Runs a read on a thread that may wait for the disk.
+    /// Runs a read on the blocking thread pool.
     async fn apart<R: Send + 'static>(
         &self,
         read: impl FnOnce(&Open) -> Result<R, ReadError> + Send + 'static,
@@ -125,22 +129,22 @@ impl RocksStorage {
 }
 
 impl Shared {
-    /// Whether a batch fits: what the buffers need when they are flushed stays free.
+    /// Checks that a batch fits on the disk, leaving enough space to flush the memtables.
     fn check_room(&self, batch: &Batch) -> Result<(), CommitError> {
         let disk = space::of_disk(&self.path);
         let disk = disk.map_err(|error| CommitError::Failed(error.to_string()))?;
-        // What stores messages leaves room for the changes that may be made on a full disk, and for
-        // the states that let entries go.
+        // Message writes leave a second reserve free, for metadata changes that are allowed on a
+        // full disk and for checkpoints that trim logs.
         let is_small = batch.stores.iter().all(Store::makes_room);
         let kept = if is_small { 1 } else { 2 } * self.sizes.reserve();
-        // Once in the write-ahead log, once more when its buffer is flushed.
+        // The data is written twice: to the WAL, and again when its memtable is flushed.
         let needed = kept.saturating_add(2 * batch.bytes() as u64);
         if disk.capacity - disk.used < needed { Err(CommitError::NoSpace) } else { Ok(()) }
     }
 
     fn write(&self, batch: &Batch) -> Result<(), CommitError> {
         self.unless_failed(|open| {
-            // What only erases makes room, and a full disk is where that is wanted most.
+            // A batch that only deletes frees space, so it must be accepted on a full disk.
             if batch.bytes() > 0 {
                 self.check_room(batch)?;
             }
@@ -148,7 +152,7 @@ impl Shared {
         })
     }
 
-    /// Does something to the open database, as long as nothing has failed.
+    /// Runs `work` unless an earlier write or sync has failed, and records a new failure.
     fn unless_failed(
         &self,
         work: impl FnOnce(&Open) -> Result<(), CommitError>,
@@ -184,20 +188,20 @@ impl Open {
     }
 
     fn sync(&self) -> Result<(), CommitError> {
-        // What is written from here on may be synced, and is not noted.
+        // Later writes may be synced too, but the sync marker does not claim them.
         let written = self.db.latest_sequence_number();
-        // A failed sync is no want of room: what of it is on the disk is unknown.
+        // Never report a failed sync as `NoSpace`: the state on disk is unknown.
         self.db.flush_wal(true).map_err(|error| CommitError::Failed(one_line(error)))?;
         let noted = self.note.write(written);
         noted.map_err(|error| CommitError::Failed(format!("the note of the last sync: {error}")))
     }
 
-    /// Drops tables that hold nothing but what was deleted from where these ranges begin. That
-    /// takes no room; to rewrite them takes as much as they have.
+    /// Drops tables that hold only deleted entries from the start of these ranges. Unlike
+    /// compaction, this needs no free space.
     fn drop_tables(&self, parts: &[Keys]) -> Result<(), rocksdb::Error> {
         let log = self.family(LOG);
         for some in parts.chunks(DROPPED_TOGETHER) {
-            // Nobody writes meanwhile, and what is not there now stays deleted whatever happens.
+            // Block writes, and sync so that the deletions seen below survive a crash.
             let _writing = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
             self.db.flush_wal(true)?;
             for (from, to) in some {
@@ -209,7 +213,8 @@ impl Open {
                 if first > *from {
                     let last = u128::from_be_bytes(first) - 1;
                     self.db.delete_file_in_range_cf(log, *from, last.to_be_bytes())?;
-                    // A table that said what is deleted may be gone, and one that has it is not.
+                    // Delete again: the table with the tombstone may be gone while one with the
+                    // data remains.
                     self.db.delete_range_cf(log, *from, first)?;
                 }
             }
@@ -217,7 +222,7 @@ impl Open {
         Ok(())
     }
 
-    /// Rewrites tables of the log without what was deleted, until it is done or all closes.
+    /// Compacts deleted ranges of the log, until done or until the database closes.
     fn reclaim(&self, what: Reclaim, progress: &Progress, shared: &Shared) {
         let noted = || self.freed.lock().unwrap_or_else(PoisonError::into_inner);
         let known = || self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
@@ -236,13 +241,13 @@ impl Open {
         }
         progress(0, parts.len());
         let log = self.family(LOG);
-        // First what takes no room: a flush may wait for a rewrite that finds none.
+        // Drop tables first, which needs no space: a flush may wait for a compaction that lacks it.
         if let Err(error) = self.drop_tables(&parts) {
             // A dropped table may have held range deletions, so the next trims start at index 0.
             *self.starts.lock().unwrap_or_else(PoisonError::into_inner) = LogStarts::default();
             tracing::warn!(%error, "tables of what was deleted are rewritten, not dropped");
         }
-        // That something was deleted stands in a buffer at first.
+        // The tombstones are still in a memtable.
         if let Err(error) = self.db.flush_cf(log) {
             tracing::warn!(%error, "what was deleted keeps its room until the next pass");
             return noted().append(freed);
@@ -254,12 +259,12 @@ impl Open {
             self.db.compact_range_cf(log, Some(from), Some(to));
             progress(done, parts.len());
         }
-        // What could not be rewritten for want of room is tried again.
+        // Retry the ranges that could not be compacted for lack of space.
         let (left, _) = self.split(freed, freed::LEFT_BYTES_MAX);
         noted().append(left);
     }
 
-    /// What was deleted and takes more than so many bytes of tables, and the rest.
+    /// Splits deleted ranges into those that occupy more than `bytes` of tables, and the rest.
     fn split(&self, freed: Freed, bytes: u64) -> (Freed, Freed) {
         let ranges: Vec<_> = freed.ranges().collect();
         let ranges: Vec<_> = ranges.iter().map(|(from, to)| Range::new(from, to)).collect();
@@ -287,7 +292,7 @@ impl Open {
         Ok(found)
     }
 
-    /// Flushes everything and closes. The note is exact afterwards.
+    /// Flushes all memtables and closes. The sync marker is exact afterwards.
     fn close(self) {
         for name in FAMILIES {
             if let Err(error) = self.db.flush_cf(self.family(name)) {
@@ -302,12 +307,12 @@ impl Open {
 }
 
 impl Storage for RocksStorage {
-    /// Blocks the thread: it is the writer's own, and has nothing else to do.
+    /// Blocks the calling thread, which is dedicated to the writer.
     async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
         self.shared.write(batch)
     }
 
-    /// Blocks the thread: it is the syncer's own.
+    /// Blocks the calling thread, which is dedicated to syncing.
     async fn sync(&self) -> Result<(), CommitError> {
         self.shared.unless_failed(Open::sync)
     }
@@ -326,7 +331,7 @@ impl Storage for RocksStorage {
             open.reclaim(what, &progress, &shared);
             Ok(())
         });
-        // Only a closed database has nothing to give.
+        // This fails only if the database is closed.
         let _ = done.await;
     }
 
@@ -410,7 +415,7 @@ impl Storage for RocksStorage {
         self.apart(move |_| {
             let failed = |error: std::io::Error| ReadError::Failed(error.to_string());
             let mut disk = space::of_disk(&path).map_err(failed)?;
-            // Messages do not get all of it.
+            // The reserve is not available to messages.
             disk.capacity = disk.capacity.saturating_sub(kept);
             let Some(capacity) = max else {
                 return Ok(disk);
@@ -424,7 +429,7 @@ impl Storage for RocksStorage {
     async fn close(&self) {
         let shared = &self.shared;
         shared.closes.store(true, Ordering::Relaxed);
-        // Tables that are being rewritten may be finished; where that takes long, it is broken off.
+        // Let a running compaction finish, and abort it after the timeout.
         if timeout(CLOSE_PATIENCE, shared.rewriting.lock()).await.is_err()
             && let Some(open) = &*shared.open.read().unwrap_or_else(PoisonError::into_inner)
         {
@@ -439,12 +444,12 @@ impl Storage for RocksStorage {
 
 const CLOSED: &str = "the database is closed";
 
-/// The big-endian number that the key under an iterator is.
+/// Decodes the first eight bytes of the iterator's current key as a big-endian number.
 fn number_under(iterator: &DBRawIterator<'_>) -> Option<u64> {
     Some(u64::from_be_bytes(*iterator.key()?.first_chunk()?))
 }
 
-/// The key of a cell: behind all indexes, and shorter than one.
+/// The key of a cell. It sorts after all log indexes, and is shorter than one.
 fn cell_key(cell: Cell) -> [u8; 2] {
     let number = match cell {
         Cell::Membership => 0,
@@ -456,7 +461,7 @@ fn cell_key(cell: Cell) -> [u8; 2] {
     [0xff, number]
 }
 
-/// The key of the epoch that a partition has accepted: right behind that of its state.
+/// The key of a partition's accepted epoch. It sorts directly after the checkpoint's key.
 fn accepted_key(partition: PartitionId) -> [u8; 9] {
     let mut key = [0; 9];
     key[..8].copy_from_slice(&partition.0.to_be_bytes());
@@ -470,8 +475,8 @@ fn log_key(partition: PartitionId, index: EntryIndex) -> [u8; 16] {
     key
 }
 
-/// What a failed write means. RocksDB gives the system's error as text only; when it found no
-/// room, it has kept nothing of the batch and takes writes again once there is room.
+/// Classifies a write error. RocksDB exposes the OS error only as text. After `ENOSPC` it has kept
+/// nothing of the batch, and accepts writes again once space is free.
 fn commit_error(error: rocksdb::Error) -> CommitError {
     let reason = one_line(error);
     if reason.contains("No space left on device") {
@@ -481,7 +486,7 @@ fn commit_error(error: rocksdb::Error) -> CommitError {
     }
 }
 
-/// What RocksDB says, in one line.
+/// Formats a RocksDB error as one line.
 fn one_line(error: rocksdb::Error) -> String {
     error.into_string().replace('\n', " ")
 }

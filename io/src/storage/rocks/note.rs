@@ -1,9 +1,8 @@
-//! The note of the last sync: a few bytes in a file of their own, beside the database.
+//! The sync marker: a small file next to the database with the last synced sequence number.
 //!
-//! RocksDB's recovery ends its log at the first record that it cannot read and opens without an
-//! error. The note says how far the database must reach: it is written after each sync, so that
-//! it survives the end of the process, and synced itself at the latest 100 ms later, so that it
-//! survives the loss of power.
+//! RocksDB's recovery silently truncates the WAL at the first unreadable record. The marker shows
+//! how far the database must reach. It is written after each sync, so it survives a process crash,
+//! and is itself synced within 100 ms, so it then survives power loss.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -16,24 +15,24 @@ use std::time::Duration;
 
 use crate::storage::OpenError;
 
-/// How long a note may wait for its own sync.
+/// Maximum delay before the marker file is synced.
 const SYNC_INTERVAL: Duration = Duration::from_millis(100);
-/// A number and its checksum: within one sector, so that it is written whole or not at all.
+/// A sequence number and its checksum. They fit in one sector, so the write is atomic.
 const NOTE_BYTES: usize = 12;
 
-/// An open note file.
+/// An open sync marker file.
 #[derive(Debug)]
 pub(super) struct Note {
     file: Arc<File>,
     written: Arc<AtomicU64>,
-    /// Whether the thread that syncs has been told of something that it has not synced.
+    /// Whether the sync thread has been woken for a write that it has not synced yet.
     told: Arc<AtomicBool>,
-    /// Wakes it; dropped to end it.
+    /// Wakes the sync thread, which exits when this is dropped.
     wake: SyncSender<()>,
 }
 
 impl Note {
-    /// The last write that was noted; `None` when there is no note.
+    /// Reads the last synced sequence number, or returns `None` if the file does not exist.
     pub(super) fn read(path: &Path) -> Result<Option<u64>, OpenError> {
         let failed = |why: &str| {
             let path = path.display();
@@ -53,7 +52,7 @@ impl Note {
         Ok(Some(number))
     }
 
-    /// Makes the note of a new database, durably, before the database itself is made.
+    /// Durably creates the marker of a new database. Must precede the creation of the database.
     pub(super) fn create(path: &Path) -> io::Result<()> {
         let next = path.with_extension("synced.next");
         let mut file = File::create(&next)?;
@@ -63,7 +62,7 @@ impl Note {
         path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
     }
 
-    /// Opens the note of a database for writing.
+    /// Opens the marker for writing, and starts its sync thread.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = Arc::new(OpenOptions::new().write(true).open(path)?);
         let written = Arc::new(AtomicU64::new(0));
@@ -73,9 +72,9 @@ impl Note {
         let thread = std::thread::Builder::new().name("sprawl-note".to_owned());
         thread.spawn(move || {
             let mut synced = 0;
-            // One that could not be synced is tried again.
+            // A failed sync is retried.
             while keeper.is_behind(synced) || woken.recv().is_ok() {
-                // What is written meanwhile shares the sync, and wakes nobody.
+                // Writes during this wait share one sync, and send no further wakeup.
                 if woken.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
                     break;
                 }
@@ -85,27 +84,27 @@ impl Note {
         Ok(Self { file, written, told, wake })
     }
 
-    /// Notes that everything up to this write is synced. The first one of all is durable at once:
-    /// until then, nothing tells the database from one that is half made.
+    /// Records that all writes up to `sequence` are synced. The first nonzero value is synced
+    /// immediately, because a marker of 0 denotes a partly created database.
     pub(super) fn write(&self, sequence: u64) -> io::Result<()> {
         self.file.write_all_at(&encode(sequence), 0)?;
         if self.written.swap(sequence, Ordering::AcqRel) == 0 && sequence > 0 {
             self.file.sync_data()?;
         }
         if !self.told.swap(true, Ordering::AcqRel) {
-            // The thread is there as long as this is, and was told only once.
+            // Cannot fail: the thread lives as long as `self`, and no wakeup is pending.
             let _ = self.wake.try_send(());
         }
         Ok(())
     }
 
-    /// Syncs what was written last.
+    /// Syncs the marker file now.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 }
 
-/// What the thread that syncs the note needs.
+/// The state of the thread that syncs the marker.
 struct Keeper {
     file: Arc<File>,
     written: Arc<AtomicU64>,
@@ -117,9 +116,9 @@ impl Keeper {
         self.written.load(Ordering::Acquire) != synced
     }
 
-    /// Syncs the note if it was written since, and says up to where it now is.
+    /// Syncs the marker if it has changed since `synced`. Returns the value that is now durable.
     fn sync(&self, synced: u64) -> u64 {
-        // Whoever writes from here on wakes the thread again.
+        // Any later write wakes the thread again.
         self.told.store(false, Ordering::Release);
         let last = self.written.load(Ordering::Acquire);
         if last != synced

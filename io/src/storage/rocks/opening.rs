@@ -1,9 +1,9 @@
-//! How a database is opened without changing one that is damaged.
+//! Opens a database without modifying it if it is corrupt.
 //!
-//! RocksDB repairs as it opens: with point-in-time recovery it cuts its log at the first record
-//! that it cannot read, flushes what came before and deletes the rest. So an existing database is
-//! first opened for reading only, which replays the log into memory and writes nothing, and what
-//! it then holds is compared with the note of the last sync.
+//! RocksDB repairs as it opens: point-in-time recovery truncates the WAL at the first unreadable
+//! record, flushes what came before and deletes the rest. An existing database is therefore first
+//! opened read-only, which replays the WAL in memory, and its last sequence number is compared with
+//! the sync marker.
 
 use std::fs;
 use std::io;
@@ -16,14 +16,14 @@ use super::one_line;
 use super::tuning::{FAMILIES, Sizes};
 use crate::storage::OpenError;
 
-/// The file by which RocksDB knows that there is a database.
+/// The file whose presence tells RocksDB that a database exists.
 const CURRENT: &str = "CURRENT";
 
-/// Opens the database in `path`, or makes an empty one.
+/// Opens the database in `path`, or creates an empty one.
 pub(super) fn open(path: &Path, sizes: Sizes) -> Result<(DB, Note), OpenError> {
     let note_path = path.with_extension("synced");
     match Note::read(&note_path)? {
-        // Nothing was ever committed: a database that is half made is made anew.
+        // Nothing was ever committed, so a partly created database can be completed.
         Some(0) => {}
         Some(noted) => check(path, sizes, noted)?,
         None if is_bare(path).map_err(failed)? => begin(path, &note_path).map_err(failed)?,
@@ -43,7 +43,7 @@ pub(super) fn open(path: &Path, sizes: Sizes) -> Result<(DB, Note), OpenError> {
     Ok((db, note))
 }
 
-/// Looks whether a database reaches as far as is noted; changes nothing.
+/// Checks, read-only, that the database holds all writes up to the sync marker.
 fn check(path: &Path, sizes: Sizes, noted: u64) -> Result<(), OpenError> {
     let found = if path.join(CURRENT).try_exists().map_err(failed)? {
         let look = DB::open_cf_for_read_only(&sizes.look(), path, FAMILIES, false);
@@ -54,7 +54,7 @@ fn check(path: &Path, sizes: Sizes, noted: u64) -> Result<(), OpenError> {
     if found < noted { Err(OpenError::Truncated { found, noted }) } else { Ok(()) }
 }
 
-/// Whether a folder has nothing in it, or does not exist.
+/// Whether a directory is empty or does not exist.
 fn is_bare(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut listed) => Ok(listed.next().is_none()),
@@ -63,7 +63,7 @@ fn is_bare(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Makes the folder of a new database and, durably, its note.
+/// Creates the directory of a new database and, durably, its sync marker.
 fn begin(path: &Path, note_path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     Note::create(note_path)

@@ -1,9 +1,9 @@
-//! Reading a partition's log: messages from an offset on, every entry checked, and raw entries.
+//! Reads a partition's log: verified messages by offset, and raw entries by index.
 //!
-//! Entries lie by index, and a note takes an index but no offset; so the place of an offset is
-//! searched for. From one entry to the next the offset grows by one at most, which bounds the
-//! search from below: without notes it ends at its second look. An entry met on the way is
-//! checked like any other, because a damaged one must not lead the search astray.
+//! Entries are keyed by index, and a control record takes an index but no offset, so finding an
+//! offset needs a search. The offset grows by at most one per entry, which gives a lower bound:
+//! without control records the search ends at its second probe. Every probed entry is verified, so
+//! that a corrupt one cannot mislead the search.
 
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions};
@@ -15,10 +15,10 @@ use sprawl_core::time::WallTime;
 use super::{log_key, one_line};
 use crate::storage::{ReadError, ReadRange};
 
-/// How many damaged entries in a row a search steps over before it gives up.
+/// Maximum number of consecutive corrupt entries that a search skips.
 const DAMAGED_STEPS_MAX: usize = 4_096;
 
-/// The messages that `range` wants.
+/// Reads the messages in `range`.
 pub(super) fn messages(
     db: &DB,
     log: &ColumnFamily,
@@ -29,7 +29,8 @@ pub(super) fn messages(
     Ok(reader.collect(start, range)?)
 }
 
-/// Raw entries from `from` on, about `bytes_max` of them, unchecked, at least one if there is one.
+/// Reads about `bytes_max` bytes of unverified entries from `from` on, but at least one if there is
+/// one.
 pub(super) fn scan(
     db: &DB,
     log: &ColumnFamily,
@@ -55,7 +56,7 @@ pub(super) fn scan(
     }
 }
 
-/// The offset at the first entry that is not older than `at`: times do not fall.
+/// Binary-searches for the offset at the first entry with a timestamp at or after `at`.
 pub(super) fn seek(
     db: &DB,
     log: &ColumnFamily,
@@ -80,23 +81,23 @@ pub(super) fn seek(
     Ok(found)
 }
 
-/// What stands at a place of the log.
+/// The content at one position of the log.
 enum Found {
-    /// An entry that is as it was written.
+    /// A verified entry.
     Entry(Record),
-    /// Something else.
+    /// A corrupt or unreadable entry.
     Damaged(Unreadable),
-    /// Nothing, and nothing after it.
+    /// The end of the log.
     End,
 }
 
-/// What a look at a place says about the place of an offset.
+/// The result of one probe in the search for an offset.
 enum Look {
-    /// It lies at or behind this index.
+    /// The offset is at or after this index.
     Behind(EntryIndex),
-    /// It lies before, or here.
+    /// The offset is at or before the probed index.
     Before,
-    /// Nothing: too much is damaged.
+    /// Too many entries are corrupt to tell.
     Unknown(Unreadable),
 }
 
@@ -106,7 +107,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// A reader that sees nothing below `first`: where much was cut, seeking over it is dear.
+    /// Creates a reader for `first..below`. The lower bound avoids slow seeks over trimmed entries.
     fn new(
         db: &'a DB,
         log: &ColumnFamily,
@@ -120,7 +121,7 @@ impl<'a> Reader<'a> {
         Self { iterator: db.raw_iterator_cf_opt(log, options), partition }
     }
 
-    /// The index under the iterator, if it stands anywhere.
+    /// The index of the current entry, if the iterator is valid.
     fn index(&self) -> Option<EntryIndex> {
         let key = self.iterator.key()?.last_chunk::<8>()?;
         Some(EntryIndex(u64::from_be_bytes(*key)))
@@ -130,12 +131,12 @@ impl<'a> Reader<'a> {
         Unreadable { partition: self.partition, index, reason: reason.to_string() }
     }
 
-    /// Why the iterator stands nowhere, if it should stand at `index` but the disk does not read.
+    /// Returns the iterator's error, if any, attributed to the entry at `index`.
     fn broken(&self, index: EntryIndex) -> Option<Unreadable> {
         self.iterator.status().err().map(|error| self.unreadable(index, one_line(error)))
     }
 
-    /// What the iterator stands on; `at` is where it should stand.
+    /// Decodes the current entry. An iterator error is attributed to index `at`.
     fn here(&self, at: EntryIndex) -> Found {
         let Some(index) = self.index() else {
             return self.broken(at).map_or(Found::End, Found::Damaged);
@@ -156,8 +157,8 @@ impl<'a> Reader<'a> {
         self.here(at)
     }
 
-    /// The index from which messages from `from` on are to be read: no readable entry before it
-    /// is wanted. 0 when nothing lies before it.
+    /// Finds the index at which to start reading offset `from`. No readable entry before it is
+    /// needed. Returns 0 if nothing precedes the offset.
     fn place(&mut self, from: Offset, below: EntryIndex) -> Result<EntryIndex, Unreadable> {
         let (mut low, mut high) = (0, below.0);
         let mut at_low = true;
@@ -174,7 +175,7 @@ impl<'a> Reader<'a> {
         Ok(EntryIndex(low))
     }
 
-    /// Looks at the first readable entry at or after `at`.
+    /// Probes the first readable entry at or after `at`.
     fn look(&mut self, at: EntryIndex, high: u64, from: Offset) -> Look {
         let mut next = at;
         for _ in 0..DAMAGED_STEPS_MAX {
@@ -197,7 +198,7 @@ impl<'a> Reader<'a> {
         Look::Unknown(self.unreadable(at, reason))
     }
 
-    /// Reads on from `start` until a bound is reached.
+    /// Collects messages from `start` until a bound is reached.
     fn collect(&mut self, start: EntryIndex, range: ReadRange) -> Result<Vec<Record>, Unreadable> {
         let mut found: Vec<Record> = Vec::new();
         let Some((mut here, mut expected)) = self.first(start, range)? else {
@@ -227,9 +228,9 @@ impl<'a> Reader<'a> {
         if found.is_empty() { Err(ending) } else { Ok(found) }
     }
 
-    /// The first entry to read, with its index; `None` when there is none.
+    /// Returns the first entry to read and its index, or `None` if there is none.
     ///
-    /// What is damaged before it matters only if a wanted message may have stood there.
+    /// A corrupt entry before it is an error only if it may be a requested message.
     fn first(
         &mut self,
         start: EntryIndex,
@@ -249,13 +250,13 @@ impl<'a> Reader<'a> {
                 Found::Entry(record) => {
                     let header = *record.header();
                     let beyond = header.offset.0.saturating_sub(range.from.0);
-                    // The log may begin late, but it has no gap.
+                    // The log may start at any index, but it has no gaps.
                     if damage.is_none() && header.index > start && start.0 > 0 {
                         damage = Some(self.unreadable(start, MISSING));
                     }
                     return match damage {
                         Some(mut unreadable) if beyond > 0 => {
-                            // The wanted message stood so many entries before, or earlier.
+                            // The requested message is at least `beyond` entries earlier.
                             let latest = EntryIndex(header.index.0.saturating_sub(beyond));
                             unreadable.index = unreadable.index.max(latest);
                             Err(unreadable)

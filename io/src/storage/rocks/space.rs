@@ -1,4 +1,4 @@
-//! How full the disk is.
+//! Measures disk usage.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -6,26 +6,26 @@ use std::path::Path;
 
 use crate::storage::Usage;
 
-/// A block of `st_blocks`, in bytes, on every file system.
+/// The unit of `st_blocks` in bytes, on every file system.
 const BLOCK_BYTES: u64 = 512;
 
-/// The whole disk under `path`, used by anyone.
+/// The usage of the whole file system that holds `path`.
 pub(super) fn of_disk(path: &Path) -> io::Result<Usage> {
     let found = rustix::fs::statvfs(path)?;
     let capacity = found.f_blocks * found.f_frsize;
-    // What only the superuser may still use counts as used.
+    // Blocks reserved for root count as used.
     let free = found.f_bavail * found.f_frsize;
     Ok(Usage { used: capacity.saturating_sub(free), capacity })
 }
 
-/// What the files in a folder take of the disk, which is not how long they are: a log file is
-/// given its room ahead.
+/// The allocated size of the files in a directory. It can exceed their length, because WAL files
+/// are preallocated.
 pub(super) fn of_folder(path: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(path)? {
         match entry?.metadata() {
             Ok(metadata) => bytes += metadata.blocks() * BLOCK_BYTES,
-            // A file that was deleted meanwhile takes no room.
+            // The file was deleted after it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -33,7 +33,7 @@ pub(super) fn of_folder(path: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Whichever of the two is nearer to its end.
+/// Returns the usage with the higher fill ratio.
 pub(super) fn fuller(a: Usage, b: Usage) -> Usage {
     let share = |own: Usage, other: Usage| u128::from(own.used) * u128::from(other.capacity);
     if share(a, b) > share(b, a) { a } else { b }

@@ -1,6 +1,6 @@
-//! How the database is set up, and how much of the disk its buffers may count on.
+//! RocksDB options, and the disk space reserved for flushing memtables.
 //!
-//! Sizes follow the disk, so that a node also works on a small one.
+//! Sizes scale with the disk, so that a node also works on a small one.
 
 use rocksdb::{
     BlockBasedOptions, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
@@ -10,32 +10,30 @@ use rustix::process::{Resource, getrlimit};
 
 /// The column family of entries: partition ‖ index, big-endian → entry.
 pub(super) const LOG: &str = "log";
-/// The column family of states: partition → state, empty while there are only entries.
+/// The column family of checkpoints: partition → checkpoint, empty until the first is written.
 pub(super) const STATE: &str = "state";
-/// The column family of the metadata log: change → bytes, and the cells beside it.
+/// The column family of the metadata log and its cells.
 pub(super) const METADATA: &str = "metadata";
-/// All of them.
 pub(super) const FAMILIES: [&str; 3] = [LOG, STATE, METADATA];
 
-/// How many write buffers the log has: one takes writes while the others are flushed.
+/// Number of write buffers of the log. One takes writes while the others are flushed.
 const LOG_BUFFERS: u64 = 4;
 /// The largest write buffer of the log, in bytes.
 const LOG_BUFFER_BYTES_MAX: u64 = 64 << 20;
 /// The smallest write buffer of any family, in bytes.
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
-/// A write buffer of the log takes at most this part of the disk.
+/// A write buffer of the log takes at most 1/N of the disk.
 const LOG_BUFFER_SHARE: u64 = 128;
-/// How many write buffers each other family has, and how much smaller they are.
+/// Number of write buffers of each other family, and the factor by which they are smaller.
 const OTHER_BUFFERS: u64 = 2;
 const OTHER_BUFFER_SHARE: u64 = 8;
-/// How many files of the write-ahead log are kept to be overwritten. Overwriting is worth 1.4–1.9
-/// times the speed of growing a file, and only `PointInTime` recovery keeps it on:
-/// docs/adr/0003-wal-recovery-mode.md.
+/// Number of WAL files kept for reuse. Overwriting a file is 1.4–1.9 times as fast as appending,
+/// and only `PointInTime` recovery allows it (ADR 0003).
 const RECYCLED_LOGS: usize = 4;
-/// After how many write buffers of the log what the other families hold is flushed too: until then
-/// it keeps the files of the write-ahead log from being overwritten.
+/// WAL size, in write buffers of the log, at which the other families are flushed too. Until then
+/// their data prevents the reuse of WAL files.
 const UNFLUSHED_BUFFERS: u64 = 2;
-/// How many tables a look for reading only holds open at once.
+/// Maximum number of open tables during the read-only check.
 const LOOK_TABLES_MAX: i32 = 64;
 /// The most tables that are open at once. Others are opened on demand.
 const OPEN_TABLES_MAX: u64 = 8_192;
@@ -46,7 +44,7 @@ const DESCRIPTOR_SHARE: u64 = 4;
 /// replayed, so a log that is full of them still opens.
 const MEMTABLE_RANGE_DELETIONS_MAX: u32 = 500;
 
-/// The sizes that fit one disk.
+/// Write buffer sizes for one disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     log_buffer: u64,
@@ -68,19 +66,19 @@ impl Sizes {
         Self::of(capacity.min(log_buffer_max * LOG_BUFFER_SHARE))
     }
 
-    /// What all buffers together take on the disk when they are flushed: so much is left free by
-    /// those who write, so that what was taken on can always be put down.
+    /// The disk space needed to flush all write buffers. Writers leave it free, so that accepted
+    /// data can always be flushed.
     pub(super) fn reserve(self) -> u64 {
         let others = (FAMILIES.len() as u64 - 1) * OTHER_BUFFERS;
         LOG_BUFFERS * self.log_buffer + others * self.other_buffer
     }
 
-    /// How many bytes a table has, about.
+    /// The target size of a table file in bytes.
     pub(super) fn table(self) -> u64 {
         self.log_buffer
     }
 
-    /// The options of the whole database.
+    /// The database-wide options.
     pub(super) fn database(self) -> Options {
         let mut opts = Options::default();
         opts.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
@@ -92,13 +90,13 @@ impl Sizes {
         opts.set_bytes_per_sync(1 << 20);
         opts.set_wal_bytes_per_sync(1 << 20);
         opts.set_paranoid_checks(true);
-        // The database's own log says what it did; a few files of it are enough.
+        // Limit RocksDB's info log to a few small files.
         opts.set_keep_log_file_num(3);
         opts.set_max_log_file_size(4 << 20);
         opts
     }
 
-    /// The options for a look at a database that changes nothing.
+    /// The options for the read-only check at startup.
     pub(super) fn look(self) -> Options {
         let mut opts = self.database();
         opts.set_max_open_files(LOOK_TABLES_MAX.min(open_tables_max()));
@@ -106,8 +104,9 @@ impl Sizes {
         opts
     }
 
-    /// The column families with their options. The default one is not used; but once RocksDB has
-    /// found the disk full, it rewrites nothing until the largest buffer of any family has room.
+    /// The column families with their options. The default family is unused but needs a small
+    /// buffer too: after a full disk, RocksDB compacts nothing until the largest buffer of any
+    /// family fits.
     pub(super) fn families(self) -> [ColumnFamilyDescriptor; 4] {
         [DEFAULT_COLUMN_FAMILY_NAME, LOG, STATE, METADATA]
             .map(|name| ColumnFamilyDescriptor::new(name, self.family(name)))
@@ -128,8 +127,8 @@ impl Sizes {
         };
         opts.set_write_buffer_size(bytes as usize);
         opts.set_max_write_buffer_number(number as i32);
-        // What is rewritten at a time has room in what is left free; a table that is a large part
-        // of the disk would never be, and is seldom all deleted.
+        // Keep each compaction within the reserve. A table that takes a large part of the disk
+        // could never be compacted, and would rarely be deleted as a whole.
         opts.set_target_file_size_base(self.table());
         opts.set_max_bytes_for_level_base(LOG_BUFFERS * self.table());
         opts.set_max_compaction_bytes(2 * LOG_BUFFERS * self.table());

@@ -20,7 +20,7 @@ impl Open {
         let mut known = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
         let mut starts = self.starts.lock().unwrap_or_else(PoisonError::into_inner);
         let mut fresh = BTreeSet::new();
-        // A batch that outgrows its memory is copied.
+        // Preallocate, because growing the batch copies it.
         let capacity = batch.bytes() + WRITE_OVERHEAD * batch.writes();
         let mut write = WriteBatch::with_capacity_bytes(capacity);
         let (log, state) = (self.family(LOG), self.family(STATE));

@@ -1,8 +1,8 @@
-//! Who talks to whom.
+//! Conformance tests for handshakes and peer admission.
 
 use crate::testing::network::*;
 
-/// What a call comes to that is to be refused.
+/// Makes a call that must be refused, and returns the refusal.
 async fn refusal<S: Sockets>(from: &Node<S>, to: SocketAddr) -> Refusal {
     match soon("a refusal", from.peers.call(to, Lane::Join, text("x"), SOON)).await {
         Err(CallError::NotDelivered(NotDelivered::Refused(refusal))) => refusal,
@@ -10,7 +10,7 @@ async fn refusal<S: Sockets>(from: &Node<S>, to: SocketAddr) -> Refusal {
     }
 }
 
-/// Both nodes refuse, whoever dials.
+/// Asserts that the handshake is refused in both directions.
 async fn both_refused<S: Sockets>(one: &mut Node<S>, other: &mut Node<S>) -> [Refusal; 2] {
     let refusals = [refusal(one, other.address).await, refusal(other, one.address).await];
     for node in [&mut *one, &mut *other] {
@@ -42,7 +42,7 @@ pub(super) async fn a_restarted_peer_is_reached<B: Bench>(bench: &mut B) {
     };
     let (answer, ()) = tokio::join!(patiently(&one, address, Lane::Raft), answering);
     assert_eq!(answer, text("back"));
-    // The other way round, the new run is known for what it is.
+    // In the other direction, the peer sees the new boot number.
     let mut lane = one.inbound;
     let mut lane = lane.lane(Lane::Raft);
     other.peers.tell(one.address, Lane::Raft, text("mine"));
@@ -51,12 +51,12 @@ pub(super) async fn a_restarted_peer_is_reached<B: Bench>(bench: &mut B) {
     close([&other]);
 }
 
-/// What the metadata say: this run of the directory has registered.
+/// Metadata in which this boot of the directory is registered.
 fn registered(disk: u128, boot: u64, run: u64) -> Runs {
     Runs { registered: [(DiskId(disk), (Boot(boot), run))].into(), ..Runs::default() }
 }
 
-/// A run that is not told to leave by the connection's end alone.
+/// Retries until the call is refused. Earlier attempts may see only the closed connection.
 async fn refused_at_last<S: Sockets>(from: &Node<S>, to: SocketAddr) -> Refusal {
     let refused = async {
         loop {
@@ -69,7 +69,7 @@ async fn refused_at_last<S: Sockets>(from: &Node<S>, to: SocketAddr) -> Refusal 
     soon("a refusal", refused).await
 }
 
-/// A directory that was copied or rolled back starts under a boot number that is past.
+/// A directory that was copied or rolled back starts with a stale boot number.
 pub(super) async fn an_older_run_is_refused<B: Bench>(bench: &mut B) {
     let (one, mut other) = pair(bench).await;
     let newer = start(bench.fresh().await, |at| member(1, 7, at));
@@ -79,12 +79,12 @@ pub(super) async fn an_older_run_is_refused<B: Bench>(bench: &mut B) {
     assert_eq!(patiently(&one, other.address, Lane::Join).await, text("hello"), "it is no news");
     assert_eq!(one.peers.fenced().get(), None);
     other.peers.know(registered(1, 7, 7));
-    // The connection that the older run still has is ended.
+    // The older boot's existing connection is closed.
     let stale = Refusal::StaleBoot { known: Boot(7) };
     assert_eq!(refused_at_last(&one, other.address).await, stale);
     assert_eq!(one.peers.fenced().get(), Some(stale), "it knows that it is over");
     assert_eq!(patiently(&newer, other.address, Lane::Join).await, text("hello"));
-    // Who is dialed by the one that knows better is refused by the dialer.
+    // A dialer that knows of the newer boot also refuses the stale acceptor.
     assert_eq!(refusal(&other, one.address).await, stale);
     assert_eq!(other.peers.fenced().get(), None, "it has refused, and was not refused");
     close([&one, &other, &newer]);
@@ -101,7 +101,7 @@ pub(super) async fn a_twin_is_refused<B: Bench>(bench: &mut B) {
     close([&one, &other, &twin]);
 }
 
-/// A copy says that it is a newer run; until the metadata say so too it may ask, and no more.
+/// A copy with a newer boot number may only use the join and control lanes until it is registered.
 pub(super) async fn of_two_runs_one_is_a_member<B: Bench>(bench: &mut B) {
     let (one, mut other) = pair(bench).await;
     other.peers.know(registered(1, 1, 1));
@@ -116,7 +116,7 @@ pub(super) async fn of_two_runs_one_is_a_member<B: Bench>(bench: &mut B) {
     let vote = || copy.peers.call(other.address, Lane::Raft, text("my vote"), SOON);
     assert_eq!(soon("a refusal", vote()).await, Err(NotDelivered::Outsider.into()));
     assert_eq!(patiently(&one, other.address, Lane::Raft).await, text("hello"), "undisturbed");
-    // Nor does one vote whose directory is never to come back.
+    // A decommissioned node may not vote either.
     let gone = Runs { retired: [DiskId(3)].into(), ..registered(1, 1, 1) };
     other.peers.know(gone);
     let retired = start(bench.fresh().await, |at| member(3, 1, at));
@@ -124,8 +124,8 @@ pub(super) async fn of_two_runs_one_is_a_member<B: Bench>(bench: &mut B) {
     let vote_of_it = retired.peers.call(other.address, Lane::Raft, text("my vote"), SOON);
     assert_eq!(soon("a refusal", vote_of_it).await, Err(NotDelivered::Outsider.into()));
     close([&retired]);
-    // When the first one is gone, its successor votes before it is registered: otherwise a whole
-    // cluster that starts again would wait for votes to register, and for registrations to vote.
+    // Once the first boot is gone, its successor may vote before it is registered. Otherwise a full
+    // cluster restart would deadlock: registering needs votes, and voting would need registration.
     close([&one]);
     let taken = async {
         while vote().await.is_err() {
@@ -142,7 +142,7 @@ pub(super) async fn another_cluster_is_refused<B: Bench>(bench: &mut B) {
     let mut other =
         start(bench.fresh().await, |at| Options { cluster: Some(elsewhere), ..member(2, 1, at) });
     let refusals = both_refused(&mut one, &mut other).await;
-    // The acceptor refuses, unless the dialer has seen first that they do not belong together.
+    // The acceptor refuses, unless the dialer detects the mismatch first.
     for refusal in refusals {
         assert!(matches!(refusal, Refusal::OtherCluster(_)), "{refusal:?}");
     }
@@ -199,7 +199,7 @@ pub(super) async fn an_outsider_may_only_join<B: Bench>(bench: &mut B) {
     one.peers.belong(CLUSTER);
     for (from, to) in [(&one, &other), (&other, &one)] {
         let joined = async {
-            // Its connections are made anew, in a moment.
+            // The node needs a moment to re-establish its connections.
             loop {
                 match from.peers.call(to.address, Lane::Raft, text("x"), SOON).await {
                     Ok(answer) => return answer,

@@ -1,7 +1,6 @@
-//! The laws of [`Network`], as a suite that holds over every kind of [`Sockets`].
+//! Conformance tests for [`Network`], which must pass over every implementation of [`Sockets`].
 //!
-//! Each law is one function that starts the nodes it needs. A law that does not hold panics and
-//! says what was expected.
+//! Each test is a function that starts the nodes that it needs, and panics on failure.
 
 mod meeting;
 mod order;
@@ -20,31 +19,30 @@ use crate::peer::{
     Peers, Refusal, Runs, Sockets, Unknown,
 };
 
-/// How long anything takes at most here that is to happen.
+/// Timeout for events that must happen.
 const SOON: Duration = Duration::from_secs(20);
-/// How long the suite waits for what is not to happen.
+/// Time to wait for events that must not happen.
 const A_WHILE: Duration = Duration::from_millis(300);
-/// The cluster of the nodes.
+/// The cluster id of the test nodes.
 const CLUSTER: ClusterId = ClusterId(0xC1);
 
-/// Makes the sockets that the suite runs on.
+/// Creates the sockets that the tests run on.
 pub trait Bench {
-    /// Their kind.
+    /// The implementation under test.
     type Sockets: Sockets;
 
-    /// The sockets of a new machine.
+    /// Creates sockets at a new address.
     fn fresh(&mut self) -> impl Future<Output = Self::Sockets>;
 
-    /// The sockets of another process at an address that a former one has left, as soon as it is
-    /// free.
+    /// Creates sockets at an address that an earlier process used, as soon as it is free.
     fn again(&mut self, at: SocketAddr) -> impl Future<Output = Self::Sockets>;
 }
 
-/// Checks all laws.
+/// Runs all conformance tests.
 ///
 /// # Panics
 ///
-/// When one does not hold.
+/// If a test fails.
 pub async fn check<B: Bench>(bench: &mut B) {
     a_call_is_answered(bench).await;
     datagrams_arrive(bench).await;
@@ -67,14 +65,14 @@ pub async fn check<B: Bench>(bench: &mut B) {
     meeting::another_node_at_the_address_gets_nothing(bench).await;
 }
 
-/// A node of the suite.
+/// A test node.
 struct Node<S> {
     peers: Peers<S>,
     inbound: Inbound,
     address: SocketAddr,
 }
 
-/// A pace at which the suite does not wait long.
+/// Short timeouts that keep the tests fast.
 fn pace() -> Pace {
     Pace {
         connect_max: Duration::from_secs(2),
@@ -86,7 +84,7 @@ fn pace() -> Pace {
     }
 }
 
-/// What a member of the cluster starts with.
+/// The options of a cluster member.
 fn member(disk: u128, boot: u64, address: SocketAddr) -> Options {
     let mut entropy = [0; 32];
     entropy[..16].copy_from_slice(&disk.to_le_bytes());
@@ -102,19 +100,19 @@ fn start<S: Sockets>(sockets: S, options: impl FnOnce(SocketAddr) -> Options) ->
     Node { peers, inbound, address }
 }
 
-/// Two members.
+/// Starts two members.
 async fn pair<B: Bench>(bench: &mut B) -> (Node<B::Sockets>, Node<B::Sockets>) {
     let one = start(bench.fresh().await, |at| member(1, 1, at));
     let other = start(bench.fresh().await, |at| member(2, 1, at));
     (one, other)
 }
 
-/// Ends nodes; what they had under way ends with them.
+/// Closes the nodes' networks, which aborts their requests in flight.
 fn close<S: Sockets, const N: usize>(nodes: [&Node<S>; N]) {
     nodes.iter().for_each(|node| node.peers.close());
 }
 
-/// What is to happen soon.
+/// Awaits a future, and panics after `LONG_TIMEOUT`.
 async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> T {
     timeout(SOON, happens).await.unwrap_or_else(|_| panic!("{what} did not happen"))
 }
@@ -123,7 +121,7 @@ async fn next(what: &str, lane: &mut mpsc::Receiver<Incoming>) -> Incoming {
     soon(what, lane.recv()).await.unwrap_or_else(|| panic!("{what}: the lane has ended"))
 }
 
-/// Answers everything on a lane with its own words, until the network ends.
+/// Echoes every request on a lane until the network closes.
 fn echo(mut lane: mpsc::Receiver<Incoming>) {
     tokio::spawn(async move {
         while let Some(incoming) = lane.recv().await {
@@ -138,13 +136,13 @@ fn text(text: impl Into<String>) -> Bytes {
     Bytes::from(text.into())
 }
 
-/// Lets others do something.
+/// Sleeps briefly so that other tasks can run.
 async fn a_moment() {
     tokio::time::sleep(Duration::from_millis(1)).await;
 }
 
-/// A call that is to succeed, tried again while it is not delivered, or goes over a connection of
-/// which only the other side knows yet that it is over.
+/// Makes a call that must eventually succeed. Retries if it is not delivered, or if it used a
+/// connection that the peer had already closed.
 async fn patiently<S: Sockets>(from: &Node<S>, to: SocketAddr, lane: Lane) -> Bytes {
     let asking = async {
         loop {
@@ -241,7 +239,7 @@ async fn what_was_sent_is_unknown<B: Bench>(bench: &mut B) {
     assert_eq!(late, Err(Unknown::TimedOut.into()));
     assert!(began.elapsed() >= A_WHILE, "it was waited for");
     held.answer.expect("it is a request").answer(text("too late"));
-    // The late answer disturbs no later one.
+    // The late response does not affect later calls.
     let asked = one.peers.call(other.address, Lane::Raft, text("then"), SOON);
     let broken = async {
         let taken = next("a request", &mut lane).await;

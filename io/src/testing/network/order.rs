@@ -1,8 +1,8 @@
-//! Order, bounds, and what does not stand in the way of what.
+//! Conformance tests for ordering, queue limits and isolation between lanes.
 
 use crate::testing::network::*;
 
-/// How many messages one after the other.
+/// The number of messages in the ordering test.
 const MANY: u32 = 2_000;
 
 pub(super) async fn messages_keep_their_order<B: Bench>(bench: &mut B) {
@@ -25,7 +25,7 @@ pub(super) async fn messages_keep_their_order<B: Bench>(bench: &mut B) {
     close([&one, &other]);
 }
 
-/// Whoever waits for its answer first.
+/// Requests arrive in the order of the calls, whichever future is polled first.
 pub(super) async fn requests_keep_their_order<B: Bench>(bench: &mut B) {
     let (one, mut other) = pair(bench).await;
     let mut lane = other.inbound.lane(Lane::Data);
@@ -41,13 +41,13 @@ pub(super) async fn requests_keep_their_order<B: Bench>(bench: &mut B) {
     close([&one, &other]);
 }
 
-/// What does not fit is refused at once, and what was taken is delivered.
+/// A full queue rejects immediately, and everything that it accepted is delivered.
 pub(super) async fn a_queue_is_bounded<B: Bench>(bench: &mut B) {
     let (one, mut other) = pair(bench).await;
     let piece = Lane::Control.body_bytes_max();
     let fit = Class::Urgent.queue_bytes_max() / (piece + crate::peer::frame::HEADER_BYTES);
     let mut lane = other.inbound.lane(Lane::Control);
-    // Nothing is written before this function waits.
+    // Nothing is written before this function first awaits.
     for _ in 0..fit + 3 {
         one.peers.tell(other.address, Lane::Control, vec![3; piece].into());
     }
@@ -63,7 +63,8 @@ pub(super) async fn a_queue_is_bounded<B: Bench>(bench: &mut B) {
 }
 
 pub(super) async fn a_large_body_holds_up_no_small_one<B: Bench>(bench: &mut B) {
-    // Built before connecting: it would block the runtime for longer than a peer may be silent.
+    // Built before connecting, because building it blocks the runtime for longer than the read
+    // timeout.
     let length = Lane::Data.body_bytes_max();
     let large: Bytes = (0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>().into();
     let (one, mut other) = pair(bench).await;
@@ -72,7 +73,7 @@ pub(super) async fn a_large_body_holds_up_no_small_one<B: Bench>(bench: &mut B) 
     assert_eq!(patiently(&one, other.address, Lane::Control).await, text("hello"));
     one.peers.tell(other.address, Lane::Data, large.clone());
     let heartbeats = async {
-        // Each is answered while the large one is on its way, or after it.
+        // Each gets a response, during or after the large transfer.
         for _ in 0..20 {
             let beat = one.peers.call(other.address, Lane::Control, text("beat"), SOON).await;
             assert_eq!(beat, Ok(text("beat")));
@@ -88,8 +89,8 @@ pub(super) async fn a_large_body_holds_up_no_small_one<B: Bench>(bench: &mut B) 
     close([&one, &other]);
 }
 
-/// A receiver that takes nothing fills its inbox and then its senders' queues; other lanes go on,
-/// and when it takes again nothing of what was accepted is missing.
+/// A stalled receiver fills its inbox and then its senders' queues. Other lanes keep working, and
+/// no accepted message is missing when the receiver resumes.
 pub(super) async fn a_slow_receiver_stops_its_lane_alone<B: Bench>(bench: &mut B) {
     let (one, mut other) = pair(bench).await;
     echo(other.inbound.lane(Lane::Control));
@@ -97,7 +98,7 @@ pub(super) async fn a_slow_receiver_stops_its_lane_alone<B: Bench>(bench: &mut B
     let piece = Lane::Gossip.body_bytes_max();
     let mut sent = 0;
     let stuck = async {
-        // What it holds and what the queue holds is more than is sent here without a stop.
+        // Send more than the inbox and the send queue can hold together.
         let fit = (Lane::Gossip.inbox_bytes_max() + 2 * Class::Bulk.queue_bytes_max()) / piece;
         for _ in 0..fit {
             one.peers.tell(other.address, Lane::Gossip, vec![1; piece].into());

@@ -1,4 +1,4 @@
-//! A partition's log as the suite makes it, and what reads of it must give.
+//! A model of a partition's log, which generates test entries and the expected results of reads.
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Note, Record, Store, Timing};
@@ -7,7 +7,7 @@ use sprawl_core::time::WallTime;
 
 use crate::storage::{Batch, ReadRange};
 
-/// Entries of one partition in order, kept to compare with.
+/// The entries of one partition, in order.
 pub(super) struct Log {
     pub(super) partition: PartitionId,
     pub(super) records: Vec<Record>,
@@ -20,12 +20,12 @@ impl Log {
         Self::starting(partition, EntryIndex(1), Offset(0))
     }
 
-    /// A log of which what lies before is gone.
+    /// An empty log that starts at `index` and `offset`, as after a trim.
     pub(super) fn starting(partition: u64, index: EntryIndex, offset: Offset) -> Self {
         Self { partition: PartitionId(partition), records: Vec::new(), index, offset }
     }
 
-    /// A log with a note at each index that `notes` divides, and messages of some bytes.
+    /// A log of small messages, with a control record at every multiple of `control_every`.
     pub(super) fn mixed(partition: u64, entries: u64, notes: u64) -> Self {
         let mut log = Self::new(partition);
         for entry in 1..=entries {
@@ -53,7 +53,7 @@ impl Log {
 
     fn push(&mut self, body: &Body) {
         let (index, offset) = (self.index, self.offset);
-        // Two entries share each time.
+        // Each timestamp is shared by two entries.
         let (epoch, time) = (Epoch(1), WallTime(index.0 / 2));
         let is_message = matches!(body, Body::Message(_));
         let timing = Timing::default();
@@ -62,7 +62,7 @@ impl Log {
         self.index = index.next();
     }
 
-    /// Forgets the entries behind `last`.
+    /// Drops the entries after `last`.
     pub(super) fn cut_after(&mut self, last: EntryIndex) {
         self.records.retain(|record| record.header().index <= last);
         let next = self.records.last().map(|record| record.header()).expect("some stay");
@@ -75,23 +75,23 @@ impl Log {
         self.index
     }
 
-    /// All entries as one store, without a state.
+    /// A write of all entries, without a checkpoint.
     pub(super) fn store(&self) -> Store {
         self.part(0, self.records.len())
     }
 
-    /// Entries by their place in `records`.
+    /// A write of `records[from..to]`.
     pub(super) fn part(&self, from: usize, to: usize) -> Store {
         let records = self.records[from..to].to_vec();
         Store { records, ..Store::of(self.partition) }
     }
 
-    /// All entries as a batch of its own.
+    /// A batch with all entries.
     pub(super) fn batch(&self) -> Batch {
         Batch { stores: vec![self.store()], ..Batch::default() }
     }
 
-    /// A range without bounds, but for the end of the log.
+    /// An unlimited read from offset `from` to the end of the log.
     pub(super) fn from(&self, from: u64) -> ReadRange {
         let (partition, below) = (self.partition, self.end());
         let (count_max, bytes_max) = (usize::MAX, usize::MAX);
@@ -99,7 +99,7 @@ impl Log {
         ReadRange { partition, from: Offset(from), first, below, count_max, bytes_max }
     }
 
-    /// What a read must give: the plainest way to say it.
+    /// The expected result of a read, computed naively.
     pub(super) fn expected(&self, range: &ReadRange) -> Vec<Record> {
         let mut bytes = 0;
         let wanted = self.records.iter().filter(|record| {
@@ -113,7 +113,7 @@ impl Log {
         within.map(|(_, record)| record.clone()).collect()
     }
 
-    /// The entries from `from` on, as scans give them.
+    /// The expected result of a scan from `from` on.
     pub(super) fn raw(&self, from: EntryIndex) -> Vec<(EntryIndex, Bytes)> {
         let entries = self.records.iter().map(|record| (record.header().index, record.bytes()));
         let from_on = entries.filter(|(index, _)| *index >= from);

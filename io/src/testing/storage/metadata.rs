@@ -1,4 +1,4 @@
-//! The laws of the metadata log and of the cells beside it.
+//! Conformance tests for the metadata log and its cells.
 
 use bytes::Bytes;
 use sprawl_core::ids::ChangeIndex;
@@ -45,7 +45,7 @@ pub(super) async fn the_metadata_log_is_cut_at_both_ends<B: Bench>(bench: &mut B
     let first: Vec<_> = (1..=20).map(|at| change(at, "first")).collect();
     commit(&storage, &Batch { metadata: first.iter().map(entry).collect(), ..Batch::default() })
         .await;
-    // What is cut and what is written anew in one batch are taken in their order.
+    // Deletions and writes within one batch apply in order.
     let again: Vec<_> = (11..=13).map(|at| change(at, "again")).collect();
     let mut metadata = vec![MetadataWrite::Truncate(ChangeIndex(11))];
     metadata.extend(again.iter().map(entry));

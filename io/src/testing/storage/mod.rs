@@ -1,7 +1,7 @@
-//! The laws of [`Storage`], as a suite that every implementation passes.
+//! Conformance tests that every [`Storage`] implementation must pass.
 //!
-//! Each law is one function that begins with an empty disk. A law that does not hold panics and
-//! says what was expected.
+//! Each test is a function that starts with an empty disk, and panics with the expected result on
+//! failure.
 
 mod log;
 mod metadata;
@@ -23,28 +23,28 @@ use self::metadata::{
 };
 use crate::storage::{Batch, Disk, ReadError, ReadRange, Storage};
 
-/// How many pages a scan takes at most before the suite says that it does not end.
+/// Number of pages after which a scan is considered endless.
 const PAGES_MAX: usize = 10_000;
-/// The payload of the law of large messages, in bytes.
+/// Payload size for the large message test.
 const LARGE_BYTES: usize = 20 << 20;
 
-/// Makes the disks that the suite runs on.
+/// Provides the disks that the suite runs on.
 ///
-/// The suite drops every storage that it opened from a disk before it hands the disk back.
+/// The suite drops every storage opened from a disk before it passes the disk back.
 pub trait Bench {
-    /// The kind of disk.
+    /// The disk type under test.
     type Disk: Disk;
 
-    /// An empty disk.
+    /// Creates an empty disk.
     fn fresh(&mut self) -> impl Future<Output = Self::Disk>;
 
-    /// The disk as another process finds it, after this one has ended without a farewell.
+    /// Returns the disk as a new process finds it after a process crash.
     fn restart(&mut self, disk: Self::Disk) -> impl Future<Output = Self::Disk>;
 
-    /// The disk after power was lost; `None` where that cannot be brought about.
+    /// Returns the disk after a power loss, or `None` if the harness cannot simulate one.
     fn lose_power(&mut self, disk: Self::Disk) -> impl Future<Output = Option<Self::Disk>>;
 
-    /// The disk after one bit of a stored entry has flipped.
+    /// Returns the disk with one bit flipped in a stored entry.
     fn damage(
         &mut self,
         disk: Self::Disk,
@@ -53,11 +53,11 @@ pub trait Bench {
     ) -> impl Future<Output = Self::Disk>;
 }
 
-/// Checks all laws.
+/// Runs all conformance tests.
 ///
 /// # Panics
 ///
-/// When one does not hold.
+/// Panics if a test fails.
 pub async fn check<B: Bench>(bench: &mut B) {
     an_empty_disk_is_empty(bench).await;
     a_batch_is_there_as_a_whole(bench).await;
@@ -85,12 +85,12 @@ pub async fn check<B: Bench>(bench: &mut B) {
     times_are_found(bench).await;
 }
 
-/// Unwraps what must succeed here.
+/// Unwraps `result`, or panics with `context`.
 fn ok<R, E: Display>(what: &str, result: Result<R, E>) -> R {
     result.unwrap_or_else(|error| panic!("{what}: {error}"))
 }
 
-/// Compares without printing megabytes.
+/// Asserts equality without printing megabytes of data.
 fn same<R: PartialEq + Debug>(what: &str, found: &[R], expected: &[R]) {
     let at = found.iter().zip(expected).take_while(|(found, expected)| found == expected).count();
     assert!(
@@ -113,7 +113,7 @@ async fn read(storage: &impl Storage, range: ReadRange) -> Vec<Record> {
     ok("a read succeeds", storage.read(range).await)
 }
 
-/// The whole log by pages of about `bytes_max`.
+/// Scans the log to its end, in pages of about `bytes_max` bytes.
 async fn scan(
     storage: &impl Storage,
     partition: PartitionId,
@@ -132,7 +132,7 @@ async fn scan(
     panic!("a scan of partition {partition} does not end");
 }
 
-/// Everything of a log is there, by reads and by scans.
+/// Asserts that both reads and scans return all of `log`.
 async fn holds(storage: &impl Storage, log: &Log) {
     let range = log.from(0);
     same("messages", &read(storage, range).await, &log.expected(&range));
@@ -186,7 +186,7 @@ async fn a_batch_is_there_as_a_whole<B: Bench>(bench: &mut B) {
     same("changes", &ok("changes", storage.changes(ChangeIndex(1), 1).await), &[change]);
 }
 
-/// Whoever commits may end in the middle of it. What came before stays.
+/// A commit may be cancelled midway. Earlier batches must survive.
 async fn an_abandoned_batch_is_whole_or_absent<B: Bench>(bench: &mut B) {
     let disk = bench.fresh().await;
     let (log, other) = (Log::mixed(1, 40, 7), Log::mixed(2, 40, 7));
@@ -271,7 +271,7 @@ async fn reads_keep_to_their_bounds<B: Bench>(bench: &mut B) {
     }
 }
 
-/// What retention or a snapshot cut off is not missed, and indexes of all lengths sort right.
+/// A trimmed prefix is not reported as missing, and indexes of all magnitudes sort correctly.
 async fn a_log_may_begin_late<B: Bench>(bench: &mut B) {
     let disk = bench.fresh().await;
     let storage = open(&disk).await;
@@ -360,7 +360,7 @@ async fn partitions_do_not_mix<B: Bench>(bench: &mut B) {
     let storage = open(&disk).await;
     let ids = (1..=300).chain([511, 512, 65_536, 1 << 40, u64::MAX >> 1]);
     let logs: Vec<_> = ids.map(|partition| Log::mixed(partition, partition % 5 + 1, 3)).collect();
-    // Entries of all partitions alternate, as shards hand them in.
+    // Interleave the entries of all partitions, as shards do.
     for place in 0..5 {
         let stores = logs.iter().filter(|log| log.records.len() > place);
         let stores = stores.rev().map(|log| log.part(place, place + 1)).collect();
@@ -373,8 +373,8 @@ async fn partitions_do_not_mix<B: Bench>(bench: &mut B) {
     }
 }
 
-/// The read that begins at a damaged message is refused with its name; one that begins before
-/// ends before; one that begins after is as if nothing had happened.
+/// A read that starts at a corrupt message fails and names the entry. A read that starts earlier
+/// stops before it. A read that starts later is unaffected.
 async fn a_damaged_message_is_never_served<B: Bench>(bench: &mut B) {
     for damaged in [1, 2, 30, 59, 60] {
         let disk = bench.fresh().await;
@@ -388,7 +388,7 @@ async fn a_damaged_message_is_never_served<B: Bench>(bench: &mut B) {
         let disk = bench.damage(disk, log.partition, index).await;
         let storage = open(&disk).await;
         for from in 0..60 {
-            // Without notes, offset and index differ by one.
+            // Without control records, offset and index differ by one.
             let (range, at) = (log.from(from), damaged - 1);
             let result = storage.read(range).await;
             if from == at {
@@ -431,7 +431,7 @@ async fn a_damaged_note_hides_no_other_message<B: Bench>(bench: &mut B) {
     let before = log.from(offset(29));
     let expected = log.expected(&ReadRange { below: damaged, ..before });
     same("up to the note", &read(&storage, before).await, &expected);
-    // The message after the note: nothing that was asked for can have stood in its place.
+    // Read from the message after the control record. The corrupt entry cannot be a requested one.
     let after = log.from(offset(33));
     same("behind the note", &read(&storage, after).await, &log.expected(&after));
 }
@@ -510,7 +510,7 @@ async fn a_log_gives_way_to_a_state_and_one_that_begins_later<B: Bench>(bench: &
     let given = state(old.partition, 52, "given");
     let (cut_after, cut) = (Some(EntryIndex(0)), Some(EntryIndex(50)));
     let given = Store { accepted: Some(Epoch(4)), cut_after, cut, ..given };
-    // The state comes alone, and what follows it in other batches.
+    // The snapshot is written alone, and the entries follow in later batches.
     for (stores, holds_entries) in [(vec![given], 0), (vec![new.part(0, 2)], 2), (vec![], 2)] {
         let storage = open(&disk).await;
         commit(&storage, &Batch { stores, ..Batch::default() }).await;

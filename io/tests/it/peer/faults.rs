@@ -1,4 +1,4 @@
-//! What becomes of calls and messages when the bytes between two nodes fare badly.
+//! Tests calls and messages between two nodes under network faults.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -73,7 +73,7 @@ async fn a_half_open_connection_is_noticed() {
     faults.swallow.store(true, SeqCst);
     let lost = one.call(way, Lane::Control, hello(), SOON).await;
     assert_eq!(lost, Err(Unknown::Broken.into()));
-    // Whoever notices it first hangs up, and that much the proxy passes on.
+    // The side that times out first closes, and the proxy does forward the close.
     counted("connections", &other.counters().inbound, |count| count == 0).await;
     counted("connections there", &one.counters().outbound, |count| count == 0).await;
     let noticed = one.counters().silent.get() + other.counters().silent.get();
@@ -88,7 +88,7 @@ async fn a_half_open_connection_is_noticed() {
     assert!(tokio::time::timeout(SOON, healed).await.is_ok(), "it is reached again");
 }
 
-/// Whichever byte is damaged, in head or body: the connection ends, and no wrong byte is handed on.
+/// Corruption of any header or body byte closes the connection, and no corrupt data is delivered.
 #[tokio::test]
 async fn a_flipped_bit_ends_the_connection() {
     let (one, _) = node(1, |_| {}).await;

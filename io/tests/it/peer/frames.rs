@@ -1,4 +1,4 @@
-//! Frames: what was written is what is read, and no bytes do harm.
+//! Property tests of the frame codec: frames round-trip, and arbitrary bytes never cause a panic.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -39,7 +39,7 @@ fn written(frames: &[Frame]) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// Reads bytes that come in pieces.
+/// Decodes frames from bytes that arrive in chunks.
 fn read(pieces: &[&[u8]]) -> Result<Vec<Frame>, BadFrame> {
     let (mut read, mut frames) = (BytesMut::new(), Vec::new());
     for piece in pieces {
@@ -86,7 +86,7 @@ proptest! {
         prop_assert!(bytes.len() < HEADER_BYTES || found.is_err(), "{found:?}");
     }
 
-    /// Behind a right checksum everything else may still be wrong.
+    /// A header with a valid checksum may still have invalid fields.
     #[test]
     fn no_sealed_bytes_panic(
         mut head in prop::array::uniform20(any::<u8>()),

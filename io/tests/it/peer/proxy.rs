@@ -1,4 +1,4 @@
-//! Stands between two nodes and does to their bytes what bad networks do.
+//! A TCP proxy that injects network faults between two nodes.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst};
@@ -11,28 +11,28 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-/// What the proxy does, from the next bytes on.
+/// The faults to inject. Changes apply from the next bytes on.
 #[derive(Default)]
 pub(super) struct Faults {
-    /// How long every piece is held up.
+    /// Delay of each chunk.
     pub(super) delay_ms: AtomicU64,
-    /// Nothing is passed on, and nobody is told.
+    /// Silently drops all bytes.
     pub(super) swallow: AtomicBool,
-    /// After how many more bytes towards the target one bit of a byte is flipped; below 0, never.
+    /// Flips one bit after this many more bytes towards the target. Negative means never.
     pub(super) flip_after: AtomicI64,
-    /// What went towards the target.
+    /// All bytes forwarded to the target.
     pub(super) heard: Mutex<Vec<u8>>,
     cut: Notify,
 }
 
 impl Faults {
-    /// Ends all connections.
+    /// Closes all connections.
     pub(super) fn cut(&self) {
         self.cut.notify_waiters();
     }
 }
 
-/// Listens somewhere and passes on to `target`.
+/// Starts a proxy to `target` on a free port.
 pub(super) async fn between(target: SocketAddr) -> (SocketAddr, Arc<Faults>) {
     let listener = TcpListener::bind(super::anywhere()).await.expect("a port is free");
     let at = listener.local_addr().expect("it is bound");

@@ -1,4 +1,4 @@
-//! Callers that are no nodes.
+//! Tests connections to the peer port from clients that are not nodes.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::{SOON, counted, echo, hello, node, proxy};
 
-/// How many callers may be silent at a time before others are turned away.
+/// Maximum number of pending handshakes before further connections are rejected.
 const GREETINGS_MAX: usize = 256;
 
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn whoever_speaks_nonsense_or_nothing_is_sent_away() {
         caller.write_all(bytes).await.expect("it is taken");
         let mut answer = Vec::new();
         let closed = timeout(SOON, caller.read_to_end(&mut answer)).await;
-        // An end, or a reset because not everything was read.
+        // The read ends with EOF, or with a reset if the node left bytes unread.
         assert!(closed.is_ok(), "the connection is closed");
         assert!(answer.is_empty(), "no word for {bytes:?}");
         counted("nonsense", &one.counters().nonsense, |count| count == before + 1).await;
@@ -45,7 +45,7 @@ async fn silent_callers_do_not_keep_a_node_away_for_long() {
     assert!(timeout(SOON, calls).await.is_ok(), "the node gets through");
 }
 
-/// Who has heard all that a node said, key proof included, cannot say it again.
+/// A recording of a node's traffic, including its proof of the cluster key, cannot be replayed.
 #[tokio::test]
 async fn a_recorded_conversation_is_worth_nothing() {
     let keyed = |options: &mut sprawl_io::peer::Options| {

@@ -1,5 +1,5 @@
-//! POST /cluster/leave, /cluster/nodes/{id}/decommission and /cluster/rebalance: a node goes for
-//! good, and what the others have to do is evened out.
+//! POST /cluster/leave, /cluster/nodes/{id}/decommission and /cluster/rebalance: node
+//! decommissioning and rebalancing.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -16,29 +16,32 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::service::cluster::DecommissionOutcome;
 use crate::service::{Caller, Service};
 
-/// What was agreed.
+/// The result of a decommission request.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Leaves {
-    /// `leaving`: `/cluster/status` shows when the node has gone.
+    /// Always `leaving`. The node disappears from `/cluster/status` once it has left.
     status: &'static str,
-    /// The node.
+    /// Name of the node being decommissioned.
     node_id: String,
-    /// Whether it stays until other nodes have what it holds. Only one that the cluster knew to be
-    /// down is given up without that: ask again when `down_since` of `/cluster/status` says so.
+    /// Whether the node stays until other nodes have its data. Only a node that the cluster has
+    /// marked as down is removed without waiting; to force that, repeat the request once
+    /// `/cluster/status` shows `down_since` for the node.
     waits: bool,
 }
 
-/// What nodes have to do.
+/// The distribution of partitions over the nodes.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Balance {
-    /// `balanced`, or `balancing` where some have more than their share: something is moved, unless
-    /// zones or capacities do not allow it.
+    /// `balanced`, or `balancing` if some nodes have more than their share. In that case partitions
+    /// are moved, as far as zones and capacities allow.
     status: &'static str,
-    /// What each of them holds and leads now.
+    /// The nodes, with their current replica and leader counts.
     nodes: Vec<NodeShown>,
 }
 
-/// Has this node leave its cluster for good, as soon as it holds no partition any more.
+/// Decommissions this node.
+///
+/// The node leaves the cluster permanently once all its replicas have moved to other nodes.
 #[utoipa::path(
     post, path = "/cluster/leave", tag = "cluster",
     params(("at_once" = Option<bool>, Query,
@@ -58,7 +61,9 @@ pub(crate) async fn leave(
     Ok(leaves(service.leave_cluster(&caller, at_once(query)?).await?))
 }
 
-/// Has a node leave the cluster for good, as soon as it holds no partition any more.
+/// Decommissions a node.
+///
+/// The node leaves the cluster permanently once all its replicas have moved to other nodes.
 #[utoipa::path(
     post, path = "/cluster/nodes/{id}/decommission", tag = "cluster",
     params(
@@ -84,8 +89,10 @@ pub(crate) async fn decommission(
     Ok(leaves(service.decommission(&caller, &node.0, at_once(query)?).await?))
 }
 
-/// Has copies of partitions, and then their lead, moved to nodes that have fewer, without waiting
-/// until the cluster does that by itself.
+/// Starts a rebalance now.
+///
+/// Moves replicas, and then leadership, to nodes that have less than their share, without waiting
+/// for the automatic rebalance.
 #[utoipa::path(
     post, path = "/cluster/rebalance", tag = "cluster",
     responses(

@@ -1,4 +1,5 @@
-//! GET /dht: where each topic is, by the hash of its name.
+//! GET /dht: the routing table, which maps the hash of each topic name to its partitions and their
+//! owners.
 
 use std::collections::BTreeMap;
 
@@ -18,20 +19,20 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::service::cluster::node_name;
 use crate::service::{Caller, Service};
 
-/// Where the topics are.
+/// The routing table of the cluster.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Dht {
-    /// The node that says so.
+    /// Name of the responding node.
     node_id: String,
-    /// The version of the metadata by which it says so.
+    /// Metadata version on which the table is based.
     version: u64,
-    /// How many nodes the cluster has.
+    /// Number of nodes in the cluster.
     node_count: usize,
-    /// How many topics.
+    /// Number of topics.
     topic_count: usize,
-    /// From the SHA-256 of a topic's name, in hexadecimal digits, to its partitions by number.
+    /// Maps the SHA-256 of each topic name, in hexadecimal, to the topic's partitions in order.
     topic_map: BTreeMap<String, Vec<Owned>>,
-    /// The nodes and how much each holds; with `detailed=true` only.
+    /// The nodes and their partition counts. Only with `detailed=true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     nodes: Option<Vec<NodeShown>>,
 }
@@ -39,17 +40,17 @@ pub(crate) struct Dht {
 /// A partition and its owners.
 #[derive(Serialize, ToSchema)]
 struct Owned {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The partition's number within the topic.
+    /// Partition number within the topic.
     partition: usize,
-    /// The reign of the first of the owners.
+    /// Leader epoch.
     epoch: u64,
-    /// The leader, and after it whoever else holds a copy.
+    /// The leader, followed by the other nodes that hold a replica.
     owners: Vec<String>,
 }
 
-/// Shows which nodes own which partitions.
+/// Returns the routing table: the owners of each partition.
 #[utoipa::path(
     get, path = "/dht", tag = "cluster",
     params(("detailed" = Option<bool>, Query, description = "`true` shows the nodes too")),

@@ -1,4 +1,4 @@
-//! GET /health/membership: who lives, as gossip finds it.
+//! GET /health/membership: node liveness as seen by gossip.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -14,83 +14,84 @@ use crate::api::json;
 use crate::duration;
 use crate::service::{Caller, Service};
 
-/// Who lives.
+/// Cluster membership as seen by gossip on the responding node.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct MembershipShown {
-    /// The node that says so.
+    /// Name of the responding node.
     node_id: String,
-    /// The cluster that it belongs to, or has heard of first.
+    /// Id of the cluster that the node belongs to, or else of the first one that it learned of.
     cluster_id: Option<String>,
-    /// How many members answer.
+    /// Number of healthy members.
     healthy: usize,
-    /// How many did not answer somebody, and may yet object.
+    /// Number of members that missed a probe and can still refute the suspicion.
     suspect: usize,
-    /// How many did not object in time.
+    /// Number of members that did not refute a suspicion in time.
     failed: usize,
-    /// How many steps slower than a healthy node this one probes, because it was too slow itself.
+    /// Steps by which this node has slowed its probing because it was slow itself; 0 if it is
+    /// healthy.
     slowness: u32,
-    /// Each, ascending by identity; this node is one of them.
+    /// All members, including this node, sorted by disk id.
     members: Vec<MemberShown>,
-    /// What became of members, oldest first.
+    /// Recent membership events, oldest first.
     events: Vec<EventShown>,
 }
 
-/// A member.
+/// A gossip member.
 #[derive(Serialize, ToSchema)]
 struct MemberShown {
-    /// What people call it.
+    /// Node name.
     node_id: String,
-    /// Its identity.
+    /// Disk id: the permanent identity of the node.
     disk_id: String,
-    /// Where it hears gossip.
+    /// Gossip address.
     address: String,
-    /// Where clients reach it.
+    /// Address of the HTTP API.
     http_address: String,
-    /// What it shares a fate with; empty where nobody said.
+    /// Failure domain, such as a rack or availability zone. Empty if not set.
     zone: String,
     /// `healthy`, `suspect`, `failed` or `left`.
     state: &'static str,
-    /// Of which of its words the state is: `BOOT.COUNTER`.
+    /// Incarnation to which the state applies, as `BOOT.COUNTER`.
     incarnation: String,
-    /// Since when, by this node's clock.
+    /// Time at which the member entered this state, by the responding node's clock.
     since: String,
-    /// How long it takes to answer a probe, smoothed, in milliseconds; none before it has.
+    /// Smoothed probe round-trip time in milliseconds, or `null` before the first response.
     response_ms: Option<f64>,
-    /// How much of what its shards can do they do, from 0 to 1, as it says itself.
+    /// Shard utilization from 0 to 1, as reported by the member.
     busy: f64,
-    /// How many bytes of publishes wait in it, as it says itself.
+    /// Bytes of queued publishes, as reported by the member.
     waiting_bytes: u64,
-    /// What it was before, oldest first.
+    /// Previous states, oldest first.
     history: Vec<TransitionShown>,
 }
 
-/// What a member was.
+/// A previous state of a member.
 #[derive(Serialize, ToSchema)]
 struct TransitionShown {
     /// `healthy`, `suspect`, `failed` or `left`.
     state: &'static str,
-    /// Of which of its words the state was: `BOOT.COUNTER`.
+    /// Incarnation to which the state applied, as `BOOT.COUNTER`.
     incarnation: String,
-    /// Since when, by this node's clock.
+    /// Time at which the member entered this state, by the responding node's clock.
     since: String,
 }
 
-/// What became of a member.
+/// A membership event.
 #[derive(Serialize, ToSchema)]
 struct EventShown {
-    /// When this node came to know it, by its clock.
+    /// Time at which the responding node learned of the event, by its own clock.
     at: String,
-    /// What people call the member; its identity when it is forgotten.
+    /// Node name, or the disk id if the member is no longer known.
     node_id: String,
-    /// Its identity.
+    /// Disk id: the permanent identity of the node.
     disk_id: String,
-    /// `BOOT.COUNTER`.
+    /// Incarnation, as `BOOT.COUNTER`.
     incarnation: String,
     /// `joined`, `restarted`, `suspected`, `refuted`, `failed` or `left`.
     event: &'static str,
 }
 
-/// Says who lives, since when, and what became of the members.
+/// Returns the gossip state of each member, and recent membership events.
 #[utoipa::path(
     get, path = "/health/membership", tag = "health",
     responses((status = 200, description = "The members", body = MembershipShown))

@@ -1,4 +1,4 @@
-//! GET /cluster/status: the whole cluster as this node sees it.
+//! GET /cluster/status: the state of the cluster as this node sees it.
 
 pub(crate) mod admin;
 pub(crate) mod dht;
@@ -23,70 +23,71 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::service::cluster::{ClusterStatus, node_name};
 use crate::service::{Caller, Service};
 
-/// How many partitions a list names at most.
+/// Maximum number of partitions in each list of the response.
 const NAMED_MAX: usize = 100;
 
-/// The cluster.
+/// The state of the cluster, as seen by the responding node.
 #[derive(Serialize, ToSchema)]
 pub(super) struct ClusterShown {
-    /// The node that says so.
+    /// Name of the responding node.
     node_id: String,
-    /// The identity of the cluster; none before it is founded.
+    /// Cluster id, or `null` before the cluster is bootstrapped.
     cluster_id: Option<String>,
-    /// The node that decides about the metadata; none while nobody does.
+    /// Leader of the metadata Raft group (the controller), or `null` if there is none.
     leader: Option<String>,
-    /// The reign of that node.
+    /// Current Raft term.
     term: u64,
-    /// Whether this node decides for the cluster.
+    /// Whether this node is the active controller.
     acts: bool,
-    /// Whether this run of the node is registered.
+    /// Whether this node has registered with the cluster since it started.
     registered: bool,
-    /// Cluster time.
+    /// Cluster time (RFC 3339).
     time: String,
-    /// By how many seconds this node's clock differs from it, if that is too much.
+    /// Difference between this node's clock and cluster time in seconds, or `null` if it is within
+    /// the tolerance.
     clock_off: Option<f64>,
-    /// The version of the metadata.
+    /// Metadata version that this node has applied.
     metadata_version: u64,
-    /// The nodes.
+    /// The nodes of the cluster.
     nodes: Vec<NodeShown>,
-    /// Who has been heard when, on a node that votes; nobody elsewhere.
+    /// Heartbeat state of each node. Empty unless the responding node is a Raft voter.
     sessions: Vec<SessionShown>,
-    /// The partitions.
+    /// Partition health.
     partitions: PartitionsShown,
 }
 
-/// A node as its heartbeats show it.
+/// The heartbeat state of a node.
 #[derive(Serialize, ToSchema)]
 struct SessionShown {
-    /// The node.
+    /// Node name.
     node_id: String,
-    /// For how many seconds it has been silent.
+    /// Seconds since the node's last heartbeat.
     silent: f64,
-    /// How far it has applied the metadata.
+    /// Metadata version that the node has applied.
     metadata_version: u64,
 }
 
-/// The partitions.
+/// Partition health across the cluster.
 #[derive(Serialize, ToSchema)]
 struct PartitionsShown {
-    /// How many there are.
+    /// Total number of partitions.
     count: usize,
-    /// How many have nobody who runs and leads them.
+    /// Number of partitions without a running leader.
     leaderless: usize,
-    /// Those, as `TOPIC/NUMBER`, at most 100 of them.
+    /// Up to 100 leaderless partitions, as `TOPIC/NUMBER`.
     leaderless_partitions: Vec<String>,
-    /// How many nobody ever leads again, because no disk has all of them: they can be restored from
-    /// the object store, or deleted.
+    /// Number of partitions that cannot get a leader again, because no disk holds a complete
+    /// replica. Restore them from the object store, or delete their topic.
     lost: usize,
-    /// Those, as `TOPIC/NUMBER`, at most 100 of them.
+    /// Up to 100 lost partitions, as `TOPIC/NUMBER`.
     lost_partitions: Vec<String>,
-    /// How many are held by fewer nodes that run than their topic asks for.
+    /// Number of partitions with fewer live, complete replicas than their topic requires.
     under_replicated: usize,
-    /// Those, as `TOPIC/NUMBER`, at most 100 of them.
+    /// Up to 100 under-replicated partitions, as `TOPIC/NUMBER`.
     under_replicated_partitions: Vec<String>,
 }
 
-/// Shows the whole cluster.
+/// Returns the state of the cluster: controller, nodes and partition health.
 #[utoipa::path(
     get, path = "/cluster/status", tag = "cluster",
     responses(

@@ -1,4 +1,4 @@
-//! The nodes of the cluster, as the metadata, the group that agrees and gossip show them together.
+//! Describes the nodes of the cluster by combining metadata, Raft status and gossip.
 
 use std::collections::BTreeMap;
 
@@ -15,42 +15,41 @@ use crate::service::cluster::ClusterSnapshot;
 /// A node of the cluster.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct NodeShown {
-    /// What people call it.
+    /// Node name.
     node_id: String,
-    /// Its identity.
+    /// Disk id: the permanent identity of the node.
     disk_id: String,
-    /// Its newest run.
+    /// Latest boot number; it increases each time the node starts.
     boot: u64,
-    /// Where other nodes reach it.
+    /// Address for other nodes.
     address: String,
-    /// Where clients reach it.
+    /// Address of the HTTP API.
     http_address: String,
-    /// What it shares a fate with; empty where nobody said.
+    /// Failure domain, such as a rack or availability zone. Empty if not set.
     zone: String,
-    /// How much it is to hold, relative to the others.
+    /// Placement weight, relative to the other nodes.
     capacity: u32,
-    /// How gossip finds it: `healthy`, `suspect`, `failed`, `left` or `unknown`.
+    /// Gossip state: `healthy`, `suspect`, `failed`, `left` or `unknown`.
     pub(crate) state: &'static str,
-    /// Since when the cluster has agreed that it is down; none when it is not.
+    /// Time at which the cluster marked the node as down, or `null` if it is not down.
     pub(crate) down_since: Option<String>,
-    /// How it is to leave the cluster for good: when it holds nothing any more (`draining`), when
-    /// others have what it holds (`at_once`), or now, because it is down and was given up
-    /// (`given_up`); none when it stays.
+    /// Decommission mode, or `null` if the node is not leaving. `draining`: it leaves when it holds
+    /// no replicas. `at_once`: it leaves when other nodes have its data. `given_up`: it is down and
+    /// is removed immediately.
     pub(crate) leaving: Option<&'static str>,
-    /// What it does for the metadata: `leader`, `voter`, `learner` or `none`.
+    /// Role in the metadata Raft group: `leader`, `voter`, `learner` or `none`.
     pub(crate) role: &'static str,
-    /// How many partitions it holds.
+    /// Number of partitions with a replica on the node.
     partitions: usize,
-    /// How many of them it leads.
+    /// Number of partitions that the node leads.
     pub(crate) leads: usize,
-    /// How much of what its shards can do they do, from 0 to 1, as gossip has it; none where gossip
-    /// does not know it.
+    /// Shard utilization from 0 to 1, or `null` if gossip does not know the node.
     busy: Option<f64>,
-    /// How many bytes of publishes wait in it, as gossip has it.
+    /// Bytes of queued publishes, or `null` if gossip does not know the node.
     waiting_bytes: Option<u64>,
 }
 
-/// How a member is, in a word.
+/// Returns the API name of a gossip state.
 pub(crate) fn state(state: MemberState) -> &'static str {
     match state {
         MemberState::Healthy => "healthy",
@@ -60,12 +59,12 @@ pub(crate) fn state(state: MemberState) -> &'static str {
     }
 }
 
-/// How much of what it can do a member does, from 0 to 1.
+/// Returns a member's shard utilization, from 0 to 1.
 pub(crate) fn busy(load: Load) -> f64 {
     f64::from(load.busy_permille) / 1_000.0
 }
 
-/// An incarnation as it is written: `BOOT.COUNTER`.
+/// Formats an incarnation as `BOOT.COUNTER`.
 pub(crate) fn incarnation(Incarnation { boot, counter }: Incarnation) -> String {
     format!("{}.{counter}", boot.0)
 }
@@ -74,7 +73,7 @@ fn role(group: &RaftStatus, node: &Node) -> &'static str {
     if group.leader == Some(node.id) {
         "leader"
     } else if group.undecided.contains(&node.id) {
-        // It is about to vote, or about not to.
+        // A membership change that adds or removes this voter is in progress.
         "learner"
     } else if group.voters.contains(&node.id) {
         "voter"
@@ -93,7 +92,7 @@ fn leaving(how: Leaving) -> &'static str {
     }
 }
 
-/// All nodes, ascending by identity.
+/// Describes all nodes, sorted by disk id.
 pub(crate) fn all(cluster: &ClusterSnapshot) -> Vec<NodeShown> {
     let ClusterSnapshot { view, raft: group, membership } = cluster;
     let mut led: BTreeMap<DiskId, usize> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! GET /status: the node and the cluster that it is part of.
+//! GET /status: a summary of the node and its cluster.
 
 use std::sync::Arc;
 
@@ -17,55 +17,55 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::service::Caller;
 use crate::service::status::NodeStatus;
 
-/// The node and its cluster.
+/// A summary of the node and its cluster.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Status<'a> {
-    /// What people call the node.
+    /// Node name.
     node_id: &'a str,
-    /// The identity that its data directory was born with.
+    /// Disk id: the permanent identity of the node, assigned when its data directory was created.
     disk_id: String,
-    /// How often it has started.
+    /// Boot number; it increases each time the node starts.
     boot: u64,
-    /// The version of the program.
+    /// Sprawl version.
     version: &'a str,
-    /// The address that it tells other nodes.
+    /// Address advertised to other nodes.
     address: &'a str,
-    /// The port of this API.
+    /// Port of the HTTP API.
     http_port: u16,
-    /// For how many seconds it has run.
+    /// Seconds since the node started.
     uptime: f64,
-    /// The identity of the cluster; none before it is founded.
+    /// Cluster id, or `null` before the cluster is bootstrapped.
     cluster_id: Option<String>,
     /// The nodes of the cluster.
     cluster_members: Vec<NodeShown>,
-    /// The node that decides about the metadata.
+    /// Leader of the metadata Raft group (the controller), or `null` if there is none.
     leader: Option<String>,
-    /// Whether this one does.
+    /// Whether this node is that leader.
     is_leader: bool,
-    /// The version of the metadata.
+    /// Metadata version that this node has applied.
     metadata_version: u64,
-    /// How many topics there are.
+    /// Number of topics in the cluster.
     topics: usize,
-    /// How many subscriptions there are.
+    /// Number of subscriptions in the cluster.
     subscriptions: usize,
-    /// How many shards the node has.
+    /// Number of shards on this node.
     shards: usize,
-    /// How its partitions are.
+    /// Partition counts of this node.
     partitions: Partitions,
 }
 
-/// How many partitions the node holds, and how they are.
+/// Partition counts of a node.
 #[derive(Default, Serialize, ToSchema)]
 struct Partitions {
-    /// All that it holds.
+    /// Partitions with a replica on this node.
     held: usize,
-    /// Those that it leads and serves.
+    /// Partitions that this node leads and serves.
     serving: usize,
-    /// Those whose log is damaged.
+    /// Partitions whose local log is corrupt.
     damaged: usize,
 }
 
-/// Shows the node and its cluster.
+/// Returns a summary of the node and its cluster.
 #[utoipa::path(
     get, path = "/status", tag = "status",
     responses(

@@ -1,4 +1,4 @@
-//! Reading a request's body: bounded in bytes, in time, and over all requests together.
+//! Reads request bodies, with a size limit, a timeout, and a memory budget shared by all requests.
 
 use std::sync::Arc;
 
@@ -13,22 +13,22 @@ use crate::problem::{Kind, Problem};
 use crate::service::quota::{ClientQuota, Reservation};
 use crate::service::{Service, ServiceError};
 
-/// How many bytes of a body that is too large are read and dropped, so that the client, which
-/// still writes, gets to read the answer.
+/// Maximum bytes of a rejected body that are read and discarded, so that a client that is still
+/// writing can receive the error response.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
-/// A body, and its share of the budget for as long as it is held.
+/// A request body, charged to its client's quota until it is dropped.
 pub(crate) struct Held {
     pub(crate) bytes: Bytes,
     _share: Reservation,
 }
 
-/// Reads a whole body.
+/// Reads a complete request body.
 ///
 /// # Errors
 ///
-/// 413 above the limit, 415 when it is compressed, 408 when it takes too long, 429 when the
-/// client has its share of all bodies, 400 when it breaks off.
+/// 413 if it is too large, 415 if it is compressed, 408 on timeout, 429 if the client is over its
+/// quota, and 400 if the body is incomplete.
 pub(crate) async fn read(service: &Service, request: Request) -> Result<Held, Problem> {
     let wait = service.limits().body_wait_max;
     let seconds = wait.as_secs();
@@ -78,7 +78,7 @@ async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
             discard(&mut body).await;
             return Err(ServiceError::OverQuota.into());
         }
-        // A body of one part, as small ones are, is not copied.
+        // Small bodies arrive in one frame, and are not copied.
         if first.is_empty() && all.is_empty() {
             first = part;
             continue;
@@ -94,11 +94,11 @@ async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
     Ok(Held { bytes, _share: share })
 }
 
-/// Holds a body that is there already.
+/// Charges a body that has already been received to the client's quota.
 ///
 /// # Errors
 ///
-/// 429 when the client has its share of all bodies.
+/// 429 if the client is over its quota.
 pub(crate) fn hold_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<Held, Problem> {
     let share = quota.reserve(bytes.len())?;
     Ok(Held { bytes, _share: share })

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-/// The first `MAX + 1` items of an array. The rest is skipped, so the caller must refuse a list
+/// The first `MAX + 1` items of an array. The rest is skipped, so the caller must reject a list
 /// that is longer than `MAX`.
 pub(crate) struct BoundedList<T, const MAX: usize>(pub(crate) Vec<T>);
 

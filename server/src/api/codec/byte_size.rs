@@ -1,4 +1,4 @@
-//! Sizes in request bodies: a number of bytes, or text in the grammar of the flags, such as `1GiB`.
+//! Sizes in request bodies: a number of bytes, or a string with a unit, such as `1GiB`.
 
 use std::fmt;
 

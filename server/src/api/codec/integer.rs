@@ -1,12 +1,12 @@
-//! Whole numbers as JSON writes them: 6 and 6.0 are the same one.
+//! Deserializes non-negative integers from JSON, where 6 and 6.0 are the same number.
 
 use serde::de::{Error, Unexpected};
 use serde::{Deserialize, Deserializer};
 
-/// The first whole number that a floating one does not tell from the next.
+/// 2^53, the first integer that an `f64` cannot distinguish from its successor.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// One that fits.
+/// A JSON number that is an exact `u64`.
 pub(crate) struct Whole(pub(crate) u64);
 
 impl<'de> Deserialize<'de> for Whole {
@@ -35,7 +35,7 @@ impl<'de> Deserialize<'de> for Whole {
     }
 }
 
-/// A whole number, if there is one.
+/// Deserializes an optional integer. `null` gives `None`.
 pub(crate) fn whole<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
@@ -44,7 +44,7 @@ pub(crate) fn whole<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
     fits.map_err(|_| D::Error::custom(format!("{number} is too large")))
 }
 
-/// A whole number, or `null`, which is a value too.
+/// Deserializes an integer so that `null` (`Some(None)`) differs from an omitted field (`None`).
 pub(crate) fn whole_or_null<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Option<T>>, D::Error> {

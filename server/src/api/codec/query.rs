@@ -1,4 +1,5 @@
-//! Reading paths and query strings, with bounds, so that what is wrong is said by name.
+//! Extractors for path and query parameters. They enforce limits, and their errors name the
+//! parameter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,12 +12,12 @@ use crate::problem::{Kind, Problem};
 use crate::service::fetch::{WAIT_MAX, check_count};
 use crate::{duration, text};
 
-/// How many messages a read gives when it does not say.
+/// Default of the `max` parameter.
 pub(crate) const MESSAGES_DEFAULT: usize = 100;
-/// The most parameters in a query string; far more than any endpoint has.
+/// Maximum number of parameters in a query string; far more than any endpoint has.
 const PARAMETERS_MAX: usize = 64;
 
-/// The one parameter that a path has, decoded.
+/// The percent-decoded value of a route's only path parameter.
 pub(crate) struct Named(pub(crate) String);
 
 impl<S: Send + Sync> FromRequestParts<S> for Named {
@@ -32,11 +33,11 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
 }
 
 impl Named {
-    /// The name as an id of the kind that is wanted.
+    /// Parses the parameter as a name or id.
     ///
     /// # Errors
     ///
-    /// 422, which says which rule for names it breaks.
+    /// 422, with the naming rule that it violates.
     pub(crate) fn parse<T>(&self) -> Result<T, Problem>
     where
         T: std::str::FromStr<Err: std::fmt::Display>,
@@ -46,7 +47,7 @@ impl Named {
     }
 }
 
-/// The parameters of a query string, taken one by one; what is left over at the end is unknown.
+/// Query parameters. A handler removes those that it knows, then calls `finish` to reject the rest.
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl<S: Send + Sync> FromRequestParts<S> for Query {
@@ -70,7 +71,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Query {
     }
 }
 
-/// No parameters at all: the first that a query string has is refused by its name.
+/// Extractor for endpoints without query parameters. Rejects the request if it has any.
 pub(crate) struct NoQuery;
 
 impl<S: Send + Sync> FromRequestParts<S> for NoQuery {
@@ -83,17 +84,17 @@ impl<S: Send + Sync> FromRequestParts<S> for NoQuery {
 }
 
 impl Query {
-    /// The value of a parameter.
+    /// Removes a parameter and returns its value.
     pub(crate) fn take(&mut self, name: &str) -> Option<String> {
         let at = self.0.iter().position(|(key, _)| key == name)?;
         Some(self.0.swap_remove(at).1)
     }
 
-    /// A boolean; false if it is absent.
+    /// Takes a boolean, which defaults to `false`.
     ///
     /// # Errors
     ///
-    /// 422 for any other word.
+    /// 422 if the value is not a boolean.
     pub(crate) fn boolean(&mut self, name: &str) -> Result<bool, Problem> {
         let Some(value) = self.take(name) else { return Ok(false) };
         text::boolean(&value).ok_or_else(|| {
@@ -101,11 +102,11 @@ impl Query {
         })
     }
 
-    /// A number, if there is one.
+    /// Takes an optional number.
     ///
     /// # Errors
     ///
-    /// 400 for what is no number.
+    /// 400 if the value is not a number.
     pub(crate) fn optional<T: std::str::FromStr>(
         &mut self,
         name: &str,
@@ -118,21 +119,21 @@ impl Query {
         Ok(Some(number))
     }
 
-    /// A position in a partition, if there is one.
+    /// Takes an optional offset.
     ///
     /// # Errors
     ///
-    /// 400 for what is no number, 422 for one that no node reaches.
+    /// 400 if the value is not a number; 422 if it exceeds the largest offset.
     pub(crate) fn position(&mut self, name: &str) -> Result<Option<Offset>, Problem> {
         let offset = self.optional::<u64>(name)?.map(Offset::try_from).transpose();
         offset.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
     }
 
-    /// A number; `default` when there is none.
+    /// Takes a number, or returns `default` if it is absent.
     ///
     /// # Errors
     ///
-    /// 400 for what is no number.
+    /// 400 if the value is not a number.
     pub(crate) fn number<T: std::str::FromStr>(
         &mut self,
         name: &str,
@@ -148,7 +149,7 @@ impl Query {
         Ok(max)
     }
 
-    /// `wait`: how long to wait for the first message, up to [`WAIT_MAX`]; not at all by default.
+    /// Takes `wait`, the time to wait for the first message, up to [`WAIT_MAX`]. Defaults to zero.
     pub(crate) fn wait(&mut self) -> Result<Duration, Problem> {
         let Some(value) = self.take("wait") else { return Ok(Duration::ZERO) };
         let wait = duration::parse(&value)
@@ -160,7 +161,7 @@ impl Query {
         Err(Problem::new(Kind::Impossible, detail))
     }
 
-    /// Refuses what does not go together with the parameter `with`.
+    /// Rejects the remaining parameters as incompatible with the parameter `with`.
     ///
     /// # Errors
     ///
@@ -171,11 +172,11 @@ impl Query {
         Err(Problem::new(Kind::Impossible, detail))
     }
 
-    /// Refuses what nobody took.
+    /// Rejects the remaining parameters as unknown.
     ///
     /// # Errors
     ///
-    /// 400, which names the first parameter that this version does not have.
+    /// 400, which names the first of them.
     pub(crate) fn end(self, known: &str) -> Result<(), Problem> {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
         let known = if known.is_empty() { "none" } else { known };

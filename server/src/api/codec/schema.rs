@@ -1,5 +1,7 @@
-//! The forms of texts and spans, as the description of the API says them: what has the form may
-//! still be impossible (422), what has not is malformed (400) or breaks a rule for names.
+//! OpenAPI schemas of names, durations, offsets and other scalar values.
+//!
+//! A value that matches its schema can still be invalid (422). A value that does not match is
+//! malformed (400) or violates a naming rule.
 
 use std::time::Duration;
 
@@ -12,31 +14,31 @@ use utoipa::{PartialSchema, ToSchema};
 use crate::duration;
 use crate::service::topic_settings::RETENTION_BYTES;
 
-/// What a topic or a subscription is called.
+/// A topic name or subscription id.
 pub(crate) enum Name {}
-/// A topic's name, or a pattern of them.
+/// A topic name or wildcard pattern.
 pub(crate) enum Pattern {}
-/// What a message is called.
+/// A message id.
 pub(crate) enum Id {}
-/// A message id in a body, where an integer stands for its decimal text.
+/// A message id in a body, where an integer is converted to its decimal string.
 pub(crate) enum IdOrInteger {}
-/// A key or a header value, where an integer stands for its decimal text.
+/// A key or a header value, where an integer is converted to its decimal string.
 pub(crate) enum TextOrInteger {}
 /// The headers of a published message.
 pub(crate) enum Headers {}
-/// A span as text.
+/// A duration as a string.
 pub(crate) enum SpanText {}
-/// A span as text, or as a number of seconds.
+/// A duration as a string or a number of seconds.
 pub(crate) enum Span {}
-/// A position in a partition, or in a log.
+/// An offset or a sequence number.
 pub(crate) enum Position {}
-/// How many bytes are retained.
+/// A retention limit in bytes.
 pub(crate) enum Retained {}
-/// A node's or a cluster's identity.
+/// A disk id or cluster id.
 pub(crate) enum Hexadecimal {}
-/// What acknowledges a message.
+/// An ack token.
 pub(crate) enum Token {}
-/// Where a subscription begins.
+/// The start position of a subscription.
 pub(crate) enum Beginning {}
 
 fn text(pattern: &str) -> ObjectBuilder {
@@ -146,7 +148,7 @@ form!(
         .item(ObjectBuilder::new().schema_type(Type::Null))
 );
 
-/// `null` is a value; a field that is not there is none.
+/// Deserializes a field so that `null` (`Some(None)`) differs from an omitted field (`None`).
 pub(crate) fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Option<T>>, D::Error> {
@@ -158,12 +160,12 @@ pub(crate) fn nullable_duration(field: Option<Option<duration::Span>>) -> Option
     field.map(|value| value.map(|span| span.0))
 }
 
-/// Something is gone.
+/// The result of a deletion.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Deleted {
     /// Always `deleted`.
     status: &'static str,
-    /// What was deleted.
+    /// Name of the deleted topic, or id of the deleted subscription.
     id: String,
 }
 

@@ -1,4 +1,4 @@
-//! POST /publish/batch: many messages in, what became of each out.
+//! POST /publish/batch: publishes many messages, with a result for each.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::HeaderValue;
@@ -17,13 +17,15 @@ use crate::problem::{Kind, Problem, ProblemDocument, Stored};
 use crate::service::admission::Permit;
 use crate::service::{Caller, Service};
 
-/// About how long one answer is.
+/// Approximate size of one result, for preallocating the response.
 const ANSWER_BYTES: usize = 192;
 
-/// What became of one message.
+/// The result of publishing one message.
 type Outcome = Result<Published, Problem>;
 
-/// Stores many messages durably, each as if it had come alone.
+/// Publishes a batch of messages.
+///
+/// Each message succeeds or fails independently, as if it had been published alone.
 #[utoipa::path(
     post, path = "/publish/batch", tag = "messages",
     request_body(content = Vec<Publish>, description =
@@ -53,7 +55,7 @@ pub(crate) async fn publish_batch(
     Ok(answer(&outcomes))
 }
 
-/// Stores what can be read; what cannot, has its problem at once.
+/// Publishes the messages that parse. The others get their parse error as their outcome.
 async fn store(
     service: &Service,
     caller: &Caller,
@@ -88,7 +90,7 @@ async fn store(
     Ok(outcomes.into_iter().map(|one| one.expect("each message was read or refused")).collect())
 }
 
-/// All answers in one document, written without a tree between.
+/// Serializes all outcomes into one JSON array, without building an intermediate value.
 fn answer(outcomes: &[Outcome]) -> Response {
     let mut written = Vec::with_capacity(outcomes.len() * ANSWER_BYTES);
     let mut all_stored = true;

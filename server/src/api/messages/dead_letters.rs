@@ -1,4 +1,4 @@
-//! POST /topics/{topic}/redrive: dead letters go back to where they came from.
+//! POST /topics/{topic}/redrive: republishes dead letters to their original topics.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
@@ -13,27 +13,28 @@ use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
 use crate::service::{Caller, Service};
 
-/// What to send back.
+/// A request to redrive dead letters.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Redrive {
-    /// How many of the oldest, 1 to 1000; 100 without it.
+    /// Maximum number of messages to redrive, oldest first, from 1 to 1000. Defaults to 100.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(minimum = 1, maximum = 1000)]
     max: Option<usize>,
 }
 
-/// What was sent back.
+/// The result of a redrive.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Redriven {
-    /// How many messages stand in their topics again, and here no more.
+    /// Number of messages that were republished and removed from the dead-letter topic.
     redriven: usize,
-    /// How many are left here.
+    /// Number of messages left in the dead-letter topic.
     left: u64,
 }
 
-/// Sends the oldest dead letters of a topic back to the topics that they came from. Every
-/// subscription there receives them anew.
+/// Republishes the oldest dead letters to their original topics.
+///
+/// Every subscription of the original topic receives them again.
 #[utoipa::path(
     post, path = "/topics/{topic}/redrive", tag = "topics",
     params(("topic" = inline(schema::Name), Path, description = "A topic of dead letters")),

@@ -1,4 +1,4 @@
-//! GET /topics/{topic}/messages: reading without a subscription.
+//! GET /topics/{topic}/messages: reads messages by offset, time or id, without a subscription.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -18,24 +18,24 @@ use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::service::fetch::FetchRequest;
 use crate::service::{Caller, Page, Service, ServiceError};
 
-/// Messages of one partition, ascending.
+/// Messages of one partition, in offset order.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Messages {
-    /// The messages; none when there are none from `offset` on.
+    /// The messages. Empty if there are none at or after `offset`.
     messages: Vec<Message>,
-    /// The number of the partition within the topic.
+    /// Partition number within the topic.
     partition: u32,
-    /// The identity of the partition. It changes when the topic is deleted and created again.
+    /// Unique partition id. It changes when the topic is deleted and created again.
     partition_id: u64,
-    /// The offset to go on with.
+    /// Offset to pass in the next request.
     next_offset: u64,
-    /// The first offset that the partition retains.
+    /// First offset that the partition retains.
     start_offset: u64,
-    /// The offset that the next message of the partition will have.
+    /// Offset that the next published message will get.
     end_offset: u64,
 }
 
-/// Reads messages of a partition from an offset on.
+/// Reads messages from a partition, without a subscription.
 #[utoipa::path(
     get, path = "/topics/{topic}/messages", tag = "messages",
     params(
@@ -109,7 +109,7 @@ fn page(topic: &TopicName, page: &Page) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &shown))
 }
 
-/// What to say about an entry whose checksum holds and which still spells no message.
+/// Returns the problem for an entry that has a valid checksum but does not decode as a message.
 pub(crate) fn damaged(error: sprawl_core::broker::log::BadEntry) -> Problem {
     ServiceError::from(error).into()
 }

@@ -1,5 +1,5 @@
-//! POST /publish: one message in, its place out. POST /topics/{topic}/messages: the same with the
-//! body as the payload.
+//! Publishes one message: POST /publish takes JSON, and POST /topics/{topic}/messages takes the raw
+//! payload.
 
 use std::time::Duration;
 
@@ -22,28 +22,28 @@ use crate::problem::{Kind, Problem, ProblemDocument, Stored};
 use crate::service::publish::{NewMessage, PublishOutcome, parse_priority, parse_sequence};
 use crate::service::{Caller, Service};
 
-/// A message is stored.
+/// The result of a successful publish.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Published {
     /// Always `published`.
     status: &'static str,
-    /// The id of the message.
+    /// Message id.
     #[schema(value_type = String)]
     id: MessageId,
-    /// Its topic.
+    /// Topic name.
     #[schema(value_type = String)]
     topic: TopicName,
-    /// The number of its partition within the topic.
+    /// Partition number within the topic.
     partition: u32,
-    /// Its offset in the partition.
+    /// Offset in the partition.
     offset: u64,
-    /// Whether the id was known, so that this is where the first one stands.
+    /// Whether the message was a duplicate. If so, `partition` and `offset` refer to the original.
     duplicate: bool,
     /// Always `yes`.
     stored: Stored,
 }
 
-/// Stores one message durably.
+/// Publishes one message.
 #[utoipa::path(
     post, path = "/publish", tag = "messages", request_body = Publish,
     responses(
@@ -65,12 +65,12 @@ pub(crate) async fn publish(
     Ok(json(StatusCode::OK, &store(&service, &caller, &held).await?))
 }
 
-/// What to say of a publish that could not be read.
+/// Marks a problem as a publish that was rejected before its id was known.
 fn not_stored(problem: Problem) -> Problem {
     problem.of_publish(None, Stored::No)
 }
 
-/// Stores the message that this body spells, by whichever way it came.
+/// Parses and publishes a JSON message, from HTTP or a WebSocket.
 pub(crate) async fn store(
     service: &Service,
     caller: &Caller,
@@ -79,7 +79,7 @@ pub(crate) async fn store(
     store_after(service, caller, held, async {}).await
 }
 
-/// Like [`store`], but enqueues the message only in the poll in which `turn` completes.
+/// Like `publish_json`, but enqueues the message only in the poll in which `turn` completes.
 pub(crate) async fn store_after(
     service: &Service,
     caller: &Caller,
@@ -96,7 +96,7 @@ pub(crate) async fn store_after(
     outcome(service.publish(&permit, message).await)
 }
 
-/// What became of a message.
+/// Converts the core's response to a publish into its API result.
 pub(crate) fn outcome(
     PublishOutcome { id, topic, result }: PublishOutcome,
 ) -> Result<Published, Problem> {
@@ -117,7 +117,7 @@ pub(crate) fn outcome(
     }
 }
 
-/// Stores the body as one message, whatever it is.
+/// Publishes the request body as the payload of one message.
 #[utoipa::path(
     post, path = "/topics/{topic}/messages", tag = "messages",
     params(
@@ -167,7 +167,7 @@ pub(crate) async fn publish_raw(
     Ok(json(StatusCode::OK, &outcome(service.publish(&permit, message).await)?))
 }
 
-/// The text of a header.
+/// Returns the value of a header that may appear at most once.
 fn text_of(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
     let text = |value: &HeaderValue| {
         std::str::from_utf8(value.as_bytes())
@@ -182,8 +182,8 @@ fn text_of(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
     Ok(first)
 }
 
-/// What the `Sprawl-*` headers say of a message. Other headers than those known are the message's
-/// own when they begin with `Sprawl-Header-`, and a mistake when they begin with `Sprawl-`.
+/// Reads the message attributes from the `Sprawl-*` headers. `Sprawl-Header-*` become message
+/// headers, and any other unknown `Sprawl-*` header is an error.
 fn described(headers: &HeaderMap) -> Result<NewMessage, Problem> {
     let mut message = NewMessage::default();
     for name in headers.keys() {

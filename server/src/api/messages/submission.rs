@@ -1,4 +1,4 @@
-//! A message as clients write it, and as the core takes it.
+//! Parses and validates a published message, and converts it into a request for the core.
 
 use std::fmt::Display;
 
@@ -21,61 +21,64 @@ use crate::service::{Caller, Service};
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Publish<'a> {
-    /// The topic; it is made when it does not exist.
+    /// Topic name. A missing topic is created, unless auto-creation is disabled.
     #[schema(value_type = schema::Name, inline)]
     topic: String,
-    /// The payload: a string as it is, any other JSON value as its text. Or `payload_base64`.
-    /// A message with a `key` may have neither: it is empty, and on a compacted topic a tombstone.
+    /// Payload. A string is stored as its content, and any other JSON value as its JSON text. Use
+    /// `payload_base64` for binary data. A message with a `key` may omit both: it is then empty,
+    /// which is a tombstone on a compacted topic.
     #[serde(borrow, default, deserialize_with = "given")]
     #[schema(value_type = Option<serde_json::Value>)]
     payload: Option<&'a RawValue>,
-    /// The payload's bytes in base64: standard or URL-safe, padding and line breaks optional.
+    /// Payload in base64, standard or URL-safe. Padding and line breaks are optional.
     #[serde(borrow, default)]
     #[schema(value_type = Option<String>)]
     payload_base64: Option<&'a RawValue>,
-    /// What names the message: the same id again is the same message. The node makes one if none.
+    /// Message id. A second publish with the same id is treated as a duplicate. Generated if
+    /// omitted.
     #[serde(default)]
     #[schema(value_type = Option<schema::IdOrInteger>, inline)]
     id: Option<TextOrInteger>,
-    /// Messages of one key stay in order.
+    /// Message key. Messages with the same key stay in order.
     #[serde(default)]
     #[schema(value_type = Option<schema::TextOrInteger>, inline)]
     key: Option<TextOrInteger>,
-    /// The media type of the payload.
+    /// Media type of the payload.
     #[serde(default)]
     content_type: Option<String>,
-    /// Names and texts that travel with the message.
+    /// Message headers.
     #[serde(default)]
     #[schema(value_type = Option<schema::Headers>, inline)]
     headers: Option<Headers>,
-    /// After how long it is not delivered any more; without it, the topic's own.
+    /// Time to live, after which the message is no longer delivered. Defaults to the topic's `ttl`.
     #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     ttl: Option<Span>,
-    /// For how long subscriptions do not receive it.
+    /// Delay before the message is delivered to subscriptions.
     #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     delay: Option<Span>,
-    /// How urgent it is to subscriptions, 0 to 9; 4 without it.
+    /// Delivery priority for subscriptions, from 0 to 9. Defaults to 4.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(minimum = 0, maximum = 9)]
     priority: Option<u64>,
-    /// Who numbers its messages: a name of the client's choice. Goes with
-    /// `sequence`: both are given, or neither.
+    /// Producer name, chosen by the client. Requires `sequence`.
     #[serde(default)]
     #[schema(value_type = Option<schema::Name>, inline)]
     producer: Option<String>,
-    /// The message's number among its producer's, which rise: the same again is the same message.
+    /// The producer's sequence number, which must increase. A repeated number is treated as a
+    /// duplicate. Requires `producer`.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(value_type = Option<schema::Position>, inline)]
     sequence: Option<u64>,
-    /// The only offset at which it is to be stored: 409 when the next one is another.
+    /// Stores the message only at this offset. Fails with 409 if the partition's next offset
+    /// differs.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(value_type = Option<schema::Position>, inline)]
     expected_offset: Option<u64>,
 }
 
-/// `null` is a JSON value like any other; a payload that is not there is not one.
+/// Deserializes a payload so that JSON `null` is a value, and differs from an omitted field.
 fn given<'de: 'a, 'a, D: Deserializer<'de>>(from: D) -> Result<Option<&'a RawValue>, D::Error> {
     <&RawValue>::deserialize(from).map(Some)
 }
@@ -84,8 +87,8 @@ fn impossible(field: &str, why: &dyn Display) -> Problem {
     Problem::new(Kind::Impossible, format!("{field}: {why}"))
 }
 
-/// Reads a message. What needs no unescaping of its payload is a slice of `body`, of which `json`
-/// is a part.
+/// Parses the message in `json`, which must be a slice of `body`. A payload that needs no
+/// unescaping shares the buffer of `body`.
 pub(crate) fn read(
     service: &Service,
     caller: &Caller,
@@ -124,8 +127,8 @@ pub(crate) fn read(
     Ok(service.prepare(caller, message)?)
 }
 
-/// The bytes of a payload given as JSON: what a string says, or the text of any other value. What
-/// needs no unescaping is a slice of the body.
+/// Returns the bytes of a JSON payload: the content of a string, or the JSON text of any other
+/// value. Copies only if it has to unescape.
 fn text(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
     let raw = value.get();
     let Some(inner) = raw.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
@@ -163,8 +166,8 @@ fn decoded(value: &RawValue) -> Result<Bytes, Problem> {
     Ok(Bytes::from(bytes))
 }
 
-/// The id of a message that was refused: the client's where one can be read, a new one where the
-/// text is an object without one, none where it says nothing.
+/// Returns the id to report for a rejected message: the client's if it can be read, a generated one
+/// for a valid object without an id, and otherwise `None`.
 pub(crate) fn id_of(json: &[u8], service: &Service) -> Option<String> {
     let (id, is_object) = decode::message_id(json);
     let id = id.filter(|id| id.len() <= MESSAGE_ID_BYTES_MAX);

@@ -1,4 +1,5 @@
-//! How the node is: for people, for monitors, and for probes.
+//! Health endpoints: /health with findings for operators and monitors, and the liveness and
+//! readiness probes.
 
 use axum::extract::State;
 use axum::http::header::RETRY_AFTER;
@@ -14,58 +15,58 @@ use crate::service::Service;
 use crate::service::health::{HealthFinding, Severity};
 use crate::{VERSION, duration};
 
-/// How bad it is.
+/// Severity of a health finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Level {
-    /// Nothing is wrong.
+    /// No problems.
     Ok,
-    /// All works; something should be looked at.
+    /// The node works, but needs attention.
     Warning,
-    /// Something does not work.
+    /// Part of the node does not work.
     Critical,
 }
 
-/// Something that is not as it should be.
+/// A problem found by the health check.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Finding {
-    /// What it is about: `archive`, `cluster`, `clock`, `disk`, `load`, `partitions`, `seeds`,
+    /// The affected area: `archive`, `cluster`, `clock`, `disk`, `load`, `partitions`, `seeds`,
     /// `shards`, `storage` or `node`.
     subject: &'static str,
-    /// How bad it is.
+    /// Severity.
     status: Level,
-    /// What is wrong, and what to do.
+    /// Description of the problem and the recommended action.
     detail: String,
 }
 
-/// How the node is.
+/// The health of a node.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Health<'a> {
-    /// The worst of the findings.
+    /// Highest severity among the findings.
     status: Level,
-    /// The node.
+    /// Node name.
     #[serde(rename = "nodeId")]
     node_id: &'a str,
-    /// For how many seconds it has run.
+    /// Seconds since the node started.
     uptime: f64,
-    /// The version of the program.
+    /// Sprawl version.
     version: &'a str,
-    /// How many nodes the cluster has.
+    /// Number of nodes in the cluster.
     cluster_size: usize,
-    /// When this was found, as RFC 3339.
+    /// Time of the check (RFC 3339).
     timestamp: String,
-    /// What is not as it should be.
+    /// The problems found. Empty if the node is healthy.
     findings: Vec<Finding>,
 }
 
-/// What a probe is told.
+/// The response to a successful probe.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Probe {
     /// `live` or `ready`.
     status: &'static str,
 }
 
-/// Says how the node is.
+/// Returns the health of the node, with a list of problems.
 #[utoipa::path(
     get, path = "/health", tag = "health",
     responses(
@@ -96,7 +97,7 @@ pub(crate) async fn health(State(service): State<Service>, _: NoQuery) -> Respon
     }
 }
 
-/// The same as /health.
+/// Alias of /health.
 #[utoipa::path(
     get, path = "/healthz", tag = "health",
     responses(
@@ -108,7 +109,7 @@ pub(crate) async fn healthz(service: State<Service>, query: NoQuery) -> Response
     health(service, query).await
 }
 
-/// Says whether the process should be left running.
+/// Liveness probe: reports whether the node is running.
 #[utoipa::path(
     get, path = "/health/live", tag = "health",
     responses(
@@ -121,7 +122,9 @@ pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<R
     Ok(json(StatusCode::OK, &Probe { status: "live" }))
 }
 
-/// Says whether clients should be sent here: every partition that the node leads is served.
+/// Readiness probe: reports whether the node should receive client traffic.
+///
+/// A node is ready when it is registered with the cluster and serves every partition that it leads.
 #[utoipa::path(
     get, path = "/health/ready", tag = "health",
     responses(

@@ -1,4 +1,4 @@
-//! What the API has answered: counted by route and status, timed by route.
+//! HTTP request metrics: counts by route and status, and latency by route.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,11 +11,12 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::histogram::Histogram;
 
-/// The upper bounds of the time buckets, in seconds.
+/// Upper bounds of the latency histogram buckets, in seconds.
 const BUCKETS: [f64; 12] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
 
-/// Requests by route and status. Routes are those of the router, so their number is bounded.
+/// Request counts and latencies. Labels are the router's route patterns, so their number is
+/// bounded.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(Mutex<Answered>);
 
@@ -26,7 +27,7 @@ struct Answered {
 }
 
 impl Traffic {
-    /// Counts one answer.
+    /// Records one response.
     pub(crate) fn count(&self, route: &str, status: u16, took: Duration) {
         let mut answered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *answered.counts.entry((route.to_owned(), status)).or_default() += 1;
@@ -34,7 +35,7 @@ impl Traffic {
         times.or_insert_with(|| Histogram::new(BUCKETS)).observe(took.as_secs_f64());
     }
 
-    /// How many answers of each status class there were, the first digit being the class.
+    /// Returns response counts by status class (the first digit of the status).
     pub(crate) fn classes(&self) -> BTreeMap<u16, u64> {
         let answered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut classes = BTreeMap::new();
@@ -44,7 +45,7 @@ impl Traffic {
         classes
     }
 
-    /// Writes the counts in Prometheus's form.
+    /// Writes the metrics in Prometheus format.
     pub(crate) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let answered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let help = "Requests answered, by route and status";
@@ -65,7 +66,7 @@ impl Traffic {
     }
 }
 
-/// Something that writes its figures when it is asked to: a collector for one scrape.
+/// Adapts a `MetricSource` to a Prometheus collector for one scrape.
 #[derive(Debug)]
 pub(crate) struct Scrape<T>(pub(crate) T);
 
@@ -75,8 +76,8 @@ impl<T: Figures> Collector for Scrape<T> {
     }
 }
 
-/// Figures in Prometheus's form.
+/// A set of metrics that can be written in Prometheus format.
 pub(crate) trait Figures: fmt::Debug + Send + Sync + 'static {
-    /// Writes them all.
+    /// Writes all metrics.
     fn write(&self, encoder: &mut DescriptorEncoder) -> fmt::Result;
 }

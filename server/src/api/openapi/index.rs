@@ -1,4 +1,4 @@
-//! GET /: what there is.
+//! GET /: lists the endpoints.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -10,27 +10,27 @@ use crate::VERSION;
 use crate::api::codec::query::NoQuery;
 use crate::api::{json, openapi};
 
-/// What there is.
+/// An overview of the API.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Index {
-    /// The program.
+    /// Always `sprawl`.
     name: &'static str,
-    /// Its version.
+    /// Sprawl version.
     version: &'static str,
-    /// Where the whole description is.
+    /// Path of the OpenAPI document.
     openapi: &'static str,
-    /// The endpoints, ascending by path.
+    /// The endpoints, sorted by path.
     endpoints: Vec<Endpoint>,
 }
 
-/// One endpoint.
+/// An API endpoint.
 #[derive(Serialize, ToSchema)]
 struct Endpoint {
-    /// The method.
+    /// HTTP method.
     method: &'static str,
-    /// The path.
+    /// Path template.
     path: String,
-    /// What it does.
+    /// One-line description.
     summary: String,
 }
 

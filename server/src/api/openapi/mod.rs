@@ -1,4 +1,4 @@
-//! GET /openapi.json: the description of the API, generated from the code that serves it.
+//! GET /openapi.json: the OpenAPI document, generated from the handlers.
 
 pub(super) mod index;
 
@@ -22,10 +22,10 @@ use super::topics::config;
 use super::{cluster, json, sse, store, subscriptions, topics, ws};
 use crate::problem;
 
-/// What the description calls a problem document.
+/// The schema name of a problem document.
 const PROBLEM: &str = "ProblemDocument";
 
-/// The endpoints that the description covers: those of the router.
+/// The OpenAPI definition. It must list the same endpoints as the router.
 #[derive(OpenApi)]
 #[openapi(
     info(
@@ -84,7 +84,8 @@ const PROBLEM: &str = "ProblemDocument";
 )]
 struct Api;
 
-/// What all endpoints share: a request that is refused, and the media type of the refusal.
+/// Applies the rules common to all operations: unique ids, non-null parameters, required bodies, a
+/// 4XX response, and the media type of problem documents.
 struct Failures;
 
 impl Modify for Failures {
@@ -98,7 +99,7 @@ impl Modify for Failures {
             for parameter in operation.parameters.iter_mut().flatten() {
                 parameter.schema = parameter.schema.take().map(never_null);
             }
-            // The only one that may be left out is a redrive's.
+            // Only the body of a redrive is optional.
             if let Some(body) = &mut operation.request_body {
                 let optional = body.content.values().any(|content| refers(content, "Redrive"));
                 body.required = Some(if optional { Required::False } else { Required::True });
@@ -114,8 +115,8 @@ impl Modify for Failures {
     }
 }
 
-/// Operations are called what the functions that serve them are; those that share a name bear the
-/// first word of their paths behind it.
+/// Makes operation ids unique. An id is the handler's name; duplicates get the first path segment
+/// as a suffix.
 fn name_apart(document: &mut openapi::OpenApi) {
     let mut named: BTreeMap<String, Vec<(String, &mut Operation)>> = BTreeMap::new();
     for (path, item) in &mut document.paths.paths {
@@ -133,7 +134,7 @@ fn name_apart(document: &mut openapi::OpenApi) {
     }
 }
 
-/// A parameter is there or is not; it is never `null`.
+/// Removes `null` from a parameter's schema. A parameter is present or absent, never `null`.
 fn never_null(schema: RefOr<Schema>) -> RefOr<Schema> {
     let is_null = |schema: &RefOr<Schema>| match schema {
         RefOr::T(Schema::Object(object)) => object.schema_type == SchemaType::Type(Type::Null),
@@ -160,7 +161,7 @@ fn never_null(schema: RefOr<Schema>) -> RefOr<Schema> {
     }
 }
 
-/// Whether a body is of the kind of this name.
+/// Returns whether `content` refers to the schema `name`.
 fn refers(content: &Content, name: &str) -> bool {
     match &content.schema {
         Some(RefOr::Ref(schema)) => schema.ref_location.ends_with(&format!("/{name}")),
@@ -175,7 +176,7 @@ fn refused() -> openapi::Response {
     response.content("application/json", content).build()
 }
 
-/// Gives problem documents their own media type.
+/// Sets the media type of problem responses to `application/problem+json`.
 fn say_problem(response: &mut openapi::Response) {
     let is_problem = |content| refers(content, PROBLEM);
     if response.content.get("application/json").is_some_and(is_problem)
@@ -185,13 +186,13 @@ fn say_problem(response: &mut openapi::Response) {
     }
 }
 
-/// The description.
+/// Returns the OpenAPI document, which is built on first use.
 pub(super) fn document() -> &'static utoipa::openapi::OpenApi {
     static DOCUMENT: LazyLock<utoipa::openapi::OpenApi> = LazyLock::new(Api::openapi);
     &DOCUMENT
 }
 
-/// Describes the API.
+/// Returns the OpenAPI document of this API.
 #[utoipa::path(
     get, path = "/openapi.json", tag = "status",
     responses((status = 200, description = "This document"))

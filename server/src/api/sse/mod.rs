@@ -1,8 +1,8 @@
-//! GET /subscriptions/{id}/stream: a subscription as Server-Sent Events, acknowledged by coming
-//! back.
+//! GET /subscriptions/{id}/stream: a subscription as Server-Sent Events, acknowledged by
+//! reconnecting.
 //!
-//! A client that only listens cannot acknowledge. So the stream ends now and then, the client
-//! reconnects by itself, and the id of the last event that it got says what it has.
+//! An SSE client cannot send acks. The server therefore ends the stream periodically. The client
+//! reconnects automatically, and its `Last-Event-ID` acknowledges the events that it received.
 
 pub(crate) mod session;
 
@@ -32,19 +32,19 @@ use crate::service::consumer::{Consumer, Deliveries, PULL_WAIT_MAX};
 use crate::service::settle::SettleRequest;
 use crate::service::{Caller, ErrorKind, ServiceError};
 
-/// After how many events a stream ends.
+/// Number of events after which a stream ends.
 const EVENTS_MAX: usize = 1_000;
-/// After how many bytes of events it ends.
+/// Bytes of events after which a stream ends.
 const EVENTS_BYTES_MAX: usize = 16 << 20;
-/// What part of a subscription's `ack_wait` the first unacknowledged event may be old: the rest
-/// is for the client to come back in.
+/// A stream ends when its oldest unacknowledged event reaches the age `ack_wait /
+/// ACK_WAIT_DIVISOR`. The rest of `ack_wait` is left for the client to reconnect.
 const ACK_WAIT_PART: u32 = 3;
-/// How long a stream may be silent.
+/// Idle time after which a keepalive comment is sent.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// What a stream begins with: how many milliseconds a client waits before it comes back.
+/// The first bytes of a stream, which set the client's reconnect delay in milliseconds.
 const GREETING: &[u8] = b"retry: 100\n\n";
 
-/// Streams messages of a subscription as Server-Sent Events.
+/// Streams the messages of a subscription as Server-Sent Events.
 #[utoipa::path(
     get, path = "/subscriptions/{id}/stream", tag = "subscriptions",
     params(
@@ -101,13 +101,14 @@ pub(super) async fn stream(
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // A proxy that gathers an answer before it passes it on would hold events back.
+    // A buffering proxy would delay the events.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     Ok(response)
 }
 
-/// Acknowledges what the client says that it has. What cannot be is left to its lease: it comes
-/// again, and a stream that is refused for it would never be resumed.
+/// Acknowledges the messages up to the client's last event id. Failures are ignored: the messages
+/// are redelivered when their leases expire, whereas a client would not reconnect after an error
+/// response.
 async fn resume(
     state: &ApiState,
     caller: &Caller,
@@ -127,7 +128,7 @@ async fn resume(
     }
 }
 
-/// A session for as long as its connection lives.
+/// An SSE session, which is marked as closed on drop.
 struct Session {
     id: String,
     state: Arc<ApiState>,
@@ -144,7 +145,8 @@ impl Session {
         Err(Problem::new(Kind::Overloaded, detail))
     }
 
-    /// Whether a session belongs to the subscription as it is now, and not to a deleted one.
+    /// Returns whether a session belongs to the current subscription, and not to a deleted one with
+    /// the same id.
     fn is_current(id: &str, state: &ApiState, subscription: &SubscriptionId) -> bool {
         id.ends_with(&state.service.token_scope(subscription).to_string())
     }
@@ -163,13 +165,13 @@ struct Stream {
     consumer: Consumer,
     /// The scope of the tokens in `batch`.
     scope: Option<TokenScope>,
-    /// How old the first unacknowledged event may be.
+    /// Age of the oldest unacknowledged event at which the stream ends.
     patience: Duration,
-    /// What was pulled and is not sent yet.
+    /// Messages that were pulled but not yet sent.
     batch: VecDeque<Delivered>,
     events: usize,
     bytes: usize,
-    /// When something was sent last; nothing was before the greeting.
+    /// Time of the last write; `None` before the first.
     spoke: Option<Instant>,
 }
 
@@ -180,11 +182,11 @@ impl Stream {
         Some((Ok(part), self))
     }
 
-    /// What to send next; none when the stream is over.
+    /// Returns the next chunk to send, or `None` when the stream ends.
     async fn part(&mut self) -> Option<Bytes> {
         let Some(spoke) = self.spoke else { return Some(Bytes::from_static(GREETING)) };
         loop {
-            // What was pulled is sent even when the stream is about to end: it is leased.
+            // Pulled messages are leased, so send them even if the stream is about to end.
             if let Some(delivered) = self.batch.pop_front() {
                 return Some(self.event(&delivered));
             }
@@ -206,7 +208,7 @@ impl Stream {
         }
     }
 
-    /// How long the stream may go on; none when it is to end.
+    /// Returns the time until the stream must end, or `None` if it must end now.
     fn left(&self) -> Option<Duration> {
         if self.events >= EVENTS_MAX
             || self.bytes >= EVENTS_BYTES_MAX
@@ -221,7 +223,7 @@ impl Stream {
         (!left.is_zero()).then_some(left)
     }
 
-    /// Takes messages; none when the node stops.
+    /// Pulls messages. Returns `None` if the node is shutting down.
     async fn pull(&mut self, wait: Duration) -> Option<Result<Deliveries, ServiceError>> {
         self.consumer.start_pull(wait);
         tokio::select! {
@@ -246,7 +248,7 @@ impl Stream {
     }
 }
 
-/// An event; JSON has no line breaks of its own, so that its data is one line.
+/// Encodes an SSE event. Compact JSON has no line breaks, so the data fits on one line.
 fn event(kind: &str, id: Option<(&str, u64)>, data: &impl serde::Serialize) -> Bytes {
     let mut text = format!("event: {kind}\n");
     if let Some((session, number)) = id {

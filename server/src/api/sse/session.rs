@@ -1,7 +1,8 @@
-//! What event streams have sent: the memory by which coming back acknowledges.
+//! Tracks the messages that each SSE stream has sent, so that a reconnect with `Last-Event-ID` can
+//! acknowledge them.
 //!
-//! It is this node's and this run's alone. What it forgets is not lost: the messages were leased,
-//! and come again when their leases end.
+//! Sessions exist only in this node's memory. Losing one loses no messages: they are redelivered
+//! when their leases expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,17 +12,18 @@ use sprawl_core::broker::request::AckToken;
 use sprawl_core::ids::{Offset, PartitionId, SubscriptionId};
 use tokio::time::Instant;
 
-/// How long a session is remembered after its connection ended.
+/// Time for which a session is kept after its connection closes.
 const LIFE_MAX: Duration = Duration::from_secs(300);
-/// How many sessions are remembered at once.
+/// Maximum number of sessions.
 const SESSIONS_MAX: usize = 10_000;
-/// How many tokens all sessions together may hold.
+/// Maximum number of ack tokens in all sessions together.
 const TOKENS_MAX: usize = 1_000_000;
 
-/// The sessions of this node: one for each connection of an event stream.
+/// The SSE sessions of this node, one per connection.
 ///
-/// Invariants, all kept by [`Book`]'s methods: `tokens` is the number of entries in all `sent`;
-/// `numbers` is the inverse of `sent`; `ended` and `by_subscription` name sessions that exist.
+/// Invariants of `SessionTable`: `tokens` is the total number of entries in all `sent` maps;
+/// `numbers` is the inverse of `sent`; `ended` and `by_subscription` refer only to existing
+/// sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions(Mutex<Book>);
 
@@ -36,11 +38,11 @@ struct Book {
 #[derive(Debug)]
 struct Session {
     subscription: SubscriptionId,
-    /// The number that the next event has, from 1.
+    /// The number of the next event, starting at 1.
     next: u64,
-    /// What was sent, by number, and is not acknowledged as far as this node has seen.
+    /// Sent messages that this node has not seen acknowledged, by event number.
     sent: BTreeMap<u64, (AckToken, Instant)>,
-    /// The number under which a message was sent last.
+    /// The latest event number of each sent message.
     numbers: BTreeMap<(PartitionId, Offset), u64>,
 }
 
@@ -49,7 +51,8 @@ impl Sessions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a session; `false` when there are too many whose connections live.
+    /// Opens a session. Returns `false` if the limit is reached and all sessions are still
+    /// connected.
     pub(crate) fn open(&self, id: &str, subscription: &SubscriptionId, now: Instant) -> bool {
         let mut book = self.book();
         book.forget_old(now);
@@ -67,10 +70,11 @@ impl Sessions {
         true
     }
 
-    /// Notes that a message is being sent, and gives the number of its event.
+    /// Records a message that is about to be sent, and returns its event number.
     pub(crate) fn sent(&self, id: &str, token: AckToken, now: Instant) -> u64 {
         let mut book = self.book();
-        // Without room the token is not remembered; its message comes again when its lease ends.
+        // At the limit, the token is not recorded, and the message is redelivered when its lease
+        // expires.
         let room = book.tokens < TOKENS_MAX || book.forget_oldest();
         let Some(session) = book.sessions.get_mut(id) else { return 0 };
         let number = session.next;
@@ -85,15 +89,15 @@ impl Sessions {
         number
     }
 
-    /// When the first event was sent whose message is not acknowledged, if there is one.
+    /// Returns the send time of the oldest unacknowledged event, if any.
     pub(crate) fn waits_since(&self, id: &str) -> Option<Instant> {
         let book = self.book();
         let (_, (_, since)) = book.sessions.get(id)?.sent.first_key_value()?;
         Some(*since)
     }
 
-    /// The tokens that a session sent up to and including this event; none of a session that is
-    /// not known, or that is another subscription's.
+    /// Returns the tokens that a session sent up to and including event `number`. Returns none if
+    /// the session is unknown or belongs to another subscription.
     pub(crate) fn up_to(
         &self,
         id: &str,
@@ -108,7 +112,7 @@ impl Sessions {
         sent.into_iter().flatten().map(|(_, (token, _))| *token).collect()
     }
 
-    /// Takes note that these messages are acknowledged, whichever way they were sent.
+    /// Removes settled messages from all sessions of the subscription.
     pub(crate) fn acknowledged(&self, subscription: &SubscriptionId, tokens: &[AckToken]) {
         let mut book = self.book();
         let Book { sessions, by_subscription, tokens: held, .. } = &mut *book;
@@ -120,7 +124,7 @@ impl Sessions {
         }
     }
 
-    /// The session's connection has ended.
+    /// Marks the session's connection as closed.
     pub(crate) fn end(&self, id: &str, now: Instant) {
         let mut book = self.book();
         book.forget_old(now);
@@ -145,7 +149,8 @@ impl Book {
         }
     }
 
-    /// Forgets the session whose connection ended first; `false` when all of them live.
+    /// Evicts the session whose connection closed first. Returns `false` if all are still
+    /// connected.
     fn forget_oldest(&mut self) -> bool {
         let Some((_, id)) = self.ended.pop_first() else { return false };
         if let Some(session) = self.sessions.remove(&id) {
@@ -197,7 +202,8 @@ mod tests {
         sessions.sent("a", token(0, 1), now);
         sessions.sent("a", token(1, 1), later);
         assert_eq!(sessions.waits_since("a"), Some(now));
-        // A repeat of a message stands where it was sent last, and any token of it settles it.
+        // A redelivery replaces the earlier event, and the token of any attempt settles the
+        // message.
         sessions.sent("a", token(0, 2), later);
         assert_eq!(sessions.waits_since("a"), Some(later));
         sessions.acknowledged(&s, &[token(0, 1), token(1, 1)]);

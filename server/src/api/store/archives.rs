@@ -1,5 +1,5 @@
-//! /store/archives: what clusters have left in the object store, whether it is whole, and how it
-//! comes back.
+//! /store/archives: lists, verifies and restores the data that clusters have archived in the object
+//! store.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -22,29 +22,29 @@ use crate::service::archives::{ArchiveContents, ArchiveInfo, ArchivePosition, Ve
 use crate::service::topic_settings::check_lifetime;
 use crate::service::{Caller, Service};
 
-/// What the object store has.
+/// The archives in the object store.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Archives {
-    /// The clusters that have archived anything.
+    /// One entry for each cluster that has archived data.
     archives: Vec<ArchivedCluster>,
 }
 
-/// What a cluster has left there.
+/// The archive of one cluster.
 #[derive(Serialize, ToSchema)]
 struct ArchivedCluster {
-    /// The cluster.
+    /// Cluster id.
     cluster_id: String,
-    /// Whether this node belongs to it.
+    /// Whether this is the cluster of the responding node.
     is_own: bool,
-    /// Its nodes, by their names.
+    /// Names of the cluster's nodes.
     nodes: Vec<String>,
-    /// Its topics; where they are not here any more, they can be restored.
+    /// Archived topics. Those that do not exist in this cluster can be restored.
     topics: Vec<String>,
-    /// Its subscriptions.
+    /// Archived subscriptions.
     subscriptions: Vec<String>,
-    /// Topics of this cluster of which no disk holds all partitions any more: they can be restored.
+    /// Topics of this cluster with partitions that no disk holds any more. They can be restored.
     lost: Vec<String>,
-    /// Why nothing can be said of what it has left, though there is something.
+    /// The error, if the cluster's archived metadata is unreadable; otherwise `null`.
     problem: Option<String>,
 }
 
@@ -70,92 +70,93 @@ fn strings(names: impl IntoIterator<Item: Display>) -> Vec<String> {
     names.into_iter().map(|name| name.to_string()).collect()
 }
 
-/// What to restore.
+/// A request to restore a topic.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wanted {
-    /// The cluster that has archived it.
+    /// Id of the cluster that archived the topic.
     #[schema(value_type = schema::Hexadecimal, inline)]
     cluster_id: String,
-    /// The topic.
+    /// Topic name.
     #[schema(value_type = schema::Name, inline)]
     topic: String,
-    /// How long its messages are retained at least from now on, counted from when they were stored;
-    /// `null` is for ever. Without it, as before.
+    /// New minimum retention, counted from the time each message was originally stored. `null`
+    /// retains messages forever. Defaults to the archived setting.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     retention: Option<Option<Span>>,
 }
 
-/// What has come back.
+/// The result of a restore.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Restored {
     /// Always `restored`.
     status: &'static str,
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// How many messages it has again.
+    /// Number of messages restored.
     message_count: u64,
-    /// How many it is known to have had that were not archived yet. There may have been more.
+    /// Number of messages known to be lost because they were not yet archived. The true number may
+    /// be higher.
     lost: u64,
-    /// The time of the newest message that is back; none where none is.
+    /// Timestamp of the newest restored message, or `null` if there is none.
     newest_message: Option<String>,
-    /// The subscriptions that go on where they were when the last segment was archived.
+    /// Restored subscriptions. Each resumes from its position at the time the last segment was
+    /// archived.
     subscriptions: Vec<String>,
-    /// Those that are not back: other subscriptions have their names here.
+    /// Subscriptions that were not restored because their ids are already in use.
     names_taken: Vec<String>,
 }
 
-/// What to check, and from where on.
+/// A request to verify the archive of a topic.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Check {
-    /// The cluster that has archived it.
+    /// Id of the cluster that archived the topic.
     #[schema(value_type = schema::Hexadecimal, inline)]
     cluster_id: String,
-    /// The topic.
+    /// Topic name.
     #[schema(value_type = schema::Name, inline)]
     topic: String,
-    /// The number of the partition within the topic; 0 without it.
+    /// Partition at which to start. Defaults to 0.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(minimum = 0)]
     partition: Option<u32>,
-    /// The offset; the first one without it.
+    /// Offset in that partition at which to start. Defaults to the first offset.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(value_type = Option<schema::Position>, inline)]
     from: Option<u64>,
 }
 
-/// What was checked.
+/// The result of one archive check.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Checked {
-    /// How many objects were read.
+    /// Number of objects read.
     objects: u64,
-    /// How many messages they have.
+    /// Number of messages in these objects.
     messages: u64,
-    /// How many bytes.
+    /// Number of bytes in these objects.
     bytes: u64,
-    /// What is wrong with objects: the first few.
+    /// The first few problems found.
     problems: Vec<String>,
-    /// Where to go on; none when all of the topic is checked.
+    /// Position at which to continue, or `null` if the check has reached the end of the topic.
     next: Option<Next>,
 }
 
-/// Where a check goes on.
+/// The position at which to continue a check.
 #[derive(Serialize, ToSchema)]
 struct Next {
-    /// The number of the partition.
+    /// Partition number.
     partition: u32,
-    /// The offset.
+    /// Offset in the partition.
     from: u64,
 }
 
-/// What a text names.
 fn named<T: FromStr<Err: Display>>(text: String) -> Result<T, Problem> {
     Named(text).parse()
 }
 
-/// Lists the clusters that have archived anything in the object store of this node.
+/// Lists the cluster archives in this node's object store.
 #[utoipa::path(
     get, path = "/store/archives", tag = "store",
     responses(
@@ -174,15 +175,17 @@ pub(crate) async fn archives(
     Ok(json(StatusCode::OK, &Archives { archives }))
 }
 
-/// Which cluster archives in the node's object store now.
+/// The result of adopting an object store.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Adopted {
-    /// The cluster.
+    /// Id of the cluster that now archives to the object store.
     cluster_id: String,
 }
 
-/// Has the cluster archive in the object store of this node from now on, though that was emptied,
-/// or is another one. What only the other one has is not read any more.
+/// Adopts this node's object store as the cluster's archive.
+///
+/// Use this after the object store was emptied or replaced. Data that exists only in the previous
+/// store is no longer read.
 #[utoipa::path(
     post, path = "/store/archives/adopt", tag = "store",
     responses(
@@ -201,11 +204,15 @@ pub(crate) async fn adopt(
     Ok(json(StatusCode::OK, &Adopted { cluster_id: cluster.to_string() }))
 }
 
-/// Makes a topic of what a cluster has archived of it, with its configuration and who subscribes.
-/// Its messages keep their offsets, and are read where they are. The objects of the other cluster
-/// stay: remove them when nothing of them is retained any more, and never let that cluster run on.
-/// Of a topic of this cluster the partitions come back that no disk holds any more; who asks again
-/// is told the same, unless others of its partitions wait for nodes.
+/// Restores a topic from an archive, with its configuration and subscriptions.
+///
+/// Messages keep their offsets and are read in place. When restoring from another cluster, keep
+/// that cluster's objects until the restored messages have passed their retention, and never start
+/// that cluster again.
+///
+/// For a topic of this cluster, only the partitions that no disk holds any more are restored.
+/// Repeating the request returns the same result, unless other partitions of the topic are waiting
+/// for nodes.
 #[utoipa::path(
     post, path = "/store/archives/restore", tag = "store",
     request_body = Wanted,
@@ -243,8 +250,9 @@ pub(crate) async fn restore(
     Ok(json(StatusCode::OK, &restored))
 }
 
-/// Reads what a cluster has archived of a topic, and checks it: for about five seconds, then the
-/// answer says where to go on.
+/// Verifies the archived data of a topic.
+///
+/// One request reads for about five seconds. To continue, send another with the position in `next`.
 #[utoipa::path(
     post, path = "/store/archives/check", tag = "store",
     request_body = Check,

@@ -1,5 +1,5 @@
-//! GET /store and POST /store/compact: what this node keeps where, and the room of what was
-//! deleted.
+//! GET /store and POST /store/compact: storage usage by tier, and reclaiming the disk space of
+//! deleted data.
 
 pub(crate) mod archives;
 pub(crate) mod tiers;
@@ -21,76 +21,77 @@ use crate::duration;
 use crate::problem::{Problem, ProblemDocument};
 use crate::service::{Caller, Service};
 
-/// How many reasons are shown at most why something is not archived.
+/// Maximum number of archive errors in a response.
 const PROBLEMS_MAX: usize = 8;
 
-/// What the node keeps where.
+/// Storage usage of a node, by tier.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Store {
-    /// The node.
+    /// Node name.
     node_id: String,
-    /// What was configured: `disk`, `memory`, or what the object store is: `s3` or `folder`.
+    /// Configured storage type: `disk`, `memory`, `s3` or `folder`.
     storage_type: &'static str,
-    /// The newest messages, for readers. The disk holds them too.
+    /// The read cache with the newest messages. These messages are also on disk.
     memory: Tier,
-    /// What is retained here.
+    /// Messages retained on the local disk.
     disk: Tier,
-    /// What the object store has of the partitions that this node leads, also where disks still
-    /// have it.
+    /// Messages in the object store, for the partitions that this node leads. Includes messages
+    /// that are still on disk.
     cloud: Tier,
-    /// How far that is.
+    /// Progress of archiving.
     archive: Archive,
-    /// What becomes of the room of what was deleted.
+    /// Progress of disk compaction.
     compaction: Compaction,
 }
 
-/// What one tier holds.
+/// Usage of one storage tier.
 #[derive(Default, Serialize, ToSchema)]
 struct Tier {
-    /// Whether there is one.
+    /// Whether the tier is configured.
     enabled: bool,
-    /// How many messages it holds.
+    /// Number of messages in the tier.
     message_count: u64,
-    /// How many bytes it takes.
+    /// Bytes used.
     used_bytes: u64,
-    /// Of how many topics.
+    /// Number of topics with messages in the tier.
     topics: usize,
-    /// The time of the oldest one, within about ten seconds; none where there is none.
+    /// Timestamp of the oldest message, accurate to about ten seconds, or `null` if the tier is
+    /// empty.
     oldest_message: Option<String>,
-    /// The time of the newest one.
+    /// Timestamp of the newest message, or `null` if the tier is empty.
     newest_message: Option<String>,
 }
 
-/// What is still to go to the object store.
+/// Progress of archiving to the object store.
 #[derive(Default, Serialize, ToSchema)]
 struct Archive {
-    /// How many bytes of messages wait until they are enough, or old enough.
+    /// Bytes not yet uploaded. They wait until a segment is full or old enough.
     waiting_bytes: u64,
-    /// Why partitions were not archived when that was tried last: a few reasons of those that there
-    /// are. It is tried again.
+    /// A sample of the errors from the partitions' last archive attempts. Failed attempts are
+    /// retried.
     problems: BTreeSet<String>,
 }
 
-/// How far the rewriting of the tables is that leaves out what was deleted.
+/// Progress of disk compaction, which rewrites the database files without deleted data.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Compaction {
-    /// Whether it is under way.
+    /// Whether a compaction is running.
     running: bool,
-    /// How many parts are done, of this run or the last one.
+    /// Parts completed in the current or last compaction.
     done: usize,
-    /// How many it has.
+    /// Total parts in that compaction.
     parts: usize,
-    /// Up to which number requests to compact are done.
+    /// Highest compaction request number that has completed.
     completed: u64,
 }
 
-/// What was asked for.
+/// An accepted compaction request.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Compacting {
-    /// The node that does it.
+    /// Name of the node that compacts.
     node_id: String,
-    /// The number of the request: it is done when `completed` in `/store` of the same node reaches
-    /// it. A node that starts anew counts from 0.
+    /// Request number. The compaction is done when `compaction.completed` in the same node's
+    /// `/store` reaches it. Numbering starts again at 0 when the node restarts.
     request: u64,
 }
 
@@ -136,7 +137,7 @@ impl From<Reclaimed> for Compaction {
     }
 }
 
-/// Shows how much this node keeps where.
+/// Returns the storage usage of this node, by tier.
 #[utoipa::path(
     get, path = "/store", tag = "store",
     responses(
@@ -152,7 +153,7 @@ pub(super) async fn store(
     let stats = service.node_stats(&caller).await?;
     let partitions = || stats.shards.iter().flat_map(|shard| &shard.partitions);
     let mut disk = Tier::of(partitions(), |partition| partition.disk);
-    // Files hold more than messages, and compress them.
+    // Prefer the actual file size, which includes other data and reflects compression.
     disk.used_bytes = stats.host.as_ref().map_or(disk.used_bytes, |host| host.data_bytes);
     let archives = stats.object_store.as_ref();
     let cloud = Tier::of(partitions(), |partition| partition.archive.held);
@@ -168,8 +169,9 @@ pub(super) async fn store(
     Ok(json(StatusCode::OK, &shown))
 }
 
-/// Has this node rewrite its tables without what was deleted, so that the disk gets the room back.
-/// That also happens by itself when the disk fills up. `/store` shows how far it is.
+/// Compacts this node's database to reclaim the disk space of deleted data.
+///
+/// The node also does this automatically when the disk fills up. `/store` shows the progress.
 #[utoipa::path(
     post, path = "/store/compact", tag = "store",
     responses((status = 202, description = "It is under way, or will be", body = Compacting))

@@ -1,4 +1,4 @@
-//! /store/tiers: by which rules messages go from tier to tier, and which topics stay in one.
+//! /store/tiers: shows the tiering policy, and pins topics to a storage tier.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
@@ -15,50 +15,50 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::service::topic_settings::parse_tier;
 use crate::service::{Caller, Service};
 
-/// By which rules messages go from tier to tier.
+/// The tiering policy and the pinned topics.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Tiers {
-    /// What holds for topics that are not pinned; none where there is no object store: then the
-    /// disks keep everything.
+    /// Policy for topics that are not pinned. `null` if there is no object store, in which case all
+    /// messages stay on disk.
     policy: Option<Policy>,
-    /// The topics whose messages stay in one tier, whatever their age.
+    /// Topics whose messages stay in one tier regardless of age.
     pinned: Vec<Pinned>,
 }
 
-/// When messages go to the object store, and when they leave the disks.
+/// Thresholds for uploading messages to the object store and evicting them from disk.
 #[derive(Serialize, ToSchema)]
 struct Policy {
-    /// How many bytes of a partition's log go there together.
+    /// Size in bytes at which a segment is uploaded.
     segment_size: u64,
-    /// After how many seconds fewer do.
+    /// Age in seconds at which a partly filled segment is uploaded.
     segment_age: f64,
-    /// For how many seconds the disks keep what is there.
+    /// Age in seconds at which archived messages are evicted from disk.
     disk_to_cloud_age: f64,
 }
 
-/// A topic that stays where it is.
+/// A topic and the tier to which it is pinned.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Pinned {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// Where; none where its messages go by age.
+    /// The tier, or `null` if messages move between tiers by age.
     tier: Option<&'static str>,
 }
 
-/// Which topic is to stay where.
+/// A request to pin a topic to a tier.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Pin {
-    /// The topic.
+    /// Topic name.
     #[schema(value_type = schema::Name, inline)]
     topic: String,
-    /// In `memory` as long as there is room, on the `disk`, or in the `cloud` alone; `null` is
-    /// nowhere in particular: by age.
+    /// `memory` (while there is space), `disk`, or `cloud` (object store only). `null` unpins the
+    /// topic, so that messages move between tiers by age.
     #[schema(pattern = "^(memory|disk|cloud)$")]
     tier: Option<String>,
 }
 
-/// Shows by which rules messages go from tier to tier, and which topics stay in one.
+/// Returns the tiering policy and the pinned topics.
 #[utoipa::path(
     get, path = "/store/tiers", tag = "store",
     responses((status = 200, description = "The rules", body = Tiers))
@@ -77,8 +77,9 @@ pub(crate) async fn tiers(State(service): State<Service>, caller: Caller, _: NoQ
     json(StatusCode::OK, &Tiers { policy, pinned: pinned.collect() })
 }
 
-/// Has a topic's messages stay in one tier, or go by age again. `PATCH /topics/{topic}` with a
-/// `tier` does the same.
+/// Pins a topic to a storage tier, or unpins it.
+///
+/// Equivalent to `PATCH /topics/{topic}` with `tier`.
 #[utoipa::path(
     post, path = "/store/tiers", tag = "store",
     request_body = Pin,

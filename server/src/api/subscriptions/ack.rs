@@ -1,4 +1,4 @@
-//! What is to become of delivered messages: done, given back, or worked on for longer.
+//! Settles delivered messages: POST /subscriptions/{id}/ack, /nack and /extend.
 
 use std::sync::Arc;
 
@@ -17,51 +17,51 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::service::Caller;
 use crate::service::settle::SettleRequest;
 
-/// What to acknowledge.
+/// A request to acknowledge messages.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Acknowledge {
-    /// The `ack_token`s that came with the messages, at most 10 000.
+    /// The `ack_token` of each message, up to 10,000.
     #[schema(value_type = Vec<schema::Token>, inline, max_items = 10_000)]
     tokens: Vec<String>,
 }
 
-/// What to give back.
+/// A request to nack messages.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct GiveBack {
-    /// The `ack_token`s that came with the messages, at most 10 000.
+    /// The `ack_token` of each message, up to 10,000.
     #[schema(value_type = Vec<schema::Token>, inline, max_items = 10_000)]
     tokens: Vec<String>,
-    /// For how long they do not come again; without it, the subscription's `backoff`.
+    /// Delay before redelivery. Defaults to the subscription's `backoff`.
     #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     delay: Option<Span>,
-    /// They do not come again but become dead letters.
+    /// If `true`, dead-letters the messages instead of redelivering them.
     #[serde(default)]
     dead_letter: bool,
 }
 
-/// What to work on for longer.
+/// A request to extend ack deadlines.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Extend {
-    /// The `ack_token`s that came with the messages, at most 10 000.
+    /// The `ack_token` of each message, up to 10,000.
     #[schema(value_type = Vec<schema::Token>, inline, max_items = 10_000)]
     tokens: Vec<String>,
-    /// From now to the new deadline; without it, the subscription's `ack_wait`.
+    /// Time from now to the new deadline. Defaults to the subscription's `ack_wait`.
     #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     by: Option<Span>,
 }
 
-/// What was taken.
+/// The result of an ack, nack or extend.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Settled {
-    /// How many of the tokens were taken.
+    /// Number of tokens accepted.
     acked: u32,
-    /// Tokens that name no message delivered to this subscription, or, unless to acknowledge, a
-    /// delivery whose deadline is over.
+    /// Rejected tokens: they match no message delivered to this subscription or, for nack and
+    /// extend, their deadline has passed.
     expired: Vec<String>,
 }
 
@@ -86,7 +86,7 @@ impl TryFrom<Extend> for SettleRequest {
     }
 }
 
-/// Acknowledges messages: they do not come again.
+/// Acknowledges messages, so that they are not redelivered.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/ack", tag = "subscriptions",
     params(("id" = inline(schema::Name), Path, description = "The subscription")),
@@ -108,7 +108,7 @@ pub(crate) async fn acknowledge(
     judge::<Acknowledge>(&state, &caller, id, request).await
 }
 
-/// Gives messages back: they come again after a pause, or become dead letters.
+/// Nacks messages, so that they are redelivered after a delay, or dead-lettered.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/nack", tag = "subscriptions",
     params(("id" = inline(schema::Name), Path, description = "The subscription")),
@@ -131,7 +131,7 @@ pub(crate) async fn give_back(
     judge::<GiveBack>(&state, &caller, id, request).await
 }
 
-/// Moves the deadlines of messages that are being worked on.
+/// Extends the ack deadlines of messages that are still being processed.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/extend", tag = "subscriptions",
     params(("id" = inline(schema::Name), Path, description = "The subscription")),
@@ -169,7 +169,8 @@ where
     Ok(json(StatusCode::OK, &settled(state, caller, &subscription, judged).await?))
 }
 
-/// Settles messages as a client asked for it, by whichever way.
+/// Executes a client's settle request, from HTTP or a WebSocket. Tokens of another subscription are
+/// reported as expired.
 pub(crate) async fn settled(
     state: &ApiState,
     caller: &Caller,

@@ -1,5 +1,5 @@
-//! The delivery settings of a subscription, as POST /subscribe and PATCH /subscriptions/{id} take
-//! them.
+//! Validates the delivery settings of a subscription, for POST /subscribe and PATCH
+//! /subscriptions/{id}.
 
 use serde::Deserialize;
 use sprawl_core::cluster::subscription::BACKOFF_STEPS_MAX;
@@ -12,30 +12,32 @@ use crate::api::codec::{integer, schema};
 use crate::duration::Span;
 use crate::service::delivery_settings::DeliverySettings;
 
-/// The pauses before redeliveries.
+/// The delays before redeliveries.
 pub(crate) type Backoff = BoundedList<Span, BACKOFF_STEPS_MAX>;
 
-/// Changes to a subscription. An omitted field stays as it is.
+/// Changes to the delivery settings of a subscription. An omitted field keeps its value.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SubscriptionPatch {
-    /// The time within which a delivered message must be acknowledged; `null` is the default, 30s.
+    /// Time within which a delivered message must be acknowledged. `null` restores the default,
+    /// 30s.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     pub(crate) ack_wait: Option<Option<Span>>,
-    /// The number of deliveries before a message becomes a dead letter; `null` is the default, 5.
+    /// Maximum number of deliveries before a message is dead-lettered. `null` restores the default,
+    /// 5.
     #[serde(default, deserialize_with = "integer::whole_or_null")]
     #[schema(value_type = Option<u64>, minimum = 1, maximum = 10_000)]
     pub(crate) max_deliver: Option<Option<u64>>,
-    /// The pauses before the second delivery, the third, and so on; `null` removes them.
+    /// Delays before the second delivery, the third, and so on. `null` removes them.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<Vec<schema::Span>>, inline)]
     pub(crate) backoff: Option<Option<Backoff>>,
-    /// Replaces the whole filter; `null` removes it.
+    /// Replaces the whole filter. `null` removes it.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<Filter>)]
     pub(crate) filter: Option<Option<Filter>>,
-    /// The idle time after which the subscription is removed; `null` is never.
+    /// Idle time after which the subscription is deleted. `null` means never.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     pub(crate) expires: Option<Option<Span>>,

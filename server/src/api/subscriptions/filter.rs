@@ -1,5 +1,5 @@
-//! Filters as clients write them: `{"key": …, "headers": {"name": …}}`, where `…` is a text, a list
-//! of texts, `{"prefix": "…"}` or `{"exists": true}`.
+//! The JSON format of subscription filters: `{"key": …, "headers": {"name": …}}`, where `…` is a
+//! string, a list of strings, `{"prefix": "…"}` or `{"exists": true}`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,17 +12,17 @@ use utoipa::ToSchema;
 
 use crate::api::codec::bounded_list;
 
-/// The forms that a test may have.
+/// The accepted forms of a condition, for error messages.
 const TEST_FORMS: &str = r#"a text, a list of texts, {"prefix": "…"} or {"exists": true}"#;
 
-/// Which messages a subscription wants: those that pass every test.
+/// A subscription filter. A message is delivered only if it meets every condition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Filter {
-    /// What the key must be.
+    /// Condition on the message key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<Test>,
-    /// Tests of headers, by name. The case of a name does not matter.
+    /// Conditions on headers, by header name. Names are case-insensitive.
     #[serde(
         default,
         deserialize_with = "header_tests",
@@ -31,24 +31,24 @@ pub(crate) struct Filter {
     headers: BTreeMap<String, Test>,
 }
 
-/// What a text must be.
+/// A condition on a key or a header value.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(untagged, deny_unknown_fields)]
 enum Test {
-    /// This.
+    /// The value equals this string.
     Is(String),
-    /// One of these.
+    /// The value equals one of these strings.
     OneOf(Vec<String>),
-    /// Something that begins so.
+    /// The value starts with a prefix.
     #[schema(max_properties = 1)]
     Prefix {
-        /// How it begins.
+        /// The required prefix.
         prefix: String,
     },
-    /// There, or not there.
+    /// The value is present, or absent.
     #[schema(max_properties = 1)]
     Exists {
-        /// Whether it must be there.
+        /// `true` if the value must be present, `false` if it must be absent.
         exists: bool,
     },
 }
@@ -122,7 +122,7 @@ impl<'de> Visitor<'de> for HeadersVisitor {
 }
 
 impl Filter {
-    /// The filter as clients write it; none where everything passes.
+    /// Converts a filter to its JSON format. Returns `None` if it matches every message.
     pub(crate) fn of(filter: &subscription::Filter) -> Option<Self> {
         let headers = filter.headers.iter().map(|(name, test)| (name.clone(), test.into()));
         let shown = Self { key: filter.key.as_ref().map(Into::into), headers: headers.collect() };

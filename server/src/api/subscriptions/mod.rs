@@ -1,4 +1,5 @@
-//! The registry of subscriptions, and pulling from one.
+//! /subscriptions: lists, describes, updates and deletes subscriptions, and pulls messages from
+//! them.
 
 pub(crate) mod ack;
 pub(crate) mod delivery_settings;
@@ -33,30 +34,30 @@ use crate::service::{Caller, Service};
 /// A durable subscription.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Subscription {
-    /// Its id.
+    /// Subscription id.
     id: String,
-    /// What it receives.
+    /// The subscribed topic names and patterns.
     topics: Vec<String>,
-    /// Where it began: `latest`, `earliest`, or an offset.
+    /// Start position: `latest`, `earliest`, an offset or a time.
     from: String,
-    /// How many seconds a delivered message may stay unacknowledged.
+    /// Seconds within which a delivered message must be acknowledged.
     ack_wait: f64,
-    /// How often a message is delivered at most before it becomes a dead letter.
+    /// Maximum number of deliveries before a message is dead-lettered.
     max_deliver: u32,
-    /// The pauses before repeats, in seconds.
+    /// Delays before redeliveries, in seconds.
     backoff: Vec<f64>,
-    /// Which messages it receives; all where there is none.
+    /// Message filter. Omitted if the subscription receives all messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     filter: Option<Filter>,
-    /// For how many seconds nobody may use it before it is removed; `null` is never.
+    /// Idle seconds after which the subscription is deleted. `null` means never.
     #[schema(required = true)]
     expires: Option<f64>,
-    /// The topics that there are of what it names.
+    /// Existing topics that match `topics`.
     matched: Vec<String>,
-    /// How many messages it has yet to acknowledge, those among them that its filter does not want
-    /// or that are not due; null while the leader of one of its partitions does not say.
+    /// Number of unacknowledged messages, including delayed ones and those that the filter will
+    /// skip. `null` while the leader of one of the partitions is unavailable.
     pending: Option<u64>,
-    /// How many of them its consumers have now.
+    /// Number of messages that are currently leased to consumers.
     in_flight: Option<u64>,
 }
 
@@ -85,16 +86,16 @@ impl Subscription {
     }
 }
 
-/// All durable subscriptions.
+/// A list of subscriptions.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Subscriptions {
-    /// How many there are.
+    /// Number of subscriptions.
     count: usize,
-    /// Each, ascending by id.
+    /// The subscriptions, sorted by id.
     subscriptions: Vec<Subscription>,
 }
 
-/// Lists the durable subscriptions.
+/// Lists all subscriptions.
 #[utoipa::path(
     get, path = "/subscriptions", tag = "subscriptions",
     responses(
@@ -114,7 +115,7 @@ pub(super) async fn list(
     Ok(json(StatusCode::OK, &Subscriptions { count, subscriptions }))
 }
 
-/// Shows one durable subscription.
+/// Returns the settings and backlog of a subscription.
 #[utoipa::path(
     get, path = "/subscriptions/{id}", tag = "subscriptions",
     params(("id" = inline(schema::Name), Path, description = "The subscription")),
@@ -134,7 +135,7 @@ pub(super) async fn one(
     Ok(json(StatusCode::OK, &Subscription::of(&info)))
 }
 
-/// Changes the delivery settings of a subscription, which keeps its position.
+/// Updates the delivery settings of a subscription, without changing its position.
 #[utoipa::path(
     patch, path = "/subscriptions/{id}", tag = "subscriptions",
     params(("id" = inline(schema::Name), Path, description = "The subscription")),
@@ -165,7 +166,7 @@ pub(super) async fn update(
     Ok(json(StatusCode::OK, &Subscription::of(&info)))
 }
 
-/// Removes a durable subscription: where it was is forgotten.
+/// Deletes a subscription and its position.
 #[utoipa::path(
     delete, path = "/subscriptions/{id}", tag = "subscriptions",
     params(("id" = inline(schema::Name), Path, description = "The subscription")),
@@ -188,14 +189,16 @@ pub(super) async fn delete(
     Ok(json(StatusCode::OK, &Deleted::named(id)))
 }
 
-/// Messages of a subscription.
+/// The result of a pull.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Pulled {
-    /// The messages, each with `attempt` and `ack_token`; none when the wait ended without any.
+    /// The messages, each with `attempt` and `ack_token`. Empty if none arrived within `wait`.
     messages: Vec<Message>,
 }
 
-/// Takes messages of a subscription; each comes again unless it is acknowledged in time.
+/// Pulls messages from a subscription.
+///
+/// Each message is redelivered unless it is acknowledged within `ack_wait`.
 #[utoipa::path(
     get, path = "/subscriptions/{id}/messages", tag = "subscriptions",
     params(

@@ -1,4 +1,5 @@
-//! POST /subscribe: a durable subscription, whose beginning is fixed before the answer.
+//! POST /subscribe: creates a durable subscription. Its start position is fixed before the response
+//! is sent.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
@@ -19,59 +20,62 @@ use crate::duration::Span;
 use crate::problem::{Problem, ProblemDocument};
 use crate::service::{Caller, Service};
 
-/// A subscription to make.
+/// A request to create a subscription.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Subscribe {
-    /// Names and patterns of topics: `*` stands for one level, a last `>` for the rest. Plainly
-    /// named topics that do not exist are made; those that a pattern means are received when they
-    /// come.
+    /// Topic names and patterns. `*` matches one level, and a final `>` matches all remaining
+    /// levels. Named topics are created if they are missing, unless auto-creation is disabled.
+    /// Patterns also match topics that are created later.
     #[schema(value_type = Vec<schema::Pattern>, inline, min_items = 1, max_items = 1000)]
     topics: BoundedList<String, SUBSCRIPTION_TOPICS_MAX>,
-    /// Names the subscription; the same id again is the same one. The node makes one if none.
+    /// Subscription id. Repeating a request with the same id returns the existing subscription.
+    /// Generated if omitted.
     #[serde(default)]
     #[schema(value_type = Option<schema::Name>, inline)]
     id: Option<String>,
-    /// `latest` (by default), `earliest`, an offset up to the end, or a past time as RFC 3339.
+    /// Start position: `latest` (default), `earliest`, an offset up to the end, or a past time (RFC
+    /// 3339).
     #[serde(default)]
     #[schema(value_type = schema::Beginning, inline, required = false)]
     from: Option<StartText>,
-    /// How long a delivered message may stay unacknowledged before it comes again; 30s by default.
+    /// Time within which a delivered message must be acknowledged, or it is redelivered. Defaults
+    /// to 30s.
     #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     ack_wait: Option<Span>,
-    /// How often a message is delivered at most before it becomes a dead letter; 5 by default.
+    /// Maximum number of deliveries before a message is dead-lettered. Defaults to 5.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(minimum = 1, maximum = 10_000)]
     max_deliver: Option<u64>,
-    /// The pauses before the second delivery, the third, and so on; the last one stays. None by
-    /// default.
+    /// Delays before the second delivery, the third, and so on. The last delay repeats. Defaults to
+    /// no delay.
     #[serde(default)]
     #[schema(value_type = Option<Vec<schema::Span>>, inline)]
     backoff: Option<Backoff>,
-    /// Which messages it receives; all by default.
+    /// Delivers only the messages that match. Defaults to all messages.
     #[serde(default)]
     filter: Option<Filter>,
-    /// For how long nobody may use it before it is removed; 7d by default, `null` is never.
+    /// Idle time after which the subscription is deleted. Defaults to 7d; `null` means never.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     expires: Option<Option<Span>>,
 }
 
-/// The subscription exists.
+/// The result of a successful subscribe request.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Subscribed {
     /// Always `subscribed`.
     status: &'static str,
-    /// The subscription's id.
+    /// Subscription id.
     id: String,
-    /// The node that answered.
+    /// Name of the responding node.
     node_id: String,
-    /// What it receives.
+    /// The subscribed topic names and patterns.
     topics: Vec<String>,
 }
 
-/// Makes a durable subscription, or finds it again.
+/// Creates a durable subscription, or returns the existing one with the same id.
 #[utoipa::path(
     post, path = "/subscribe", tag = "subscriptions", request_body = Subscribe,
     responses(

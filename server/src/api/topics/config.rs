@@ -1,4 +1,5 @@
-//! How a topic is kept: PUT, PATCH and DELETE /topics/{topic}, and DELETE of its messages.
+//! Topic administration: PUT, PATCH and DELETE /topics/{topic}, and DELETE
+//! /topics/{topic}/messages.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
@@ -18,86 +19,90 @@ use crate::service::topic_settings::TopicSettings;
 use crate::service::topics::{ConfigureMode, ConfigureOutcome};
 use crate::service::{Caller, Service};
 
-/// How a topic is to be kept; what is not named stays as it is, or is the default.
+/// Topic settings. An omitted field keeps its value (PATCH) or takes its default (PUT).
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wishes {
-    /// Into how many partitions it is divided; fixed when it is made.
+    /// Number of partitions. Cannot be changed after the topic is created.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(minimum = 1, maximum = 1024)]
     partitions: Option<u32>,
-    /// How many nodes are to hold each partition.
+    /// Replication factor: the number of replicas of each partition.
     #[serde(default, deserialize_with = "integer::whole")]
     #[schema(minimum = 1, maximum = 5)]
     replication: Option<u32>,
-    /// How many of these have to be there and in sync, or nothing is acknowledged; `null` is half
-    /// of them, rounded up. It may not exceed `replication`.
+    /// Minimum number of in-sync replicas required to acknowledge a publish. `null` means half of
+    /// `replication`, rounded up. Must not exceed `replication`.
     #[serde(default, deserialize_with = "integer::whole_or_null")]
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 5)]
     min_in_sync: Option<Option<u32>>,
-    /// When a publish is acknowledged: when it is synced on every node that counts (`fsync`), when
-    /// all of these have received it (`replicated`), or when the leader has (`leader`).
+    /// The point at which a publish is acknowledged: after all in-sync replicas have synced it to
+    /// disk (`fsync`), after all of them have received it (`replicated`), or after the leader has
+    /// received it (`leader`).
     #[serde(default)]
     #[schema(pattern = "^(fsync|replicated|leader)$")]
     durability: Option<String>,
-    /// How long a message is retained at least; `null` is for ever.
+    /// Minimum time for which messages are retained. `null` means forever.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     retention: Option<Option<Span>>,
-    /// How many bytes a partition retains, about; `null` is without bound.
+    /// Approximate size limit of each partition; the oldest messages are deleted beyond it. `null`
+    /// means no limit.
     #[serde(default, deserialize_with = "byte_size::size_or_null")]
     #[schema(value_type = Option<byte_size::RetentionSize>, inline)]
     retention_bytes: Option<Option<u64>>,
-    /// After how long a message that does not say itself is not delivered any more.
+    /// Default time to live for messages that do not set their own. Expired messages are not
+    /// delivered.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     ttl: Option<Option<Span>>,
-    /// The largest payload, in bytes.
+    /// Maximum payload size in bytes.
     #[serde(default, deserialize_with = "byte_size::size_or_null")]
     #[schema(value_type = Option<byte_size::MessageSize>, inline)]
     max_message_bytes: Option<Option<u32>>,
-    /// Where messages go that cannot be delivered; `null` is `_dead.` and the topic's name.
+    /// Topic that receives undeliverable messages. `null` means `_dead.<topic>`.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Name>, inline)]
     dead_letter_topic: Option<Option<String>>,
-    /// Whether of archived messages with one key only the newest is kept, and of a key whose newest
-    /// message is empty none. It takes an object store.
+    /// Whether to compact archived messages: only the newest message of each key is kept, and a key
+    /// is removed if its newest message is empty. Requires an object store.
     #[serde(default)]
     compaction: Option<bool>,
-    /// Where its messages stay, whatever their age: in `memory` as long as there is room, on the
-    /// `disk`, or in the `cloud` alone; `null` is by age.
+    /// Pins messages to a storage tier regardless of age: `memory` (while there is space), `disk`,
+    /// or `cloud` (object store only). `null` moves messages between tiers by age.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<String>, pattern = "^(memory|disk|cloud)$")]
     tier: Option<Option<String>>,
 }
 
-/// How a topic is kept.
+/// The settings of a topic.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Config {
-    /// Into how many partitions it is divided.
+    /// Number of partitions.
     partitions: u32,
-    /// How many nodes are to hold each partition.
+    /// Replication factor: the number of replicas of each partition.
     replication: u32,
-    /// How many of these have to be there and in sync, or nothing is acknowledged; `null` is half
-    /// of them, rounded up.
+    /// Minimum number of in-sync replicas required to acknowledge a publish. `null` means half of
+    /// `replication`, rounded up.
     min_in_sync: Option<u32>,
-    /// When a publish is acknowledged: `fsync`, `replicated` or `leader`.
+    /// The point at which a publish is acknowledged: `fsync`, `replicated` or `leader`.
     durability: &'static str,
-    /// How many seconds a message is retained at least; `null` is for ever.
+    /// Minimum retention in seconds. `null` means forever.
     retention: Option<f64>,
-    /// How many bytes a partition retains, about; `null` is without bound.
+    /// Approximate size limit of each partition in bytes. `null` means no limit.
     retention_bytes: Option<u64>,
-    /// After how many seconds a message that does not say itself is not delivered any more.
+    /// Default time to live in seconds, for messages that do not set their own.
     ttl: Option<f64>,
-    /// The largest payload, in bytes, where it is less than the node's own.
+    /// Maximum payload size in bytes. `null` means that only the node's limit applies.
     max_message_bytes: Option<u32>,
-    /// Where messages go that cannot be delivered; `null` is `_dead.` and the topic's name.
+    /// Topic that receives undeliverable messages. `null` means `_dead.<topic>`.
     dead_letter_topic: Option<String>,
-    /// Whether of archived messages with one key only the newest is kept.
+    /// Whether archived messages are compacted to the newest message of each key.
     compaction: bool,
-    /// Where its messages stay, whatever their age; `null` is by age.
+    /// Storage tier to which messages are pinned. `null` moves messages between tiers by age.
     tier: Option<&'static str>,
-    /// Settings that are stored but cannot take full effect at present; only after PUT and PATCH.
+    /// Settings that were saved but cannot take full effect at present. Only in responses to PUT
+    /// and PATCH.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -139,7 +144,9 @@ impl From<Wishes> for TopicSettings {
     }
 }
 
-/// Makes a topic, or keeps it as is said and by default in all else.
+/// Creates a topic or replaces its settings.
+///
+/// Omitted settings take their defaults.
 #[utoipa::path(
     put, path = "/topics/{topic}", tag = "topics",
     params(("topic" = inline(schema::Name), Path, description = "The topic")),
@@ -161,7 +168,9 @@ pub(crate) async fn put(
     configure(&service, &caller, topic.parse()?, request, ConfigureMode::Replace).await
 }
 
-/// Keeps a topic in another way; what is not named stays as it is.
+/// Updates the settings of a topic.
+///
+/// Omitted settings keep their values.
 #[utoipa::path(
     patch, path = "/topics/{topic}", tag = "topics",
     params(("topic" = inline(schema::Name), Path, description = "The topic")),
@@ -198,7 +207,7 @@ async fn configure(
     Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&topic.config) }))
 }
 
-/// Removes a topic and all that it holds.
+/// Deletes a topic and all its messages.
 #[utoipa::path(
     delete, path = "/topics/{topic}", tag = "topics",
     params(("topic" = inline(schema::Name), Path, description = "The topic")),
@@ -221,27 +230,27 @@ pub(crate) async fn delete(
     Ok(json(StatusCode::OK, &Deleted::named(name)))
 }
 
-/// What a removal left.
+/// The result of a purge.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Purged {
     /// Always `purged`.
     status: &'static str,
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The partitions whose oldest messages are gone.
+    /// The purged partitions.
     partitions: Vec<Left>,
 }
 
-/// What is left of a partition.
+/// A partition after a purge.
 #[derive(Serialize, ToSchema)]
 struct Left {
-    /// Its number within the topic.
+    /// Partition number.
     partition: u32,
-    /// The first offset that it retains.
+    /// First offset that the partition still retains.
     start_offset: u64,
 }
 
-/// Removes the messages of a topic, or the oldest of one partition.
+/// Purges all messages of a topic, or the oldest messages of one partition.
 #[utoipa::path(
     delete, path = "/topics/{topic}/messages", tag = "messages",
     params(
@@ -268,7 +277,7 @@ pub(crate) async fn purge(
     let (partition, before) = (query.optional("partition")?, query.position("before")?);
     query.end("partition, before")?;
     if !body::read(&service, request).await?.bytes.iter().all(u8::is_ascii_whitespace) {
-        // Whoever says there what to remove would lose everything.
+        // Ignoring a range given in the body would purge the whole topic.
         let detail = "the body is not read here: the query string says which messages to remove";
         return Err(Problem::new(Kind::Malformed, detail));
     }

@@ -1,4 +1,4 @@
-//! The topics: how they are configured, what they hold, who reads them.
+//! GET /topics and /topics/{topic}: the settings, partitions and subscribers of topics.
 
 pub(crate) mod config;
 
@@ -20,99 +20,104 @@ use crate::service::cluster::node_name;
 use crate::service::topics::{PartitionInfo, TopicInfo};
 use crate::service::{Caller, Service};
 
-/// All topics.
+/// A list of topics.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Topics {
-    /// How many there are.
+    /// Number of topics.
     count: usize,
-    /// Each, ascending by name.
+    /// The topics, sorted by name.
     topics: Vec<Summary>,
 }
 
-/// A topic in a list.
+/// A summary of a topic.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Summary {
-    /// Its name.
+    /// Topic name.
     name: String,
-    /// How many messages it retains; null while a node that leads part of it does not answer.
+    /// Number of retained messages. `null` while the leader of one of the partitions is
+    /// unavailable.
     message_count: Option<u64>,
-    /// How many durable subscriptions receive from it.
+    /// Number of subscriptions that receive from the topic.
     subscriber_count: usize,
-    /// Whether any does.
+    /// Whether the topic has any subscription.
     has_subscribers: bool,
-    /// The nodes that hold a copy.
+    /// Nodes that hold a replica of one of the partitions.
     nodes: Vec<String>,
-    /// Where its messages are.
+    /// `cloud` if some messages are only in the object store, otherwise `disk`.
     storage_tier: &'static str,
-    /// How many partitions it has.
+    /// Number of partitions.
     partitions: usize,
 }
 
-/// A topic with all that is known of it.
+/// The full description of a topic.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Topic {
-    /// Its name.
+    /// Topic name.
     name: String,
-    /// How it is kept.
+    /// Topic settings.
     config: Config,
-    /// How many nodes hold each partition: the lesser of `replication` and the number of nodes.
+    /// Size of the smallest in-sync replica set among the partitions. Normally `replication` or the
+    /// number of nodes, whichever is less.
     replication_in_effect: usize,
-    /// How many messages it retains; null while a node that leads part of it does not answer.
+    /// Number of retained messages. `null` while the leader of one of the partitions is
+    /// unavailable.
     message_count: Option<u64>,
-    /// The durable subscriptions that receive from it.
+    /// Ids of the subscriptions that receive from the topic.
     subscribers: Vec<String>,
-    /// Where its messages are.
+    /// `cloud` if some messages are only in the object store, otherwise `disk`.
     storage_tier: &'static str,
-    /// Its partitions by number.
+    /// The partitions, in order.
     partitions: Vec<Partition>,
 }
 
 /// A partition of a topic.
 #[derive(Serialize, ToSchema)]
 struct Partition {
-    /// Its number within the topic.
+    /// Partition number within the topic.
     partition: u32,
-    /// Its own name.
+    /// Unique partition id.
     id: u64,
-    /// The reign of its leader.
+    /// Leader epoch.
     epoch: u64,
-    /// The node that leads it; null where none of those that live holds what was acknowledged.
+    /// The leader, or `null` if no live replica holds all acknowledged messages.
     leader: Option<String>,
-    /// The nodes that are to hold a copy.
+    /// Nodes that are assigned a replica.
     replicas: Vec<String>,
-    /// The nodes whose copies count for commits.
+    /// The in-sync replica set (ISR): the nodes that a commit waits for.
     in_sync: Vec<String>,
-    /// Those of them that do not hold what they acknowledged any more.
+    /// ISR members that no longer hold data that they acknowledged.
     lost: Vec<String>,
-    /// Those that have what is new and are being given what is older: they count, and do not lead.
+    /// ISR members that have the newest entries and are still backfilling older ones. They take
+    /// part in commits, but cannot lead.
     tail: Vec<String>,
-    /// How many live ones the set keeps at least.
+    /// Minimum number of live replicas in the ISR.
     min_in_sync: u32,
-    /// Whether nothing commits, because one of the set does not answer and cannot be removed.
+    /// Whether commits are blocked, because an ISR member is unresponsive and removing it would go
+    /// below `min_in_sync`.
     frozen: bool,
-    /// How often a copy was taken on trust, because every node that counted had ended without
-    /// order: what was acknowledged before it was synced may be lost.
+    /// Number of times that a possibly incomplete replica was trusted because every ISR member had
+    /// crashed. Messages that were acknowledged before they were synced may have been lost.
     trusted: u64,
-    /// Whether its leader serves. What follows is what that says; where it says nothing, what the
-    /// copy of the node that was asked shows, or null.
+    /// Whether the leader is serving. The statistics of the partition come from the leader; if it
+    /// is unavailable, they come from the responding node's replica, or are `null`.
     serving: bool,
-    /// The first offset that it retains.
+    /// First retained offset.
     start_offset: Option<u64>,
-    /// The offset that its next message will have.
+    /// Offset that the next published message will get.
     end_offset: Option<u64>,
-    /// How many messages it retains.
+    /// Number of retained messages.
     message_count: Option<u64>,
-    /// How many bytes of entries a disk retains, about.
+    /// Approximate bytes retained on disk per replica.
     bytes: Option<u64>,
-    /// How many of its messages are not due yet.
+    /// Number of delayed messages that are not yet due.
     delayed: Option<u64>,
-    /// How many ids its dedup window holds now.
+    /// Number of ids in the deduplication window.
     window_ids: Option<u64>,
-    /// What is wrong with its log, if anything is.
+    /// Description of the corruption in the log, or `null` if there is none.
     damaged: Option<String>,
 }
 
-/// Lists the topics.
+/// Lists all topics.
 #[utoipa::path(
     get, path = "/topics", tag = "topics",
     responses(
@@ -130,7 +135,7 @@ pub(super) async fn list(
     Ok(json(StatusCode::OK, &Topics { count: topics.len(), topics }))
 }
 
-/// Shows a topic: its configuration and its partitions.
+/// Returns the settings and partitions of a topic.
 #[utoipa::path(
     get, path = "/topics/{topic}", tag = "topics",
     params(("topic" = inline(schema::Name), Path, description = "The topic")),

@@ -1,4 +1,4 @@
-//! The frames of a subscription's WebSocket: JSON objects, told apart by `type`.
+//! The WebSocket frames of a subscription: JSON objects, tagged by `type`.
 
 use std::collections::BTreeMap;
 
@@ -17,23 +17,23 @@ use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::service::settle::SettleRequest;
 
-/// The longest `ref`, in bytes.
+/// Maximum length of `ref` in bytes.
 const REF_BYTES_MAX: usize = 256;
 
-/// What a client's frames may be.
+/// The frame types that a client may send, for error messages.
 const KINDS: &str = "credit, ack, nack, extend, publish";
 
-/// What a client says.
+/// A frame from the client.
 pub(super) enum Up {
-    /// It takes so many more messages.
+    /// Allows the server to send this many more messages.
     Credit(usize),
-    /// It says what is to become of messages.
+    /// Acks, nacks or extends deliveries.
     Settle(SettleRequest),
-    /// It publishes; these are the bytes of what would be the body of POST /publish.
+    /// Publishes a message. Holds the equivalent body of POST /publish.
     Publish(Bytes),
 }
 
-/// A frame from a client, and the `ref` that its answer is to bear.
+/// A decoded client frame or its decoding error, and the `ref` to echo in the response.
 pub(super) struct Heard {
     pub(super) reference: Option<String>,
     pub(super) said: Result<Up, Problem>,
@@ -45,7 +45,7 @@ struct Credit {
     messages: Whole,
 }
 
-/// Understands a frame.
+/// Decodes a client frame.
 pub(super) fn read(text: &str) -> Heard {
     let mut fields = match decode::frame_fields(text) {
         Ok(fields) => fields,
@@ -68,8 +68,7 @@ fn reference(value: Option<&RawValue>) -> Result<Option<String>, Problem> {
     Ok(Some(text))
 }
 
-/// The one place that knows what a client may say. Each kind is the body of the request that does
-/// the same.
+/// Decodes a frame by its `type`. The other fields are the body of the equivalent HTTP request.
 fn understand(mut fields: BTreeMap<String, &RawValue>) -> Result<Up, Problem> {
     let kind = fields.remove("type").and_then(decode::string).map(|kind| kind.to_ascii_lowercase());
     let rest = || {
@@ -102,7 +101,7 @@ fn understand(mut fields: BTreeMap<String, &RawValue>) -> Result<Up, Problem> {
     }
 }
 
-/// What the node says.
+/// A frame from the server.
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 enum Down<'a> {
@@ -112,7 +111,7 @@ enum Down<'a> {
     Problem(Refusal<'a>),
 }
 
-/// An answer, and the `ref` of what it answers.
+/// A response, and the `ref` of its request.
 #[derive(Serialize)]
 struct Answer<'a, T> {
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
@@ -121,7 +120,7 @@ struct Answer<'a, T> {
     answer: T,
 }
 
-/// The document has a `type` of its own and therefore a field of its own.
+/// An error response. The problem document is nested, because it has its own `type` field.
 #[derive(Serialize)]
 struct Refusal<'a> {
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
@@ -133,7 +132,7 @@ fn frame(down: &Down<'_>) -> Frame {
     Frame::text(serde_json::to_string(down).expect("answers and problems have a JSON form"))
 }
 
-/// A message of the subscription.
+/// Encodes a delivered message.
 pub(super) fn message(delivered: &Delivered, scope: Option<TokenScope>) -> Frame {
     match Message::delivered_in(delivered, scope).map_err(fetch::damaged) {
         Ok(message) => frame(&Down::Message(Box::new(message))),
@@ -141,17 +140,17 @@ pub(super) fn message(delivered: &Delivered, scope: Option<TokenScope>) -> Frame
     }
 }
 
-/// What was taken of verdicts.
+/// Encodes the response to an ack, nack or extend.
 pub(super) fn acked(reference: Option<&str>, answer: Settled) -> Frame {
     frame(&Down::Acked(Answer { reference, answer }))
 }
 
-/// Where a published message stands.
+/// Encodes the response to a publish.
 pub(super) fn published(reference: Option<&str>, answer: Published) -> Frame {
     frame(&Down::Published(Answer { reference, answer }))
 }
 
-/// Why something did not happen, or may not have.
+/// Encodes an error response.
 pub(super) fn problem(reference: Option<&str>, problem: &Problem) -> Frame {
     frame(&Down::Problem(Refusal { reference, problem: problem.document() }))
 }

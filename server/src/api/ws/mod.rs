@@ -1,5 +1,5 @@
-//! GET /subscriptions/{id}/ws: a subscription as a WebSocket; messages come down on credit,
-//! acknowledgements and publishes go up.
+//! GET /subscriptions/{id}/ws: a subscription over WebSocket. The server sends messages as the
+//! client grants credit; the client sends acks and publishes.
 
 mod frame;
 mod transport;
@@ -39,18 +39,17 @@ use crate::service::consumer::{Consumer, Deliveries, PULL_MAX, PULL_WAIT_MAX};
 use crate::service::quota::ClientQuota;
 use crate::service::{Caller, ErrorKind, Protocol, ServiceError};
 
-/// How many publishes and acknowledgements of a socket may be under way; the next one waits.
+/// Maximum number of in-flight publishes and settlements per socket. At the limit, reading pauses.
 const UNDER_WAY_MAX: usize = 64;
-/// How many frames may wait for a slow reader before nothing more is read of it.
+/// Number of frames queued for a slow client at which reading from it pauses.
 const WAITING_MAX: usize = UNDER_WAY_MAX + PULL_MAX;
-/// How often a client is asked whether it is there.
 const PING_PAUSE: Duration = Duration::from_secs(20);
-/// How long a client may say nothing.
+/// Time without any frame from the client after which the socket is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long publishes that are under way may take once the node stops.
+/// Time allowed for in-flight requests to finish during shutdown.
 const FINISH_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Opens a WebSocket on a subscription.
+/// Opens a WebSocket to consume from a subscription and to publish.
 #[utoipa::path(
     get, path = "/subscriptions/{id}/ws", tag = "subscriptions",
     params(("id" = inline(schema::Name), Path, description = "The subscription")),
@@ -74,7 +73,7 @@ pub(super) async fn socket(
     query.end("")?;
     let accept = shake_hands(request.version(), request.headers())?;
     state.service.subscription(&caller, &subscription)?;
-    // The socket keeps the place of the connection that it was.
+    // The WebSocket keeps the slot of the HTTP connection that it replaces.
     let place = connection(request.extensions()).clone();
     let share = place.quota.reserve(0)?;
     let upgraded = hyper::upgrade::on(&mut request);
@@ -100,7 +99,7 @@ pub(super) async fn socket(
     Ok(response)
 }
 
-/// Checks what RFC 6455, 4.2.1 asks of a client, and gives the answer to its key.
+/// Validates the client handshake (RFC 6455, 4.2.1), and returns `Sec-WebSocket-Accept`.
 fn shake_hands(version: Version, headers: &HeaderMap) -> Result<HeaderValue, Problem> {
     let names = |header, wanted: &str| {
         let values = headers.get_all(header).iter().filter_map(|value| value.to_str().ok());
@@ -127,23 +126,21 @@ fn shake_hands(version: Version, headers: &HeaderMap) -> Result<HeaderValue, Pro
 
 type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// How a conversation ends: with which code, where the client can be told, and why.
+/// The close code, if one can still be sent, and the reason for closing.
 type End = (Option<CloseCode>, &'static str);
 
-/// One client at its socket.
+/// The state of one WebSocket connection.
 struct Conversation {
     state: Arc<ApiState>,
     caller: Caller,
     subscription: SubscriptionId,
     quota: Arc<ClientQuota>,
-    /// Publishes and acknowledgements, each with the frame that answers it.
+    /// In-flight publishes and settlements. Each resolves to its response frame.
     under_way: FuturesUnordered<Task<Frame>>,
     /// Closes when the newest publish has been enqueued or rejected.
     last_publish: Option<oneshot::Receiver<()>>,
     consumer: Consumer,
-    /// When the client was heard last.
     heard: Instant,
-    /// When it was asked last whether it is there.
     asked: Instant,
 }
 
@@ -169,18 +166,19 @@ impl Conversation {
         }
     }
 
-    /// Holds the conversation to its end.
+    /// Runs the session, then closes the socket.
     async fn hold(mut self, mut wire: Wire) {
         let (code, reason) = self.talk(&mut wire).await;
         tracing::debug!(subscription = %self.subscription, reason, "a WebSocket ends");
         if code == Some(CloseCode::Away) {
-            // What the client sent before the stop is answered.
+            // Respond to the requests that arrived before the shutdown.
             let finish = async {
                 while let Some(frame) = self.under_way.next().await {
                     wire.push(Parcel::Frame(frame));
                 }
             };
-            // What takes longer is left unknown to the client, as the end of any connection does.
+            // For requests that take longer, the outcome is unknown to the client, as after any
+            // disconnect.
             let _ = tokio::time::timeout(FINISH_WAIT_MAX, finish).await;
         }
         wire.close(code, reason).await;
@@ -222,15 +220,15 @@ impl Conversation {
         }
     }
 
-    /// Begins a pull when the client takes messages and its socket has taken what there was: a
-    /// slow reader leases nothing that it does not read.
+    /// Starts a pull if the client has credit and the send queue is empty, so that a slow client
+    /// does not lease messages that it is not reading.
     fn pull_on_credit(&mut self, wire: &Wire) {
         if wire.is_idle() {
             self.consumer.start_pull(PULL_WAIT_MAX);
         }
     }
 
-    /// A pull has ended; returns how the conversation ends, if it does.
+    /// Handles the result of a pull. Returns a reason if the socket must close.
     fn pulled(&mut self, pulled: Result<Deliveries, ServiceError>, wire: &mut Wire) -> Option<End> {
         match pulled {
             Ok(Deliveries { messages, scope }) => {
@@ -245,7 +243,7 @@ impl Conversation {
         }
     }
 
-    /// The client said something; returns how the conversation ends, if it does.
+    /// Handles a frame from the client. Returns a reason if the socket must close.
     fn hear(&mut self, frame: Frame, wire: &mut Wire) -> Option<End> {
         match frame {
             Frame::Text(text) => {
@@ -253,7 +251,8 @@ impl Conversation {
                 None
             }
             Frame::Binary(_) => Some((Some(CloseCode::Unsupported), "frames are text: JSON")),
-            // The socket answers pings and closes by itself, and so finds the end.
+            // The WebSocket library responds to ping and close frames, and then reports the end of
+            // the stream.
             Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => None,
         }
     }
@@ -272,7 +271,7 @@ impl Conversation {
         }
     }
 
-    /// Does what the client says. What it may say stands in [`frames::read`].
+    /// Executes a decoded client frame.
     fn obey(&mut self, Heard { reference, said }: Heard, wire: &mut Wire) {
         let (state, subscription) = (self.state.clone(), self.subscription.clone());
         let (caller, quota) = (self.caller.clone(), self.quota.clone());
@@ -333,7 +332,7 @@ mod tests {
             }
             shake_hands(version, &headers).map_err(|problem| problem.kind())
         };
-        // The key and its answer are those of RFC 6455, 1.3.
+        // The key and the accept value are the example of RFC 6455, 1.3.
         let accept = shake(Version::HTTP_11, ("origin", "http://x"));
         assert_eq!(accept, Ok(HeaderValue::from_static("s3pPLMBiTxaQ9kYGzzhZRbK+xOo=")));
         for (changed, kind) in [

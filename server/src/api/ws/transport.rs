@@ -1,4 +1,4 @@
-//! A WebSocket that is read and written at once, so that neither way waits for the other.
+//! Full-duplex WebSocket I/O: reads and writes progress independently, so neither blocks the other.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -21,35 +21,35 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSoc
 use super::frame;
 use crate::service::quota::Reservation;
 
-/// How many bytes are gathered before they are written; also how much is read at once.
+/// Size of the read buffer and of the write buffer.
 const BUFFER_BYTES: usize = 16 << 10;
-/// How long the end of a conversation may take.
+/// Time allowed for the closing handshake.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What waits to be sent. A message gets its form when its turn comes, so that what waits is not
-/// held twice.
+/// An item in the send queue. Messages are encoded only when they are sent, so that the queue does
+/// not hold a second copy.
 pub(super) enum Parcel {
-    /// A message of the subscription.
+    /// A delivery that is not yet encoded.
     Message(Delivered, Option<TokenScope>),
-    /// A frame that is made already.
+    /// An encoded frame.
     Frame(Message),
 }
 
-/// What the socket has to say.
+/// An event on the socket.
 pub(super) enum News {
-    /// A frame came.
+    /// A frame was received.
     Frame(Message),
-    /// Everything that waited was sent.
+    /// The send queue was flushed.
     Sent,
-    /// It is over; the code says why, where the peer can still be told.
+    /// The connection has ended. Holds the close code to send, if one can still be sent.
     Over(Option<CloseCode>),
 }
 
-/// A socket's bytes. Those of a long frame that is not whole are held for its client, as those of a
-/// body are.
+/// The upgraded stream. Bytes of a large, incomplete frame are charged to the client's quota, like
+/// a request body.
 struct Counted {
     stream: TokioIo<Upgraded>,
-    /// How much has come since the last whole frame.
+    /// Bytes received since the last complete data frame.
     part: usize,
     share: Reservation,
 }
@@ -64,7 +64,7 @@ impl AsyncRead for Counted {
         std::task::ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let more = buffer.filled().len() - before;
         self.part += more;
-        // An acknowledgement is heard also where there is no room for messages.
+        // Small frames are not charged, so that acks get through even when the quota is exhausted.
         let has_room = self.part <= BUFFER_BYTES || self.share.grow(more);
         Poll::Ready(if has_room { Ok(()) } else { Err(io::ErrorKind::OutOfMemory.into()) })
     }
@@ -88,16 +88,17 @@ impl AsyncWrite for Counted {
     }
 }
 
-/// The socket, and what waits to be sent. Who fills the queue bounds it.
+/// A WebSocket and its send queue. The caller must limit the length of the queue.
 pub(super) struct Wire {
     socket: WebSocketStream<Counted>,
     waiting: VecDeque<Parcel>,
-    /// Whether something was handed to the socket that may not have left.
+    /// Whether the socket may hold unflushed data.
     unsent: bool,
 }
 
 impl Wire {
-    /// A socket whose frames have at most so many bytes, of which many are held in this share.
+    /// Wraps an upgraded connection. Frames are limited to `frame_bytes_max`, and large ones are
+    /// charged to `reservation`.
     pub(super) async fn new(stream: Upgraded, share: Reservation, frame_bytes_max: usize) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
@@ -109,23 +110,22 @@ impl Wire {
         Self { socket, waiting: VecDeque::new(), unsent: false }
     }
 
-    /// How much waits to be sent.
+    /// Returns the length of the send queue.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether everything was sent.
+    /// Returns whether everything has been sent and flushed.
     pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && !self.unsent
     }
 
-    /// Has this sent after what waits already.
+    /// Appends an item to the send queue.
     pub(super) fn push(&mut self, parcel: Parcel) {
         self.waiting.push_back(parcel);
     }
 
-    /// Sends what waits and, if `reads`, reads the next frame; returns when there is news. Nothing
-    /// is lost when it is dropped before.
+    /// Sends queued items and, if `can_read`, reads a frame. Returns the first event. Cancel-safe.
     pub(super) async fn news(&mut self, reads: bool) -> News {
         poll_fn(|context| self.poll_news(context, reads)).await
     }
@@ -143,7 +143,8 @@ impl Wire {
         }
         self.socket.poll_next_unpin(context).map(|read| match read {
             Some(Ok(frame)) => {
-                // Others may stand between the parts of a long one.
+                // Control frames can arrive between the fragments of a data frame, and must not
+                // reset the count.
                 if frame.is_text() || frame.is_binary() {
                     let counted = self.socket.get_mut();
                     counted.part = 0;
@@ -172,20 +173,19 @@ impl Wire {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends what waits, says good-bye with a code where there is one, and waits for the peer to
-    /// do the same.
+    /// Flushes the queue, sends a close frame if there is a code, and waits for the peer to close.
     pub(super) async fn close(mut self, code: Option<CloseCode>, reason: &'static str) {
         if let Some(code) = code {
             let frame = CloseFrame { code, reason: reason.into() };
             self.push(Parcel::Frame(Message::Close(Some(frame))));
         }
         let over = async { while !matches!(self.news(true).await, News::Over(_)) {} };
-        // Whoever does not answer is left.
+        // Drop the connection if the peer does not close in time.
         let _ = tokio::time::timeout(CLOSE_WAIT_MAX, over).await;
     }
 }
 
-/// With which code to leave a peer after an error of its own; none when it cannot be told.
+/// Returns the close code for an error caused by the peer, or `None` if no close frame can be sent.
 fn farewell_to(error: &Error) -> Option<CloseCode> {
     match error {
         Error::Capacity(CapacityError::MessageTooLong { .. }) => Some(CloseCode::Size),

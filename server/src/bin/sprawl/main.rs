@@ -1,4 +1,4 @@
-//! `sprawl`: starts a node.
+//! `sprawl`: the broker binary, which runs one node.
 
 #[cfg(not(madsim))]
 mod node;
@@ -8,7 +8,7 @@ fn main() -> std::process::ExitCode {
     node::run()
 }
 
-/// In the simulated build there is no real disk; whole nodes run inside `sprawl-sim`.
+/// The simulation build has no real disk, so nodes run only inside `sprawl-sim`.
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
     eprintln!("sprawl: this is the simulated build; cargo run --release starts a node");

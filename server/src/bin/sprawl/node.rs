@@ -1,4 +1,5 @@
-//! A node from its start to its end.
+//! Process lifecycle of a node: binds the listeners, opens the storage, serves, and shuts down on a
+//! signal.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -36,21 +37,21 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
-/// How many connections the kernel keeps until they are accepted; it may keep fewer.
+/// Listen backlog. The kernel may cap it at a lower value.
 const ACCEPT_QUEUE_MAX: u32 = 1_024;
-/// For how long a starting node has clients wait for what it is about to serve. A node that waits
-/// for others says so, instead.
+/// Maximum time that a starting node keeps clients waiting until it can serve. A node that is
+/// waiting for peers reports that instead.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// The pause between attempts to resolve the advertised name.
 const RESOLVE_RETRY: Duration = Duration::from_secs(1);
-/// How many threads read disks at most.
+/// Maximum number of threads for blocking disk reads.
 const READERS_MAX: usize = 32;
 /// The descriptor limit to ask for where an unlimited one is rejected, as on macOS.
 const DESCRIPTORS_FALLBACK: u64 = 10_240;
-/// What a process answers that was told to stop twice.
+/// Exit code after a second stop signal.
 const STOPPED_TWICE: i32 = 130;
 
-/// Starts a node as the command line says, and ends when it has ended.
+/// Parses the command line and runs a node until it stops.
 pub(super) fn run() -> ExitCode {
     let ended = match config::from_process() {
         Ok(Asked::Print(text)) => print(&text),
@@ -66,7 +67,7 @@ pub(super) fn run() -> ExitCode {
     }
 }
 
-/// Writes a line to standard output, now.
+/// Writes `text` to standard output and flushes it.
 fn print(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
@@ -91,7 +92,7 @@ fn serve_until_told(config: Config) -> anyhow::Result<()> {
 }
 
 fn start_log(config: &Config) -> anyhow::Result<()> {
-    // What consensus says of itself is for those who ask for it by name.
+    // openraft is verbose, so it logs only errors unless the filter names it.
     let asked = config.log_level.contains("openraft");
     let quiet = if asked { "" } else { ",openraft=error" };
     let filter = EnvFilter::try_new(format!("{}{quiet}", config.log_level));
@@ -123,7 +124,7 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
     };
     let cluster = cluster(&config, address, http)?;
     let node = start_node(&config, &data, sockets, cluster).await?;
-    // Whoever connects meanwhile waits in the listener's queue instead of being refused.
+    // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
     node.settled(SETTLE_MAX).await;
     announce(&config, &node, &doors, &data)?;
     let settings = Settings {
@@ -161,7 +162,7 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
     }
 }
 
-/// What helps where a node cannot listen.
+/// Returns advice for a failure to bind. `what` is the prefix of the relevant flags.
 fn another(what: &str, port: u16, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrNotAvailable => {
@@ -171,7 +172,8 @@ fn another(what: &str, port: u16, error: &io::Error) -> String {
     }
 }
 
-/// Listens, also where a former run's connections still linger.
+/// Binds a listener with `SO_REUSEADDR`, so that lingering connections of a previous process do not
+/// block the port.
 fn listen(what: &str, at: SocketAddr) -> anyhow::Result<TcpListener> {
     let listen = || {
         let socket = if at.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -198,8 +200,8 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// What the configuration and the operating system allow. Half of the descriptors are left to the
-/// database: without them it would fail.
+/// Derives the server limits from the configuration and the operating system. Half of the file
+/// descriptors are reserved for the database, which fails if it runs out.
 fn limits(config: &Config) -> Limits {
     let default = Limits::default();
     let descriptors = rustix::process::getrlimit(Resource::Nofile).current;
@@ -209,13 +211,13 @@ fn limits(config: &Config) -> Limits {
     Limits { body_bytes_max: config.body_max_bytes, bodies_bytes_max, connections_max, ..default }
 }
 
-/// Scales a budget for requests down to the memory limit of the control group. One client gets half
-/// of such a budget, so it keeps room for the largest body twice over, with a margin.
+/// Scales a request memory budget down to the cgroup memory limit. One client may use half of the
+/// budget, so it stays above twice the largest body, with a margin.
 fn within_memory_limit(default_bytes: usize, config: &Config) -> usize {
     cgroup::scaled(default_bytes).max(3 * config.body_max_bytes).min(default_bytes)
 }
 
-/// Takes the port for other nodes; a free one where 0 is configured.
+/// Binds the peer port, or a free port if 0 is configured.
 async fn bind(config: &mut Config) -> anyhow::Result<TcpSockets> {
     let sockets = TcpSockets::bind(config.bind).await.map_err(|error| {
         let way = another("bind", config.bind.port(), &error);
@@ -228,7 +230,7 @@ async fn bind(config: &mut Config) -> anyhow::Result<TcpSockets> {
     Ok(sockets)
 }
 
-/// How the node is reached, and finds its cluster.
+/// Builds the cluster options: the addresses of this node, and its seeds.
 fn cluster(config: &Config, address: SocketAddr, http: SocketAddr) -> anyhow::Result<Cluster> {
     let (mut seeds, mut seed_names) = (BTreeSet::new(), Vec::new());
     for (host, port) in config.seeds.iter().cloned() {
@@ -260,8 +262,8 @@ fn cluster(config: &Config, address: SocketAddr, http: SocketAddr) -> anyhow::Re
     })
 }
 
-/// What proves to others that they belong together. Nobody joins a node that has everything in
-/// memory, and would be lost with it: nobody else has its key.
+/// Returns the key that authenticates peers. An in-memory node gets a random key, so that no other
+/// node can join it and depend on its volatile data.
 fn cluster_key(config: &Config) -> anyhow::Result<Option<ClusterKey>> {
     if config.in_memory {
         return Ok(ClusterKey::new(&entropy()?));
@@ -296,13 +298,14 @@ fn advertised(config: &Config) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Where a system has files that are in memory.
+/// The tmpfs mount that holds the data of an in-memory node.
 const MEMORY: &str = "/dev/shm";
 
-/// A folder in memory, for one run. Nobody else has it: its name is where the run listens.
+/// Data directory on tmpfs, removed on drop. It is named after the bind address, so it belongs to
+/// this process alone.
 struct Memory(PathBuf);
 
-/// Removes it; a run that is killed leaves it to the next one that listens there.
+/// Removes a tmpfs directory. After a kill, the next process with the same bind address removes it.
 fn clear_up(memory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(memory) {
         eprintln!("sprawl: {} is left there: {error}", memory.display());
@@ -312,7 +315,7 @@ fn clear_up(memory: &Path) {
 impl Memory {
     fn take(path: &Path) -> anyhow::Result<Self> {
         ensure!(Path::new(MEMORY).is_dir(), "this system has no {MEMORY}: keep messages on a disk");
-        // What a run before had that was killed.
+        // Remove any leftovers of a killed process.
         if let Err(error) = std::fs::remove_dir_all(path)
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -375,8 +378,7 @@ async fn start_node(
     started.with_context(|| format!("the data directory {}", data.display()))
 }
 
-/// The object store. It is asked when there is something to archive: until then the node does
-/// without.
+/// Opens the object store client. The node starts even if the store is unreachable.
 async fn archive(archive: &config::Archive) -> anyhow::Result<Archive> {
     let objects: Arc<dyn Objects> = match &archive.place {
         Place::Folder(path) => {
@@ -400,7 +402,7 @@ fn entropy() -> anyhow::Result<[u8; 32]> {
     Ok(bytes)
 }
 
-/// The first line names every address.
+/// Prints the startup line, which lists every address of the node.
 fn announce(config: &Config, node: &NodeHandle, doors: &Doors, data: &Path) -> anyhow::Result<()> {
     let (name, at) = (&node.identity().name, advertised(config));
     let (data, http) = (data.display(), doors.api.local_addr()?);
@@ -413,7 +415,7 @@ fn announce(config: &Config, node: &NodeHandle, doors: &Doors, data: &Path) -> a
     ))
 }
 
-/// The signals that tell a node to stop.
+/// Listeners for SIGTERM and SIGINT.
 struct Told {
     terminate: Signal,
     interrupt: Signal,
@@ -426,7 +428,7 @@ impl Told {
         Ok(Self { terminate: listen(terminate)?, interrupt: listen(interrupt)? })
     }
 
-    /// Returns when one of them comes.
+    /// Waits for either signal.
     async fn stop(&mut self) {
         tokio::select! {
             biased;

@@ -1,5 +1,5 @@
-//! `sprawlctl cluster …`: nodes go for good, by agreement, or without it where there is none; and
-//! what they have to do is evened out.
+//! `sprawlctl cluster`: removes nodes, rebalances partitions, and recovers from the loss of a
+//! quorum.
 
 use std::time::Duration;
 
@@ -11,34 +11,34 @@ use crate::client::Client;
 use crate::output::{Format, plain};
 use crate::{output, recover, show};
 
-/// For how long a cluster that cannot agree at the moment is asked again.
+/// Time for which a request is retried while the cluster cannot commit it.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What to do with the cluster.
+/// The subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Has the node that is asked leave its cluster for good, once it holds nothing any more
+    /// Removes the node given by --nodes from its cluster permanently, after moving its partitions
     Leave {
-        /// Wait only until others have what it holds, too
+        /// Leave as soon as other nodes also have this node's data
         #[arg(long)]
         at_once: bool,
     },
-    /// Has a node leave the cluster for good, such as one that never comes back
+    /// Removes a node from the cluster permanently, such as one that will not come back
     Decommission {
-        /// The node, by its name or its identity
+        /// The node's name or disk id
         node: String,
-        /// Wait only until others have what it holds, too; one that is known to be down goes now,
-        /// and what it alone holds is lost
+        /// Remove the node as soon as other nodes also have its data. A node known to be down is
+        /// removed immediately, and data that only it holds is lost
         #[arg(long)]
         at_once: bool,
     },
-    /// Has copies, and the lead of partitions, moved to nodes that have fewer, and shows them
+    /// Moves replicas and partition leadership to less loaded nodes, and shows the distribution
     Rebalance,
-    /// Has a node go on alone, from its data directory, when a majority of the voters is lost
+    /// Rebuilds the cluster from one node's data directory after a majority of the voters is lost
     Recover(recover::Arguments),
 }
 
-/// Has it agreed on; gives that it was.
+/// Runs a subcommand of `cluster`. Returns whether the change was made.
 pub(crate) async fn administer(
     client: &Client,
     command: Command,
@@ -47,7 +47,7 @@ pub(crate) async fn administer(
     let gives_up = matches!(command, Command::Decommission { at_once: true, .. });
     let (path, at_once) = match command {
         Command::Leave { at_once } => {
-            // Asked again, another one would leave too.
+            // With several nodes, a retry could go to another node and remove that one too.
             anyhow::ensure!(
                 client.nodes().len() == 1,
                 "the node that is asked leaves: name it alone with --nodes, or have any node do \

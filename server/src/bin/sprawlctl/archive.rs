@@ -1,5 +1,5 @@
-//! `sprawlctl archive` and `sprawlctl restore`: what clusters have left in the object store,
-//! whether it is whole, and how it comes back.
+//! `sprawlctl archive` and `sprawlctl restore`: list, verify and restore the archives that clusters
+//! keep in the object store.
 
 use std::time::Duration;
 
@@ -13,50 +13,50 @@ use crate::client::{Client, Patient};
 use crate::output;
 use crate::output::{Format, plain};
 
-/// For how long an object store that does not answer is asked again.
+/// Time for which a request is retried while the object store is unavailable.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long a node may take to look at all objects of a topic.
+/// Time that a node may take to scan all objects of a topic.
 const WAIT: Duration = Duration::from_secs(600);
 
-/// What to do with what is archived.
+/// The subcommands of `archive`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Has the cluster archive in the node's object store from now on, though that was emptied or
-    /// is another one; what only the other one has is not read any more
+    /// Switches the cluster to the node's object store after the store was emptied or replaced.
+    /// Data that exists only in the old store is no longer read
     Adopt,
-    /// Reads what a cluster has archived, all of it, and checks it
+    /// Reads a cluster's whole archive and checks its integrity
     Verify {
-        /// The cluster; without it the node's own
+        /// The cluster whose archive to verify; defaults to the node's own
         #[arg(long, value_name = "ID")]
         cluster: Option<String>,
-        /// The topics; without any all of them
+        /// The topics to verify; defaults to all
         #[arg(value_name = "TOPIC")]
         topics: Vec<String>,
     },
 }
 
-/// What to restore.
+/// The arguments of `restore`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Read and check what would come back, and change nothing
+    /// Verify the data that would be restored, without changing anything
     #[arg(long)]
     check: bool,
-    /// Bring back what this cluster has lost: partitions that no disk holds any more
+    /// Restore this cluster's lost partitions, which no disk holds any more
     #[arg(long, conflicts_with_all = ["check", "from", "retention"])]
     lost: bool,
-    /// The cluster that has archived it; without it the only one that is not the node's own
+    /// The cluster to restore from; optional if only one other cluster has an archive
     #[arg(long, value_name = "ID")]
     from: Option<String>,
-    /// How long messages are retained from now on, counted from when they were stored; without it
-    /// as before
+    /// The retention of the restored topics, counted from each message's original timestamp;
+    /// defaults to the archived setting
     #[arg(long, value_name = "SPAN")]
     retention: Option<String>,
-    /// The topics; without any all of them
+    /// The topics to restore; defaults to all
     #[arg(value_name = "TOPIC")]
     topics: Vec<String>,
 }
 
-/// Lists the clusters that have archived anything, or checks one.
+/// Runs a subcommand of `archive`, or lists the archives if there is none.
 pub(crate) async fn archive(
     client: &Client,
     command: Option<Command>,
@@ -81,7 +81,7 @@ pub(crate) async fn archive(
     }
 }
 
-/// Makes topics of what another cluster has archived of them.
+/// Restores topics from an archive. Returns whether everything was restored.
 pub(crate) async fn restore(
     client: &Client,
     arguments: Arguments,
@@ -148,8 +148,8 @@ fn list(archives: &[Value], format: Format) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// The archive of this cluster; where none is named, the only one that is the node's own, or is
-/// not.
+/// Selects the archive of cluster `id`. Without an id, selects the node's own archive if `own` is
+/// set, and otherwise the only foreign one.
 fn choose<'a>(archives: &'a [Value], id: Option<&str>, own: bool) -> anyhow::Result<&'a Value> {
     let fits = |archive: &&Value| match id {
         Some(id) => archive["cluster_id"] == id,
@@ -171,13 +171,13 @@ fn choose<'a>(archives: &'a [Value], id: Option<&str>, own: bool) -> anyhow::Res
     }
 }
 
-/// The topics that are named, or all of this list of the cluster's.
+/// Returns `topics`, or all topics in the archive's field `list` if `topics` is empty.
 fn wanted(archive: &Value, list: &str, topics: &[String]) -> Vec<String> {
     let all = archive[list].as_array().into_iter().flatten().map(plain);
     if topics.is_empty() { all.collect() } else { topics.to_vec() }
 }
 
-/// Reads and checks all that is archived of topics; gives whether it is whole.
+/// Verifies the archived data of the topics. Returns whether all of it is intact.
 async fn verify(
     client: &Patient,
     archive: &Value,

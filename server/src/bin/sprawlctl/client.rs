@@ -1,4 +1,4 @@
-//! Requests to nodes, tried again while that can help.
+//! HTTP client for the node API, with retries, backoff and failover between nodes.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Once};
@@ -11,23 +11,22 @@ use tokio::time::Instant;
 
 use crate::output;
 
-/// How long a connection may take.
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
-/// How long an answer may take, beyond the wait that was asked for.
+/// Timeout for a response, in addition to any long-poll wait of the request.
 const ANSWER_WAIT: Duration = Duration::from_secs(20);
-/// The first pause between two tries; each next one is twice as long.
+/// Initial backoff between attempts. It doubles after each one.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The longest pause that the client takes by itself.
+/// Maximum backoff, unless a node sends a longer `Retry-After`.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// After what time somebody who waits is told why.
+/// Time of retrying after which the cause is printed for the user.
 const SOON: Duration = Duration::from_secs(2);
-/// The longest pause that a node may ask for.
+/// Upper limit on a node's `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 
-/// For how long something that is not needed any more is tried to be deleted.
+/// Time for which the deletion of a temporary resource is retried.
 const CLEANING: Duration = Duration::from_secs(5);
 
-/// Talks to nodes.
+/// Client for one or more nodes. Clones share the connection pool and the current node.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     http: reqwest::Client,
@@ -36,11 +35,11 @@ pub(crate) struct Client {
     urls: Arc<[String]>,
     /// Whether a node has accepted a connection, or the user asked to wait for one.
     expects_node: Arc<AtomicBool>,
-    /// The node that answered last.
+    /// Index, modulo the number of nodes, of the node to try first. Advances when that node fails.
     turn: Arc<AtomicUsize>,
 }
 
-/// What a node answered.
+/// A node's HTTP response, with its body parsed as JSON.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
@@ -48,40 +47,40 @@ pub(crate) struct Answer {
     retry_after: Option<Duration>,
 }
 
-/// Why there is no good answer.
+/// The reason that a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The node could not be asked, or did not answer.
+    /// The connection failed, or the node did not respond.
     #[error("cannot reach {node}: {why}; is a node running there?")]
     Unreachable {
-        /// The node.
+        /// The node's URL, without credentials.
         node: String,
-        /// What the system says.
+        /// The root cause.
         why: String,
     },
-    /// The node refused.
+    /// The node responded with an error status.
     #[error("{0}")]
     Refused(String),
 }
 
 impl Answer {
-    /// What the problem document says.
+    /// Returns the `detail` of the problem document, or the status if there is none.
     pub(crate) fn detail(&self) -> String {
         let detail = self.body.get("detail").and_then(Value::as_str);
         detail.map_or_else(|| format!("the node answered {}", self.status), str::to_owned)
     }
 
-    /// The body, if the node did what it was asked.
+    /// Returns the body of a successful response, or the problem as an error.
     fn good(self) -> Result<Value, Failure> {
         if self.status.is_success() { Ok(self.body) } else { Err(Failure::Refused(self.detail())) }
     }
 
-    /// After which time to try again, where the node says so.
+    /// Returns the node's `Retry-After`, capped at `RETRY_AFTER_MAX`.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.retry_after.map(|after| after.min(RETRY_AFTER_MAX))
     }
 
-    /// Whether the same request may be answered otherwise later.
+    /// Whether the same request may succeed later.
     pub(crate) fn may_pass(&self) -> bool {
         matches!(
             self.status,
@@ -91,21 +90,21 @@ impl Answer {
         )
     }
 
-    /// Whether another node may do what this one could not.
+    /// Whether the failure may be specific to this node, so that another node is worth trying.
     fn is_the_nodes(&self) -> bool {
         matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
     }
 }
 
 impl Client {
-    /// A client of these nodes.
+    /// Creates a client. With `waits_for_node`, it also retries while no node is listening yet.
     pub(crate) fn new(nodes: &[String], waits_for_node: bool) -> anyhow::Result<Self> {
         let http = reqwest::Client::builder()
             .connect_timeout(CONNECT_WAIT)
             .no_proxy()
             .build()
             .context("cannot make an HTTP client")?;
-        // A comma in a password splits a URL, so one part may give away another's secret.
+        // A comma in a password splits a URL in two, so any part may contain a secret.
         let may_hold_secret = nodes.iter().any(|node| node.contains(['@', '?', '#']));
         let (mut names, mut urls) = (Vec::new(), Vec::new());
         for (number, node) in (1..).zip(nodes) {
@@ -144,17 +143,17 @@ impl Client {
         format!("{}{path}", known.map_or(node, |(_, url)| url))
     }
 
-    /// The same, for what a good node does within `patience`.
+    /// Returns a client that retries each request for up to `retry_timeout`.
     pub(crate) fn patient(&self, patience: Duration) -> Patient {
         Patient { client: self.clone(), patience, told: Arc::new(Once::new()) }
     }
 
-    /// The nodes.
+    /// The URLs of the nodes, without credentials.
     pub(crate) fn nodes(&self) -> &[String] {
         &self.nodes
     }
 
-    /// Asks one node once.
+    /// Sends one request to one node, without retries.
     pub(crate) async fn ask_at(
         &self,
         node: &str,
@@ -171,7 +170,7 @@ impl Client {
         self.exchange(node, request.timeout(wait + ANSWER_WAIT)).await
     }
 
-    /// Posts bytes to one node once.
+    /// Posts a raw body to one node, without retries.
     pub(crate) async fn post_at(
         &self,
         node: &str,
@@ -184,7 +183,7 @@ impl Client {
         self.exchange(node, request.timeout(ANSWER_WAIT)).await
     }
 
-    /// Sends a request and reads the whole of its answer.
+    /// Sends a request and reads the whole response.
     async fn exchange(
         &self,
         node: &str,
@@ -208,9 +207,10 @@ impl Client {
         Ok(Answer { status, body, retry_after })
     }
 
-    /// Asks a node, and again while its refusal may pass or it cannot be reached, for `patience`.
+    /// Sends a request, and retries connection failures and retryable errors for up to
+    /// `retry_timeout`, moving on to the next node when one fails.
     ///
-    /// The request must be one that may be repeated: a publish names its id.
+    /// The request must be idempotent: a publish must carry a message id.
     pub(crate) async fn ask(
         &self,
         method: Method,
@@ -221,7 +221,8 @@ impl Client {
     ) -> Result<Answer, Failure> {
         let deadline = Instant::now() + patience;
         let mut pause = PAUSE_MIN;
-        // How many nodes in a row could not do it, and for how long one of them wants to be left.
+        // The number of node failures so far, and the longest `Retry-After` in this round of the
+        // nodes.
         let (mut failed, mut after) = (0_usize, None);
         loop {
             let turn = self.turn.load(Ordering::Relaxed);
@@ -235,7 +236,8 @@ impl Client {
                 Ok(_) | Err(_) => {
                     after = after.max(asked.as_ref().ok().and_then(Answer::retry_after));
                     failed += 1;
-                    // Whoever failed first moves on; others that failed meanwhile follow.
+                    // Of several concurrent requests that fail, only the first advances the current
+                    // node.
                     let next = turn.wrapping_add(1);
                     let order = Ordering::Relaxed;
                     let _ = self.turn.compare_exchange(turn, next, order, order);
@@ -257,14 +259,14 @@ impl Client {
         }
     }
 
-    /// Deletes what a command has made. That something cannot be deleted is said, and no failure.
+    /// Deletes the temporary resources of a command. A failure only prints a warning.
     pub(crate) async fn clean(&self, paths: impl Iterator<Item = String>) {
         for path in paths.filter(|_| !self.found_no_node()) {
             let asked = self.ask(Method::DELETE, &path, None, Duration::ZERO, CLEANING).await;
             let why = match asked {
                 Ok(answer) if answer.status.is_success() => continue,
                 Ok(answer) if answer.status == StatusCode::NOT_FOUND => continue,
-                // A node that deletes nothing keeps it.
+                // The node does not support deletion, so the resources stay.
                 Ok(answer) if answer.status == StatusCode::METHOD_NOT_ALLOWED => return,
                 Ok(answer) => answer.detail(),
                 Err(failure) => failure.to_string(),
@@ -274,11 +276,11 @@ impl Client {
         }
     }
 
-    /// Asks for something that a good node answers with 200.
+    /// Gets a resource, trying each node at most once.
     ///
     /// # Errors
     ///
-    /// [`Failure`]: what the node, or the system, says instead.
+    /// Fails if a node rejects the request, or if no node is available.
     pub(crate) async fn get(&self, path: &str) -> Result<Value, Failure> {
         let mut last = None;
         for node in self.nodes.iter() {
@@ -293,21 +295,21 @@ impl Client {
     }
 }
 
-/// Asks for what a good node does, each time for as long as there is patience.
+/// A `Client` that retries each request for a fixed time.
 #[derive(Clone, Debug)]
 pub(crate) struct Patient {
     client: Client,
     pub(crate) patience: Duration,
-    /// Whoever waits is told why, once.
+    /// Ensures that the retry notice is printed only once.
     told: Arc<Once>,
 }
 
 impl Patient {
-    /// Asks as [`Client::ask`] does; gives the body.
+    /// Sends a request with retries, like `Client::request`, and returns the response body.
     ///
     /// # Errors
     ///
-    /// [`Failure`]: what the node, or the system, says instead.
+    /// Fails if a node rejects the request, or if the retries time out.
     pub(crate) async fn ask(
         &self,
         method: Method,
@@ -356,7 +358,7 @@ fn public_name(url: &str) -> Option<String> {
     (is_plain && is_valid).then_some(name)
 }
 
-/// The innermost reason of an error, which is the one that says something.
+/// Returns the innermost cause of an error, which is the most specific one.
 fn root_of(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();

@@ -1,4 +1,4 @@
-//! The command line of `sprawlctl`.
+//! Defines the command line of `sprawlctl`, and dispatches to the subcommands.
 
 use std::process::ExitCode;
 
@@ -15,11 +15,11 @@ use crate::{
     subscribe, subscriptions, tail, test, topics,
 };
 
-/// Publishes to Sprawl, subscribes, and looks at its nodes.
+/// Command-line client for Sprawl: publish, subscribe and administer a cluster.
 #[derive(Debug, Parser)]
 #[command(name = "sprawlctl", version = sprawl_server::VERSION)]
 struct Line {
-    /// The nodes to talk to; when one cannot be reached, the next is tried.
+    /// The nodes to connect to; if one is unreachable, the next is tried
     #[arg(
         short,
         long,
@@ -31,7 +31,7 @@ struct Line {
         default_value = "http://127.0.0.1:9070"
     )]
     nodes: Vec<String>,
-    /// In which form answers are printed.
+    /// The output format
     #[arg(long, global = true, value_enum, ignore_case = true, default_value_t = Format::Text)]
     output: Format,
     #[command(subcommand)]
@@ -42,61 +42,61 @@ struct Line {
 enum Command {
     /// Publishes messages and prints their ids
     Publish(publish::Arguments),
-    /// Prints the messages of topics until it is interrupted, and acknowledges them
+    /// Prints and acknowledges the messages of topics until interrupted
     Subscribe(subscribe::Arguments),
-    /// Prints the messages of a partition from an offset on, without a subscription
+    /// Prints the messages of a partition, starting at an offset, without a subscription
     Fetch(fetch::Arguments),
     /// Prints the new messages of all partitions of a topic, without a subscription
     Tail(tail::Arguments),
-    /// Lists the topics, or administers one
+    /// Lists and manages topics
     Topics {
         #[command(subcommand)]
         command: Option<topics::Command>,
     },
-    /// Lists the durable subscriptions, or administers one
+    /// Lists and manages durable subscriptions
     Subscriptions {
         #[command(subcommand)]
         command: Option<subscriptions::Command>,
     },
-    /// Lists, redrives or purges the messages of a topic that could not be delivered
+    /// Lists, redrives or purges a topic's undeliverable messages
     #[command(subcommand)]
     DeadLetters(dead_letters::Command),
-    /// Shows a node and its cluster
+    /// Shows the status of a node and its cluster
     Status,
-    /// Lists the nodes of the cluster, each with its state and its role
+    /// Lists the nodes of the cluster with their state and role
     Nodes,
-    /// Shows where each topic is, by the hash of its name
+    /// Shows which nodes hold each topic, by the hash of the topic name
     Dht,
-    /// Shows how much a node keeps in memory and on its disk
+    /// Shows a node's storage use by tier, or compacts its disk
     Store {
         #[command(subcommand)]
         command: Option<store::Command>,
     },
-    /// Lists the clusters that have archived anything in the object store
+    /// Lists, verifies or adopts the archives in the object store
     Archive {
         #[command(subcommand)]
         command: Option<archive::Command>,
     },
-    /// Makes topics of what another cluster has archived of them
+    /// Restores topics from an archive in the object store
     Restore(archive::Arguments),
-    /// Changes which nodes the cluster has, and what they hold
+    /// Removes nodes, rebalances partitions, or recovers from the loss of a quorum
     #[command(subcommand)]
     Cluster(administer::Command),
-    /// Checks each endpoint of each node, says what is wrong and what to do
+    /// Checks the endpoints of each node, and reports problems with advice
     Diagnose,
-    /// Publishes at a steady rate, and says how long each message took from when it was due
+    /// Publishes at a fixed rate and reports throughput and latency
     Bench(bench::Arguments),
-    /// Publishes, reads back, receives and acknowledges; fails when a message is lost or altered
+    /// Runs an end-to-end check; fails if a message is lost, duplicated or altered
     Test(test::Arguments),
-    /// Prints what makes a shell complete the words of this command
+    /// Prints a shell completion script
     Completions {
-        /// The shell
+        /// The shell to generate the script for
         #[arg(value_enum, ignore_case = true)]
         shell: Shell,
     },
 }
 
-/// Does what the command line says. The exit code is 0 when all of it was done.
+/// Parses and runs the command line. Exits with 0 on success, 1 on failure and 2 on a usage error.
 pub(crate) fn run() -> ExitCode {
     let parse = |matches| Ok((Line::from_arg_matches(&matches)?, has_patience(&matches)));
     let (line, waits_for_node) = match Line::command().try_get_matches().and_then(parse) {
@@ -121,7 +121,7 @@ fn has_patience(matches: &ArgMatches) -> bool {
     })
 }
 
-/// Hides the credentials of a URL that stands where it does not belong.
+/// Masks the credentials of a URL that a usage error quotes.
 fn without_credentials(word: &str) -> String {
     match word.rsplit_once('@') {
         Some((before, host)) if before.contains(':') => {
@@ -131,7 +131,8 @@ fn without_credentials(word: &str) -> String {
     }
 }
 
-/// Help and version are asked for; anything else is one line on standard error.
+/// Prints requested help or the version on standard output, and a usage error as one line on
+/// standard error.
 fn refuse(error: &clap::Error) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
@@ -156,7 +157,7 @@ fn refuse(error: &clap::Error) -> ExitCode {
     }
 }
 
-/// Gives whether everything succeeded.
+/// Runs the subcommand. Returns whether it succeeded completely.
 fn carry_out(line: Line, waits_for_node: bool) -> anyhow::Result<bool> {
     if let Command::Completions { shell } = line.command {
         let mut script = Vec::new();

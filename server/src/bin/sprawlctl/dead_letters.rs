@@ -31,15 +31,15 @@ pub(crate) enum Command {
     List {
         #[command(flatten)]
         selection: Selection,
-        /// Stop after this many
+        /// Stop after this many messages
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         max: Option<u64>,
     },
-    /// Publishes dead letters to their original topic again and removes them
+    /// Republishes dead letters to their original topic and removes them
     Redrive {
         #[command(flatten)]
         selection: Selection,
-        /// Redrive only this many of the oldest
+        /// Redrive at most this many messages, oldest first
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         max: Option<u64>,
     },
@@ -177,7 +177,7 @@ impl Queue {
         max: Option<u64>,
         format: Format,
     ) -> anyhow::Result<()> {
-        // A message that fails again comes back, so the work is bounded by today's count.
+        // A message that fails again is dead-lettered again, so stop at the initial count.
         let (count, _) = self.scan(node).await?;
         let wanted = max.map_or(count, |max| max.min(count));
         let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);

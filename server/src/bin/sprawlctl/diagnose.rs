@@ -1,4 +1,4 @@
-//! `sprawlctl diagnose`: asks each endpoint of each node, says what is wrong and what to do.
+//! `sprawlctl diagnose`: checks the endpoints of each node, and reports problems with advice.
 
 mod cluster;
 
@@ -18,7 +18,7 @@ const CLUSTER: &str = "/cluster/status";
 /// serves clients and must stay behind its load balancer.
 const ALWAYS_WRONG: [&str; 2] = ["archive", "seeds"];
 
-/// What is checked: the endpoint, and what to do when it does not answer as it should.
+/// The endpoints to check, each with the advice to print if it fails.
 const CHECKS: [(&str, &str); 12] = [
     ("/health/live", "the process runs but the node has ended: look at its log, start it again"),
     ("/health/ready", "wait until recovery is through; if it lasts, look at the node's log"),
@@ -34,7 +34,7 @@ const CHECKS: [(&str, &str); 12] = [
     ("/openapi.json", "another program answers on this address: look at --nodes"),
 ];
 
-/// One thing that was looked at.
+/// The result of one check.
 struct Finding {
     node: String,
     subject: String,
@@ -43,7 +43,7 @@ struct Finding {
     advice: String,
 }
 
-/// Checks; gives whether nothing is wrong. A warning is not wrong.
+/// Runs all checks. Returns whether none is critical; warnings do not count.
 pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<bool> {
     let mut findings = Vec::new();
     let mut clusters = Vec::new();

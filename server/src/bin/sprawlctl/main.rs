@@ -1,4 +1,5 @@
-//! `sprawlctl`: publishes, subscribes, and looks at nodes, over their HTTP API.
+//! `sprawlctl`: the command-line client. Publishes, subscribes and administers a cluster over the
+//! HTTP API.
 
 #[cfg(not(madsim))]
 mod administer;
@@ -52,7 +53,7 @@ fn main() -> std::process::ExitCode {
     command::run()
 }
 
-/// There is nothing real to talk to in the simulated build.
+/// The simulation build has no real network, so the client cannot run.
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
     eprintln!("sprawlctl: this is the simulated build; cargo run --release --bin sprawlctl");

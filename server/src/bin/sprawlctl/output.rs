@@ -1,4 +1,4 @@
-//! Printing: lines for people, JSON for programs.
+//! Output helpers: text and tables for people, JSON for scripts, and escaping for terminals.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::LazyLock;
@@ -12,12 +12,12 @@ use serde_json::Value;
 /// Whether standard output is a terminal, which would obey control characters in a message.
 static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
 
-/// In which form answers are printed.
+/// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text
     Text,
-    /// One JSON value a line, for programs.
+    /// One JSON value per line
     Json,
 }
 
@@ -26,12 +26,12 @@ pub(crate) fn line(text: &str) -> anyhow::Result<()> {
     bytes(text.as_bytes())
 }
 
-/// Prints bytes as one line, unaltered except on a terminal. A closed pipe is no error.
+/// Prints bytes as one line, escaped only on a terminal. A closed pipe is not an error.
 pub(crate) fn bytes(bytes: &[u8]) -> anyhow::Result<()> {
     write(bytes).map(|_| ())
 }
 
-/// Prints a line; gives whether somebody reads it.
+/// Prints a line. Returns `false` if the reader has closed the pipe.
 fn write(bytes: &[u8]) -> anyhow::Result<bool> {
     let escaped = IS_TERMINAL.then(|| escape(bytes));
     let bytes = escaped.as_ref().map_or(bytes, String::as_bytes);
@@ -77,8 +77,8 @@ pub(crate) fn result(response: &Value, text: &str, format: Format) -> anyhow::Re
     }
 }
 
-/// Prints a message that was read: the payload alone as text, all of it as JSON. The program ends
-/// when whoever reads has enough.
+/// Prints a message: only its payload as text, or all of it as JSON. Exits the process if the
+/// reader has closed the pipe.
 pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
     let is_read = match (format, message["payload"].as_str(), message["payload_base64"].as_str()) {
         (Format::Json, _, _) => write(message.to_string().as_bytes()),
@@ -94,7 +94,7 @@ pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a table: every column as wide as its widest cell.
+/// Prints a table, with each column as wide as its widest cell.
 pub(crate) fn table(rows: &[Vec<String>]) -> anyhow::Result<()> {
     let cell = |cell: &String| match *IS_TERMINAL {
         true => escape(cell.as_bytes()).replace('\n', "\\n").replace('\t', "\\t"),
@@ -114,7 +114,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A field of an answer as people read it: text without quotes, nothing as a dash.
+/// Formats a JSON value for display: strings without quotes, and null as a dash.
 pub(crate) fn plain(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),

@@ -1,11 +1,11 @@
-//! Progress bars on standard error, where that is a terminal.
+//! Progress bars, drawn on standard error if it is a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// From how many messages on there is a bar.
+/// The smallest amount of work that gets a progress bar.
 const LONG_WORK: u64 = 100;
 
-/// A bar for so many messages; nothing for little work, or where there is no terminal.
+/// Creates a bar for `count` items. It is hidden for a small count, or without a terminal.
 pub(crate) fn bar(count: u64) -> ProgressBar {
     if count < LONG_WORK {
         return ProgressBar::hidden();

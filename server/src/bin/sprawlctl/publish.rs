@@ -1,4 +1,5 @@
-//! `sprawlctl publish`: COUNT messages in all, each under an id of its own that every try keeps.
+//! `sprawlctl publish`: publishes messages. Each keeps its id across retries, so that the node can
+//! deduplicate it.
 
 use std::fs::File;
 use std::io::{self, BufReader, IsTerminal as _, Read as _, Seek as _};
@@ -21,18 +22,18 @@ use crate::lines::Lines;
 use crate::output::Format;
 use crate::{output, progress, random, values};
 
-/// How many failures are told one by one.
+/// The most failures that are printed individually.
 const FAILURES_TOLD_MAX: u64 = 10;
-/// The most messages that are under way at once.
+/// The most publishes in flight.
 const PARALLEL_MAX: u64 = 1_000;
 
-/// What to publish.
+/// The arguments of `publish`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The topic; it is made when it does not exist
+    /// The topic, which is created if it does not exist
     #[arg(short, long)]
     topic: String,
-    /// The payload; without it and --file, standard input is the payload
+    /// The payload; read from standard input if neither this nor --file is given
     #[arg(
         short = 'p',
         long,
@@ -41,25 +42,25 @@ pub(crate) struct Arguments {
         allow_hyphen_values = true
     )]
     payload: Option<String>,
-    /// A file that is the payload
+    /// Read the payload from this file
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// How many messages in all
+    /// The total number of messages to publish
     #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// How many are under way at once
+    /// The number of publishes in flight at once
     #[arg(
         short = 'P', long, default_value_t = 1,
         value_parser = clap::value_parser!(u64).range(1..=PARALLEL_MAX)
     )]
     parallel: u64,
-    /// The least time between the starts of two messages, such as 250ms
+    /// The minimum time between the starts of two publishes, such as 250ms
     #[arg(short, long, value_parser = duration::parse)]
     interval: Option<Duration>,
-    /// Messages of one key stay in order
+    /// The message key; messages with the same key stay in order
     #[arg(long)]
     key: Option<String>,
-    /// Publish each non-blank line of the input as a message of its own
+    /// Publish each non-blank line of the input as a separate message
     #[arg(long, conflicts_with = "count")]
     lines: bool,
     /// The message id, for deduplication; with --lines or --count, ID-1, ID-2 and so on
@@ -85,7 +86,7 @@ pub(crate) struct Arguments {
 /// A payload, with its line number or its position among `--count` messages.
 type Numbered = anyhow::Result<(u64, Vec<u8>)>;
 
-/// Publishes; gives whether every message was stored.
+/// Publishes the messages. Returns whether all of them were stored.
 pub(crate) async fn publish(
     client: Client,
     arguments: Arguments,
@@ -192,7 +193,7 @@ fn payloads(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered
         (None, Some(file)) => Box::new(open_text(file).with_context(|| describe(file))?),
         (None, None) => Box::new(io::stdin()),
     };
-    // A thread of its own, because a read of standard input cannot be cancelled.
+    // Use a dedicated thread, because a read of standard input cannot be cancelled.
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     std::thread::spawn(move || {
         for line in Lines::new(BufReader::new(input)) {
@@ -237,7 +238,7 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
     Ok(payload)
 }
 
-/// Sends one message until its fate is known, for as long as there is patience.
+/// Publishes one message, with retries for up to `retry_timeout`.
 async fn send(client: &Client, message: &Value, patience: Duration) -> anyhow::Result<Value> {
     let id = output::plain(&message["id"]);
     let asked = client.ask(Method::POST, "/publish", Some(message), Duration::ZERO, patience);

@@ -21,7 +21,7 @@ pub(crate) struct Reader {
     pub(crate) next: u64,
     /// The end of the partition when the first page was read.
     end: Option<u64>,
-    /// The partition's identity. The node refuses it once the topic has been created again.
+    /// The partition id. The node rejects it if the topic has since been deleted and recreated.
     partition_id: Option<u64>,
 }
 
@@ -30,7 +30,7 @@ impl Reader {
         Self { topic: topic.clone(), partition, next, end: None, partition_id: None }
     }
 
-    /// Creates a reader behind the partition's last message.
+    /// Creates a reader positioned after the partition's last message.
     pub(crate) async fn at_end(
         node: &Patient,
         topic: &TopicName,
@@ -42,7 +42,7 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Whether all messages are read that existed at the first read.
+    /// Whether the reader has read every message that existed at its first read.
     pub(crate) fn is_done(&self) -> bool {
         self.end.is_some_and(|end| self.next >= end)
     }

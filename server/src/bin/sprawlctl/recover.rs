@@ -1,4 +1,5 @@
-//! `sprawlctl cluster recover`: one node goes on alone when a majority of the voters is lost.
+//! `sprawlctl cluster recover`: offline, unsafe recovery from one node's data directory after a
+//! majority of the voters is lost.
 
 use std::path::{Path, PathBuf};
 
@@ -11,21 +12,22 @@ use sprawl_io::storage::rocks::RocksOptions;
 use crate::output;
 use crate::output::Format;
 
-/// Which node goes on, and with whom.
+/// The arguments of `cluster recover`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The data directory of the node that goes on; it must not run
+    /// The data directory of the surviving node, which must be stopped
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Another node that has survived and stays a member; all that are not named are retired
+    /// Another surviving node to keep as a member; all nodes not listed are decommissioned
     #[arg(long, value_name = "NODE")]
     keep: Vec<String>,
-    /// Do it: nobody agrees to it, and what only the lost nodes knew is lost
+    /// Apply the recovery. This bypasses consensus, and loses anything that only the lost nodes had
     #[arg(long = "unsafe")]
     is_unsafe: bool,
 }
 
-/// Says what it costs, and does it where `--unsafe` stands; gives whether it was done.
+/// Prints the consequences of a recovery, and applies it if `--unsafe` is given. Returns whether it
+/// was applied.
 pub(crate) async fn go_on(arguments: Arguments, format: Format) -> anyhow::Result<bool> {
     let Arguments { data_dir, keep, is_unsafe } = arguments;
     let at = data_dir.display();

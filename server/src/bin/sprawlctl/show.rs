@@ -1,5 +1,5 @@
-//! `sprawlctl topics`, `subscriptions`, `nodes`, `dht`, `status`: what a node says, in lines or as
-//! it is.
+//! Read-only commands (`topics`, `subscriptions`, `nodes`, `dht`, `status`), which print a node's
+//! response as a table or as JSON.
 
 use serde_json::Value;
 
@@ -26,13 +26,13 @@ pub(crate) async fn nodes(client: &Client, format: Format) -> anyhow::Result<boo
     list(client, ("/cluster/status", "nodes"), NODE_TITLES, NODE_FIELDS, format).await
 }
 
-/// What is shown of a node, under which titles.
+/// The fields of a node to print, in the order of `NODE_TITLES`.
 const NODE_FIELDS: [&str; 8] =
     ["node_id", "state", "role", "down_since", "leaving", "partitions", "http_address", "zone"];
 const NODE_TITLES: [&str; 8] =
     ["NODE", "STATE", "ROLE", "DOWN SINCE", "LEAVING", "PARTITIONS", "HTTP", "ZONE"];
 
-/// Shows where each topic is.
+/// Shows which nodes hold each partition.
 pub(crate) async fn dht(client: &Client, format: Format) -> anyhow::Result<bool> {
     let answer = client.get("/dht").await?;
     match format {
@@ -55,10 +55,10 @@ pub(crate) async fn dht(client: &Client, format: Format) -> anyhow::Result<bool>
     Ok(true)
 }
 
-/// How many digits of a key are shown in lines: enough to tell them apart.
+/// The number of digits of a hash key in the table, which is enough to tell keys apart.
 const KEY_CHARS: usize = 12;
 
-/// Lists what an endpoint has under a name: these fields of each, under these titles.
+/// Gets `path` and prints the array `name` of the response, with one column per field.
 async fn list<const N: usize>(
     client: &Client,
     (path, name): (&str, &str),
@@ -74,7 +74,7 @@ async fn list<const N: usize>(
     Ok(true)
 }
 
-/// Prints a list as a table: these fields of each, under these titles.
+/// Prints a JSON array as a table, with one column per field.
 pub(crate) fn items<const N: usize>(
     list: &Value,
     titles: [&str; N],
@@ -111,10 +111,10 @@ pub(crate) async fn status(client: &Client, format: Format) -> anyhow::Result<bo
     Ok(true)
 }
 
-/// The field of the status that has the nodes.
+/// The field of the `/status` response that lists the nodes.
 const MEMBERS: &str = "cluster_members";
 
-/// A field of the status: an object as `name value` pairs.
+/// Formats a status field. An object becomes `name value` pairs.
 fn field(value: &Value) -> String {
     match value {
         Value::Object(fields) => {

@@ -1,4 +1,4 @@
-//! `sprawlctl store`: what a node keeps where, and the room of what was deleted.
+//! `sprawlctl store`: shows a node's storage use by tier, and compacts its disk.
 
 use std::time::Duration;
 
@@ -10,19 +10,20 @@ use crate::client::Client;
 use crate::output::{Format, plain};
 use crate::{output, progress};
 
-/// How often it is asked how far a compaction is.
+/// Interval between polls of a compaction's progress.
 const LOOK: Duration = Duration::from_millis(200);
-/// For how long a node that is starting is asked again.
+/// Time for which a request to a starting node is retried.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What to do with a node's store.
+/// The subcommands of `store`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Has the node rewrite its tables without what was deleted, and waits until that is done
+    /// Compacts the node's database to reclaim the space of deleted data, and waits for it to
+    /// finish
     Compact,
 }
 
-/// Shows the store, or has it compacted.
+/// Prints the node's storage use, after a compaction if one is requested.
 pub(crate) async fn store(
     client: &Client,
     command: Option<Command>,

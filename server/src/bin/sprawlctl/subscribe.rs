@@ -11,34 +11,34 @@ use crate::client::{Client, Patient};
 use crate::output::Format;
 use crate::{output, random};
 
-/// How long one request waits for messages.
+/// The long-poll wait of one pull.
 const WAIT: Duration = Duration::from_secs(20);
-/// How many messages one request takes.
+/// The most messages in one pull.
 const TAKEN_MAX: u64 = 100;
-/// For how long a node that does not answer is asked again.
+/// The time for which a failed request is retried.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What to subscribe to.
+/// The arguments of `subscribe`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// A topic; give it again for each further one
+    /// A topic; repeat the flag for more
     #[arg(short, long = "topic", required = true)]
     topics: Vec<String>,
-    /// The subscription; the same id again goes on where it stopped. A new one if none is given
+    /// The subscription id; an existing subscription resumes where it stopped. Defaults to a new id
     #[arg(long)]
     id: Option<String>,
-    /// Where a new subscription begins: latest, earliest, or an offset
+    /// The start position of a new subscription: latest, earliest, or an offset
     #[arg(long, default_value = "latest")]
     from: String,
-    /// Stop after so many messages
+    /// Stop after this many messages
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max: Option<u64>,
-    /// How messages are printed: the payload alone, or all of it as JSON
+    /// Print the payload alone, or the whole message as JSON
     #[arg(short, long, value_enum, ignore_case = true)]
     format: Option<Format>,
 }
 
-/// Subscribes and prints; gives true when it was interrupted or has printed `--max` messages.
+/// Subscribes and prints messages. Returns `true` after an interrupt or after `--max` messages.
 pub(crate) async fn subscribe(
     client: Client,
     arguments: Arguments,

@@ -53,7 +53,7 @@ pub(crate) struct Settings {
     /// A filter such as {"headers":{"region":"eu"}}; or none
     #[arg(long, value_name = "JSON", value_parser = filter)]
     filter: Option<Value>,
-    /// Delete the subscription after it was unused for this long; or never
+    /// Delete the subscription after it has been unused for this long; or never
     #[arg(long, value_name = "DURATION", value_parser = values::seconds_or_none)]
     expires: Option<Value>,
 }

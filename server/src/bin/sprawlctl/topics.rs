@@ -78,7 +78,7 @@ pub(crate) struct Settings {
     /// The number of replicas of each partition
     #[arg(long, value_name = "COUNT")]
     replication: Option<u32>,
-    /// The in-sync replicas that a publish needs; none is half of them, rounded up
+    /// The in-sync replicas that a publish needs; none means half of the replicas, rounded up
     #[arg(long, value_name = "COUNT", value_parser = values::number_or_none)]
     min_in_sync: Option<Value>,
     /// The point at which a publish is acknowledged: fsync, replicated or leader
@@ -93,10 +93,10 @@ pub(crate) struct Settings {
     /// The default time to live of a message; or none
     #[arg(long, value_name = "DURATION", value_parser = values::seconds_or_none)]
     ttl: Option<Value>,
-    /// The largest payload; none is the node's own limit
+    /// The maximum payload size; none means the node's limit
     #[arg(long, value_name = "SIZE", value_parser = values::bytes_or_none)]
     max_message_bytes: Option<Value>,
-    /// The topic for undeliverable messages; none is _dead.TOPIC
+    /// The topic for undeliverable messages; none means _dead.TOPIC
     #[arg(long, value_name = "TOPIC", value_parser = values::text_or_none)]
     dead_letter_topic: Option<Value>,
     /// Keep only the newest archived message of each key

@@ -35,7 +35,7 @@ pub(crate) fn number_or_none(text: &str) -> Result<Value, String> {
     text.parse::<u32>().map(Value::from).map_err(|_| "expected a whole number, or none".to_owned())
 }
 
-/// Takes a text as it is, or `none`.
+/// Parses a string, or `none`.
 pub(crate) fn text_or_none(text: &str) -> Result<Value, String> {
     Ok(if is_none(text) { Value::Null } else { text.into() })
 }

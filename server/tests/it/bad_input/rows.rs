@@ -1,27 +1,28 @@
-//! What is sent: for every endpoint of the description by rule, and field by field by hand.
+//! The table of invalid requests: generic cases for every endpoint in the OpenAPI document, and
+//! hand-written cases for individual fields.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// A request, and the problem that it gets.
+/// An invalid request and the problem that it must produce.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) method: String,
-    /// The path as the description has it.
+    /// The path template in the OpenAPI document.
     pub(super) template: String,
     pub(super) path: String,
     pub(super) body: Vec<u8>,
     pub(super) status: u16,
-    /// What its detail must say.
+    /// Text that the problem's `detail` must contain.
     pub(super) detail: String,
 }
 
-/// How many bytes a body may have, where the rows are sent.
+/// The body size limit of the node under test.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 const METHODS: [&str; 7] = ["GET", "PUT", "POST", "PATCH", "DELETE", "OPTIONS", "BREW"];
 
-/// What no topic and no subscription is called, percent-encoded.
+/// Invalid topic and subscription names, percent-encoded.
 const NAMES: [(&str, u16, &str); 9] = [
     ("%FF", 400, "not UTF-8"),
     ("%C3%28", 400, "not UTF-8"),
@@ -34,7 +35,7 @@ const NAMES: [(&str, u16, &str); 9] = [
     (".a", 422, "no empty level"),
 ];
 
-/// What no endpoint that takes a JSON object takes.
+/// Bodies that every endpoint that takes a JSON object must reject.
 const BODIES: [(&[u8], &str); 12] = [
     (b"{", "not JSON"),
     (b"\"t\"", "expected form"),
@@ -50,11 +51,10 @@ const BODIES: [(&[u8], &str); 12] = [
     (b"{\"colour\":\"red\"}", "field 'colour'"),
 ];
 
-/// Paths that take other bodies than one JSON object.
+/// Paths whose body is not a single JSON object.
 const OTHER_BODIES: [&str; 2] = ["/publish/batch", "/topics/{topic}/messages"];
 
-/// Method, path as the description has it, what follows `/t` or `/s` in its stead, body, status,
-/// detail.
+/// Method, path template, query string, body, expected status and expected detail.
 type Field = (&'static str, &'static str, &'static str, &'static str, u16, &'static str);
 
 const PUBLISH: [(&str, u16, &str); 43] = [
@@ -212,7 +212,7 @@ const FIELDS: [Field; 43] = [
     ("POST", "/cluster/leave", "", "", 409, "the last node"),
 ];
 
-/// The path of a template for a topic and a subscription of this name.
+/// Fills a path template with a topic name and a subscription name.
 fn filled(template: &str, topic: &str, subscription: &str) -> String {
     template.replace("{topic}", topic).replace("{id}", subscription)
 }
@@ -227,7 +227,7 @@ impl Rows {
         self.0.push(Row { method, template, path, body: body.to_vec(), status, detail });
     }
 
-    /// What every endpoint refuses.
+    /// Adds the cases that every endpoint must reject.
     fn of_any(&mut self, operation: (&str, &str)) {
         let (method, template) = operation;
         let path = filled(template, "t", "s");
@@ -252,7 +252,7 @@ impl Rows {
         }
     }
 
-    /// What every endpoint with a body refuses.
+    /// Adds the cases that every endpoint with a body must reject.
     fn of_body(&mut self, operation: (&str, &str)) {
         let path = filled(operation.1, "t", "s");
         let large = vec![b' '; BODY_BYTES_MAX + 1];
@@ -266,7 +266,7 @@ impl Rows {
     }
 }
 
-/// All rows.
+/// Returns all cases for the endpoints in an OpenAPI document.
 pub(super) fn rows(document: &Value) -> Vec<Row> {
     let mut rows = Rows(Vec::new());
     let paths = document["paths"].as_object().expect("paths");
@@ -316,7 +316,7 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
     rows.0
 }
 
-/// What POST /publish refuses, and a batch for the message alone.
+/// Returns the messages that `POST /publish` rejects, and that a batch rejects individually.
 pub(super) fn messages() -> impl Iterator<Item = (&'static str, u16, &'static str)> {
     PUBLISH.into_iter()
 }

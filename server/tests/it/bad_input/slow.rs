@@ -1,4 +1,4 @@
-//! Clients that say a byte a second, that say half of it and no more, and that listen to nothing.
+//! Slow clients: some send one byte per second, some stop halfway, and some never read.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -10,9 +10,9 @@ use crate::http::{Connection, read_all, request};
 
 /// The pause after each byte.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How many clients of each kind there are.
+/// The number of clients of each kind.
 const CLIENTS: usize = 8;
-/// The longest that the node waits for a head or a body, and some more.
+/// Longer than the node's timeouts for headers and bodies.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const PUBLISH: &str = r#"{"topic":"t","payload":"this is said much too slowly to be heard"}"#;
@@ -30,7 +30,7 @@ fn dial(at: &str) -> TcpStream {
     stream
 }
 
-/// Says a head a byte a second, until the node has heard enough.
+/// Sends headers at one byte per second until the node closes the connection.
 fn drawl(at: &str, head: &str) {
     let mut stream = dial(at);
     let began = Instant::now();
@@ -41,11 +41,11 @@ fn drawl(at: &str, head: &str) {
         assert!(began.elapsed() < PATIENCE, "the node still listens to {head:?}");
         park_timeout(PAUSE);
     }
-    // An error says the same as the end: the node has cut it off.
+    // An error, like the end of the stream, means that the node closed the connection.
     let _ = stream.read_to_end(&mut Vec::new());
 }
 
-/// Says a body a byte a second; the answer does not wait for the rest.
+/// Sends a body at one byte per second, and expects a 408 before it is complete.
 fn drawl_body(at: &str, path: &str) {
     let mut connection = Connection::open(at).expect("it listens");
     let mut writer = connection.writer().expect("a second handle");
@@ -103,7 +103,7 @@ fn whoever_stops_halfway_is_answered_or_let_go() {
         stream.write_all(&publish.as_bytes()[..end]).expect("it takes it");
         stream.shutdown(Shutdown::Write).expect("half of it");
         let mut said = Vec::new();
-        // An error says the same as the end: the node has let go.
+        // An error, like the end of the stream, means that the node closed the connection.
         let _ = stream.read_to_end(&mut said);
         let said = String::from_utf8_lossy(&said);
         assert!(said.is_empty() || said.starts_with("HTTP/1.1 400"), "{said}");
@@ -115,7 +115,7 @@ fn whoever_stops_halfway_is_answered_or_let_go() {
         let _ = stream.read_to_end(&mut Vec::new());
     }
     assert_eq!(read_all(at, "t"), before, "what was stored");
-    // Streams that nobody reads: each holds what a socket takes, and no more.
+    // An unread stream buffers only what its socket accepts.
     let silent: Vec<TcpStream> = (0..CLIENTS)
         .map(|_| {
             let mut stream = dial(at);

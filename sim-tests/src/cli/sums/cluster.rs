@@ -1,4 +1,4 @@
-//! What many runs of clusters came to.
+//! The summary of cluster runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,27 +7,28 @@ use super::{pace, quantile, summary};
 use crate::cli::exit;
 use crate::worlds::cluster::{Outcome, classes};
 
-/// In so many seeds everything happens that is to be shown.
+/// Number of seeds from which every counted event and fault class must occur.
 const SEEDS_FOR_ALL: u64 = 100;
 
-/// What is lost with the last disk that holds it.
+/// Counts messages that were lost together with all their replicas.
 const LOST: &str = "messages lost with all their disks";
-/// What subscriptions begin behind, where nobody has to know where they began.
+/// Counts messages that need not be delivered, because the subscription's start position is
+/// uncertain.
 const EXCUSED: &str = "deliveries excused";
-/// Runs that say nothing of subscriptions.
+/// Counts runs with too few deliveries to test subscriptions.
 const MEAGRE: &str = "runs with few deliveries";
 /// Runs in which only the post-recovery checks stored messages, so that faults threatened no data.
 const IDLE: &str = "runs with nothing stored before healing";
-/// Within what time somebody leads again, in 99 of 100 seeds.
+/// Limit on the 99th percentile of the time until a metadata leader is elected.
 const LED_P99_MAX: Duration = Duration::from_secs(2);
-/// Within what time every topic takes a message after healing, in 99 of 100 seeds.
+/// Limit on the 99th percentile of the time from healing until every topic accepts a message.
 const WRITABLE_P99_MAX: Duration = Duration::from_secs(5);
 
-/// The sum of the runs so far.
+/// The statistics of the cluster runs so far.
 #[derive(Default)]
 pub(super) struct Clusters {
     seeds: u64,
-    /// How many of them say nothing, and whether the plan of any has faults.
+    /// The number of vacuous runs, and whether any plan has faults.
     vacuous: u64,
     has_faults: bool,
     nodes: u64,
@@ -40,8 +41,9 @@ pub(super) struct Clusters {
     led_after: Vec<Duration>,
     settled_after: Vec<Duration>,
     writable_after: Vec<Duration>,
-    /// The same two times, of runs that healed during an address change. A moved node first waits
-    /// for its old address to time out, so only the limits of a single run apply to these.
+    /// Election and write recovery times of runs that healed during an address change. A moved node
+    /// first waits for its old address to time out, so only the limits of a single run apply to
+    /// these.
     led_after_move: Vec<Duration>,
     writable_after_move: Vec<Duration>,
     led_again_after: Vec<Duration>,
@@ -118,12 +120,13 @@ impl Clusters {
         }
     }
 
-    /// What never happened, where there were seeds enough for all to happen.
+    /// Returns the events and fault classes that never occurred, if enough seeds ran to expect them
+    /// all.
     fn missing(&self) -> Vec<&'static str> {
         if self.seeds < SEEDS_FOR_ALL || !self.has_faults {
             return Vec::new();
         }
-        // That nothing is lost is no want.
+        // These counts may be zero.
         let rare = [LOST, EXCUSED, MEAGRE, IDLE];
         let wanted = self.counts.iter().filter(|(what, _)| !rare.contains(what));
         let never = wanted.filter(|(_, count)| **count == 0).map(|(what, _)| *what);
@@ -186,7 +189,7 @@ impl Clusters {
         println!("violated: {}", list(&self.violations));
     }
 
-    /// What one run is on average.
+    /// Formats the averages per run.
     fn each(&self) -> String {
         let count = |what| self.counts.get(what).copied().unwrap_or(0);
         let faults = self.faults.values().sum();
@@ -204,7 +207,7 @@ impl Clusters {
         all.map(each).join(", ")
     }
 
-    /// The claims whose times are too long in more than one of 100 seeds, with their limits.
+    /// Returns the invariants whose 99th percentile exceeds its limit, with that limit.
     fn late(&self) -> BTreeMap<&'static str, Duration> {
         let leaders_killed = self.led_again_after.len() as u64;
         let claims = [
@@ -236,7 +239,8 @@ impl Clusters {
 mod tests {
     use super::*;
 
-    /// The exit code of 100 good runs, of which so many are changed.
+    /// Returns the exit code of 100 passing runs, after applying `change` to the first `changed` of
+    /// them.
     fn code(changed: u64, change: impl Fn(&mut Outcome)) -> u8 {
         let mut sums = Clusters::default();
         for seed in 0..100 {

@@ -1,11 +1,11 @@
-//! Which classes of faults have met which phases of the protocol, as a table and as a gate.
+//! The coverage matrix of fault classes and protocol phases, as a report and as a check.
 
 use crate::coverage::{Phase, Reached, excuse};
 
-/// How many pairs that are missing are named in the line.
+/// Maximum number of missing pairs named in the summary line.
 const NAMED_MAX: usize = 5;
 
-/// The matrix of a world.
+/// The coverage matrix of one world.
 pub(super) struct Matrix {
     classes: Vec<&'static str>,
     phases: &'static [Phase],
@@ -21,8 +21,8 @@ impl Matrix {
         self.reached.add(reached);
     }
 
-    /// Prints how much of it was met; where it is to be whole, all of it, and what is missing.
-    /// Gives of how much that is to be met nothing was.
+    /// Prints the summary line. With `require_full`, also prints the matrix and the missing pairs,
+    /// and returns their number; otherwise returns 0.
     pub(super) fn measure(&self, is_whole: bool) -> usize {
         let missing = self.missing();
         if is_whole {
@@ -35,7 +35,7 @@ impl Matrix {
         if is_whole { missing.len() } else { 0 }
     }
 
-    /// The pairs of which none was met.
+    /// Returns the pairs that were never hit.
     fn unmet(&self) -> impl Iterator<Item = (&'static str, Phase)> {
         let all = self
             .classes
@@ -44,12 +44,12 @@ impl Matrix {
         all.filter(|&(class, phase)| self.reached.met(class, phase) == 0)
     }
 
-    /// Those of them that nothing excuses.
+    /// Returns the uncovered pairs that have no exemption.
     fn missing(&self) -> Vec<(&'static str, Phase)> {
         self.unmet().filter(|&(class, phase)| excuse(class, phase).is_none()).collect()
     }
 
-    /// How much of it was met, in a line that names what is missing where that is little.
+    /// Formats the summary line, which names the missing pairs if there are few.
     fn line(&self) -> String {
         let all = self.classes.len() * self.phases.len();
         let missing = self.missing();
@@ -65,7 +65,7 @@ impl Matrix {
         )
     }
 
-    /// The table: how many faults of a class, its rows, met a phase, its columns.
+    /// Prints the hit counts, with a row per fault class and a column per phase.
     fn print(&self) {
         let columns: Vec<_> = self.phases.iter().map(|phase| phase.name()).collect();
         println!("\n| | {} |", columns.join(" | "));

@@ -1,4 +1,4 @@
-//! What many runs came to, of each world.
+//! Summaries of many runs, one per world.
 
 mod cluster;
 mod matrix;
@@ -15,7 +15,7 @@ use crate::search::case::Ran;
 use crate::coverage::Phase;
 use crate::plan;
 
-/// The sums of the runs so far.
+/// The statistics of the runs so far.
 pub(super) struct Sums {
     began: Option<Instant>,
     nodes: node::Nodes,
@@ -26,12 +26,12 @@ pub(super) struct Sums {
 }
 
 impl Sums {
-    /// Of runs that begin now.
+    /// Creates a summary that measures real time from now.
     pub(super) fn new() -> Self {
         Self { began: Some(Instant::now()), ..Self::untimed() }
     }
 
-    /// Sums that say nothing of real time, so that the same runs print the same bytes.
+    /// Creates a summary without real time, so that identical runs print identical output.
     pub(super) fn untimed() -> Self {
         Self {
             began: None,
@@ -57,7 +57,7 @@ impl Sums {
         }
     }
 
-    /// Prints those of which there are runs; gives the exit code of the worst.
+    /// Prints the summary of each world that has runs, and returns the most severe exit code.
     pub(super) fn conclude(&mut self) -> u8 {
         let (mut codes, elapsed) = (Vec::new(), self.began.map(|began| began.elapsed()));
         if self.nodes.seeds() > 0 {
@@ -74,15 +74,15 @@ impl Sums {
         }
         match codes.is_empty() {
             true => exit::COVERAGE,
-            // The worst has the lowest code.
+            // The lowest nonzero code is the most severe.
             false => codes.into_iter().filter(|code| *code != 0).min().unwrap_or(0),
         }
     }
 }
 
 impl Sums {
-    /// Prints what faults have met: how much, or, where it is to be all, a table. Gives the exit
-    /// code of what is missing then.
+    /// Prints the fault coverage in one line. With `require_full`, also prints the matrix, and
+    /// returns a failure code if a pair is missing.
     pub(super) fn measure(&self, is_whole: bool) -> u8 {
         let mut code = 0;
         for (seeds, matrix) in
@@ -96,20 +96,20 @@ impl Sums {
     }
 }
 
-/// How many runs took how long: CI reads it.
+/// Formats the number of seeds and the real time. `.ci/enough` parses this line.
 fn summary(seeds: u64, elapsed: Option<Duration>) -> String {
     let took = elapsed.map(|elapsed| format!(" in {:.1} s", elapsed.as_secs_f64()));
     format!("summary: {seeds} seeds{}", took.unwrap_or_default())
 }
 
-/// How much time passed in them, and how much faster than it does.
+/// Formats the simulated time and its ratio to real time.
 fn pace(simulated: Duration, elapsed: Option<Duration>) -> String {
     let Some(elapsed) = elapsed else { return format!("simulated: {simulated:.1?}") };
     let (hours, speed) = (simulated.as_secs_f64() / 3_600.0, simulated.div_duration_f64(elapsed));
     format!("simulated: {hours:.1} h, {speed:.0} times as fast as real time")
 }
 
-/// So many of 100 of these, which ascend, are at most this.
+/// Returns the given percentile of an ascending list.
 fn quantile(sorted: &[Duration], part: usize) -> Duration {
     let last = sorted.len().saturating_sub(1);
     sorted.get(last * part / 100).copied().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! What many runs of a node with its clients came to.
+//! The summary of single-node runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use crate::cli::exit;
 use crate::history::KINDS;
 use crate::worlds::single_node::Outcome;
 
-/// In so many seeds everything happens that clients can make happen.
+/// Number of seeds from which every kind of client activity must occur.
 const SEEDS_FOR_ALL_KINDS: u64 = 50;
 
-/// The sum of the runs so far.
+/// The statistics of the single-node runs so far.
 #[derive(Default)]
 pub(super) struct Nodes {
     seeds: u64,
@@ -54,7 +54,7 @@ impl Nodes {
         }
     }
 
-    /// The worst that was found, as an exit code.
+    /// Returns the exit code of the most severe finding.
     pub(super) fn code(&self) -> u8 {
         match exit::of_violations(self.violations.keys().copied()) {
             0 if self.vacuous > 0 || !self.missing().is_empty() => exit::COVERAGE,
@@ -62,7 +62,7 @@ impl Nodes {
         }
     }
 
-    /// What never happened, where there were seeds enough for all to happen.
+    /// Returns the kinds of activity that never occurred, if enough seeds ran to expect them all.
     fn missing(&self) -> Vec<&'static str> {
         let enough = self.seeds >= SEEDS_FOR_ALL_KINDS;
         let never = |kind: &&'static str| self.work.get(kind).is_none_or(|times| *times == 0);

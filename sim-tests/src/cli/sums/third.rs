@@ -1,5 +1,4 @@
-//! What became of many clusters that lost a third of their nodes, and how long each partition
-//! waited.
+//! The summary of mass-failure runs, including the write outage of each partition.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,12 +7,12 @@ use super::{pace, quantile, summary};
 use crate::cli::exit;
 use crate::worlds::cluster::{Class, Outcome, Third as Seen};
 
-/// What many deaths came to.
+/// The statistics of the mass-failure runs so far.
 #[derive(Default)]
 pub(super) struct Thirds {
     seeds: u64,
     simulated: Duration,
-    /// Runs that say nothing.
+    /// Number of vacuous runs.
     vacuous: u64,
     acknowledged: u64,
     read: u64,

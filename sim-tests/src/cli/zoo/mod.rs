@@ -1,5 +1,5 @@
-//! `zoo`: each planted bug must be caught by the invariant that it breaks, within its budget, and
-//! not much later than it used to be.
+//! `zoo`: checks that each planted bug is caught by its expected invariant, within the run limit
+//! and not much later than recorded.
 
 mod quick;
 mod search;
@@ -15,21 +15,22 @@ use super::{exit, span};
 use crate::search::zoo::{Measured, Planted, Record, ZOO};
 use crate::search::{condition, zoo};
 
-/// How many times each bug is sought, from other seeds each time, for the median.
+/// Number of searches per bug, each from a different first seed, over which the median is taken.
 const STARTS: u64 = 10;
 
 #[derive(Args)]
 pub(super) struct Zoo {
-    /// Only these
+    /// Search only for these bugs
     #[arg(long, value_delimiter = ',', value_parser = zoo::named)]
     bug: Vec<&'static Planted>,
-    /// Seek each bug from the seed that showed it last, and begin no other search after this long
+    /// Search for each bug from its recorded seed, then start no more searches after this much real
+    /// time
     #[arg(long, value_parser = span)]
     budget: Option<Duration>,
-    /// Run the seeds whose plans have this, instead of what the bug is known to need
+    /// Run only seeds whose plans meet these conditions, instead of the bug's own conditions
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::named)]
     with: Vec<String>,
-    /// How many searches at once [default: one a core]
+    /// Number of parallel searches [default: one per core]
     #[arg(long)]
     jobs: Option<usize>,
     /// Record the results: medians in sim-tests/zoo.txt, or seeds with --quick and --short
@@ -106,7 +107,7 @@ impl Zoo {
         Ok(exit::COVERAGE)
     }
 
-    /// Seeks each bug so many times, round by round, and says what came of each search.
+    /// Runs `starts` searches per bug, in rounds over all bugs, and returns the results by bug.
     fn seek_all(
         &self,
         bugs: &[&Planted],
@@ -134,7 +135,7 @@ impl Zoo {
     }
 }
 
-/// What the searches from all starts came to, if each of them caught the bug.
+/// Returns the statistics of a bug's searches, or `None` unless all of them caught it.
 fn measure(found: &[Option<Caught>]) -> Option<Measured> {
     let sorted = |of: fn(&Caught) -> u64| {
         let mut all: Vec<u64> = found.iter().flatten().map(of).collect();

@@ -17,7 +17,7 @@ pub(super) const STRIDE: u64 = 100_000;
 #[derive(Clone, Copy)]
 pub(super) struct Caught {
     pub(super) by: u64,
-    /// Number of seeds covered, and of those that were run.
+    /// Number of seeds covered, and the number of those that were run.
     pub(super) seeds: u64,
     pub(super) runs: u64,
 }

@@ -1,4 +1,4 @@
-//! A message on its way: as JSON, and as a body with headers.
+//! Generates messages, and encodes them as JSON or as a raw body with headers.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -12,9 +12,9 @@ use crate::plan::{Draw, Publisher};
 pub(super) struct Letter {
     pub(super) id: String,
     pub(super) json: Value,
-    /// How it is sent alone, where not as JSON.
+    /// The raw form, used instead of JSON when the message is sent on its own.
     pub(super) raw: Option<Raw>,
-    /// How many ids it has had before.
+    /// Number of times the id has been changed.
     renamed: u64,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Raw {
 }
 
 impl Letter {
-    /// Makes a message, and enters it into the history before anybody sends it.
+    /// Generates a message, and adds it to the history before it is sent.
     pub(super) fn draft(
         shared: &Shared,
         plan: &Publisher,
@@ -45,7 +45,8 @@ impl Letter {
         Self { id, json, raw, renamed: 0 }
     }
 
-    /// Gives the same message another id. It is as old as it was: it may stand under the first.
+    /// Gives the message a new id. It keeps its send time, because it may be stored under the first
+    /// id.
     pub(super) fn rename(&mut self, shared: &Shared) {
         self.renamed += 1;
         let id = format!("{}-again-{}", self.id, self.renamed);
@@ -67,7 +68,7 @@ impl Letter {
 fn payload(shared: &Shared, plan: &Publisher, dice: &mut Draw) -> String {
     let least = plan.payload_bytes_min as u64;
     let len = dice.log_range(least, plan.payload_bytes_max as u64) as usize;
-    // A long payload repeats its beginning: random bytes cost time.
+    // Repeat a random prefix, because generating random bytes is slow.
     let start = dice.bytes(len.min(4_096));
     let start: String = start.iter().map(|byte| char::from(b' ' + byte % 94)).collect();
     let mut payload = start.repeat(len / start.len());
@@ -84,13 +85,13 @@ fn terms(shared: &Shared, plan: &Publisher, dice: &mut Draw) -> Terms {
     let delay_ms = if dice.share(mix.delay) { dice.log_range(10, 15_000) } else { 0 };
     let expected = dice.share(mix.expected).then(|| expected(shared, plan.topic));
     Terms {
-        // Some keys never come again: compaction must keep their only messages.
+        // Some keys occur only once: compaction must keep their only message.
         key: keyed.then(|| match dice.range(0, 10) {
             10 => format!("rare-{}", dice.range(0, 1 << 32)),
             digit => format!("k{digit}"),
         }),
         kind: dice.share(mix.kind).then(|| dice.pick(&["a", "b", "c"]).to_owned()),
-        // What would expire before it is due is refused.
+        // The node rejects a message that would expire before it is due.
         ttl_ms: dice.share(mix.ttl).then(|| delay_ms + dice.log_range(100, 60_000)),
         delay_ms,
         priority: dice.share(mix.priority).then(|| dice.range(0, 9)),
@@ -100,7 +101,7 @@ fn terms(shared: &Shared, plan: &Publisher, dice: &mut Draw) -> Terms {
     }
 }
 
-/// Where the next message of a topic should stand, as far as its clients know.
+/// Returns the next offset of a topic, as far as the clients know.
 fn expected(shared: &Shared, topic: u32) -> Option<u64> {
     let history = shared.history();
     history.ends.get(&topic).map(|last| last.next().0)
@@ -129,7 +130,7 @@ fn json(topic: u32, id: &str, terms: &Terms, payload: &str) -> Value {
     json
 }
 
-/// The headers that travel with a message.
+/// Returns the user headers of a message.
 fn own_headers(terms: &Terms) -> Vec<(&'static str, String)> {
     let kind = terms.kind.clone().map(|kind| ("kind", kind));
     let poison = terms.poison.then(|| ("poison", "yes".to_owned()));

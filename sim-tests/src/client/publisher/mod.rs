@@ -1,4 +1,4 @@
-//! A client that publishes, and tries again under the same ids until it knows.
+//! The publishing client. It retries with the same message ids until it knows the outcome.
 
 mod letter;
 
@@ -14,40 +14,40 @@ use crate::history::{CONFLICTS, Number, Published, REPEATED, SHED, Try};
 use crate::invariants::{Tried, check_served};
 use crate::plan::{Draw, Greedy, Publisher};
 
-/// How long a client goes on trying while the node is up: well within the dedup window.
+/// Maximum node uptime during which a publish is retried. It is well within the dedup window.
 const RETRY_MS_MAX: u64 = 30_000;
 
-/// The problems of a node that is asked for too much.
+/// The problem types with which a node sheds load.
 const SHEDDING: [&str; 2] = ["urn:sprawl:problem:over-share", "urn:sprawl:problem:overloaded"];
 
-/// How several messages are sent at once.
+/// The body format of a batch.
 #[derive(Clone, Copy, Debug)]
 enum Form {
     Array,
     Lines,
 }
 
-/// A connection at work.
+/// A publisher with one connection.
 struct Working {
     shared: Shared,
     plan: Publisher,
     http: Http,
-    /// When a request of this client was last left without an answer: it may wait there still.
+    /// Time at which a request last got no response. That request may still be queued at the node.
     unanswered_ms: Option<u64>,
 }
 
-/// What an answer says of one message.
+/// The result for one message of a publish request.
 struct Told {
     outcome: Try,
-    /// Whether there is no more to try.
+    /// Whether the result is final, so that the message is not retried.
     end: bool,
-    /// Whether it was refused for load.
+    /// Whether the message was shed under load.
     shed: bool,
-    /// When to try again at the earliest.
+    /// Minimum delay before a retry.
     after: Duration,
 }
 
-/// Publishes until the chaos is over.
+/// Publishes until the fault phase ends.
 pub(crate) async fn publish(shared: Shared, number: usize, plan: Publisher, mut dice: Draw) {
     tokio::time::sleep(Duration::from_millis(plan.at_ms)).await;
     let mut client = Working::new(shared.clone(), plan.clone());
@@ -82,7 +82,8 @@ pub(crate) async fn publish(shared: Shared, number: usize, plan: Publisher, mut 
         let last = letters.last().cloned();
         client.persist(letters, form, &mut dice).await;
         if let Some(before) = before.take_if(|_| starts != shared.starts()) {
-            // The node was away, and the client has not written down what it was told before that.
+            // The node restarted: resend an earlier message, like a client that did not record its
+            // acknowledgement.
             client.attempt(&[before], form, Duration::from_millis(plan.patience_ms)).await;
         }
         (before, starts) = (last.clone(), shared.starts());
@@ -92,7 +93,8 @@ pub(crate) async fn publish(shared: Shared, number: usize, plan: Publisher, mut 
     }
 }
 
-/// Sends much at once, on many connections, now and then until the chaos is over.
+/// Runs the greedy client: publishes periodic bursts on many connections until the fault phase
+/// ends.
 pub(crate) async fn rush(shared: Shared, plan: Greedy, dice: impl Fn(u64) -> Draw) {
     let connection = |at| {
         let client = Working::new(shared.clone(), plan.publisher.clone());
@@ -124,18 +126,18 @@ impl Working {
         }
     }
 
-    /// Sends a numbered message once more, some time after, under an id that nobody remembers.
+    /// Resends a message after a delay, with the same sequence number but a new id.
     async fn again(&mut self, mut letter: Letter, form: Form, dice: &mut Draw) {
         tokio::time::sleep(Duration::from_millis(dice.log_range(1, 5_000))).await;
         letter.rename(&self.shared);
         self.attempt(&[letter], form, Duration::from_millis(self.plan.patience_ms)).await;
     }
 
-    /// Tries until all is stored, or refused for good, or the time for it is over.
+    /// Retries until every message is stored or permanently rejected, or `RETRY_MS_MAX` passes.
     async fn persist(&mut self, mut letters: Vec<Letter>, form: Form, dice: &mut Draw) {
         let began = self.shared.up_ms();
         for n in 0.. {
-            // Now and then the client goes away in the middle, and comes back.
+            // Sometimes abort the request midway, and then retry.
             let breaks = dice.share(self.plan.breaks_percent);
             let patience = if breaks { dice.log_range(1, 50) } else { self.plan.patience_ms };
             let told = self.attempt(&letters, form, Duration::from_millis(patience)).await;
@@ -152,7 +154,7 @@ impl Working {
         }
     }
 
-    /// Tries once; says of each message what it was told.
+    /// Makes one attempt, and returns the result for each message.
     async fn attempt(&mut self, letters: &[Letter], form: Form, patience: Duration) -> Vec<Told> {
         let shared = self.shared.clone();
         let note = |letter: &Letter, f: &dyn Fn(&mut Published)| {
@@ -189,7 +191,7 @@ impl Working {
 }
 
 impl Told {
-    /// Whether it says that the message had been stored before.
+    /// Whether the message had been stored before.
     fn is_repeat(&self) -> bool {
         match self.outcome {
             Try::Acknowledged { duplicate, .. } => duplicate,
@@ -198,7 +200,7 @@ impl Told {
         }
     }
 
-    /// Notes what else was told.
+    /// Updates the history's counters and end offsets, and signals an acknowledgement.
     fn note(&self, shared: &Shared, letter: &Letter) {
         let mut history = shared.history();
         history.count(SHED, u64::from(self.shed));
@@ -216,7 +218,7 @@ impl Told {
     }
 }
 
-/// The path, the headers and the body of a request.
+/// Returns the path, headers and body of a publish request.
 fn request(letters: &[Letter], form: Form) -> (String, &[(String, String)], Bytes) {
     let [letter] = letters else {
         let texts: Vec<String> = letters.iter().map(|letter| letter.json.to_string()).collect();
@@ -232,8 +234,8 @@ fn request(letters: &[Letter], form: Form) -> (String, &[(String, String)], Byte
     }
 }
 
-/// What an answer says of the message at a place of the request; anything unclear is unknown. A
-/// repeat of a number may stand under another id.
+/// Parses the result for the message at index `at` of a request. Anything unclear is `Unknown`. A
+/// duplicate sequence number may be stored under another id.
 fn told(answer: &Answer, at: usize, numbered: bool) -> Told {
     let unknown = Told { outcome: Try::Unknown, end: false, shed: false, after: Duration::ZERO };
     let Answer::Came(_, whole) = answer else {
@@ -261,12 +263,12 @@ fn told(answer: &Answer, at: usize, numbered: bool) -> Told {
             let kind = body.get("type").and_then(Value::as_str).unwrap_or_default();
             let shed = SHEDDING.contains(&kind);
             let after = number("retry_after").filter(|_| shed).unwrap_or(0);
-            // The next offset is not what the message expects, and will not be again; or it would
-            // be removed before it is due.
+            // The expected offset does not match and never will, or retention would remove the
+            // message before it is due.
             let end = matches!(number("status"), Some(409 | 422));
             Told { outcome: Try::Refused, end, shed, after: Duration::from_secs(after) }
         }
-        // The producer has gone on: nobody will know.
+        // On 409 the producer has moved past this sequence number, so the outcome stays unknown.
         _ => Told { end: number("status") == Some(409), ..unknown },
     }
 }

@@ -1,26 +1,26 @@
-//! The fault atlas: what may be destroyed, and what was.
+//! Records the partitions that disk faults have corrupted.
 //!
-//! On a lone node a bit may turn over in the only copy of an entry. Its partition is then marked:
-//! the expected result is a clear error, never wrong bytes and never "absent", and the partition
-//! need not take writes again.
+//! On a single node, a fault can corrupt the only replica of an entry. Reads of that partition must
+//! then fail with a clear error, never return wrong bytes or report the data as absent. The
+//! partition need not accept writes again.
 
 use std::collections::BTreeSet;
 
 use sprawl_core::ids::PartitionId;
 
-/// What faults have destroyed.
+/// The partitions corrupted by faults.
 #[derive(Debug, Default)]
 pub(crate) struct Atlas {
     damaged: BTreeSet<PartitionId>,
 }
 
 impl Atlas {
-    /// Something of this partition's only copy is about to be destroyed.
+    /// Records that a fault corrupts data of a partition.
     pub(crate) fn damage(&mut self, partition: PartitionId) {
         self.damaged.insert(partition);
     }
 
-    /// Whether something of it was destroyed.
+    /// Whether a fault has corrupted data of a partition.
     pub(crate) fn is_damaged(&self, partition: PartitionId) -> bool {
         self.damaged.contains(&partition)
     }

@@ -1,4 +1,4 @@
-//! The simulated disk keeps the same laws as RocksDB.
+//! Runs the storage conformance suite, which RocksDB also passes, against the simulated disk.
 
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::testing::storage::{Bench, check};

@@ -1,4 +1,5 @@
-//! What happens to a disk that no program asked for, and what is noted about every write.
+//! Disk faults (crashes, power failures and corruption), and the reporting of every write to the
+//! checkers.
 
 use std::collections::BTreeMap;
 
@@ -9,26 +10,27 @@ use sprawl_io::storage::{Batch, Cell, MetadataWrite};
 
 use super::{Moment, Platters, STATE, SimDisk, State};
 
-/// Where an entry stands.
+/// The key of a log entry.
 type Place = (PartitionId, EntryIndex);
 
-/// What becomes of something that was stored.
+/// A way to corrupt stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Harm {
-    /// A bit turns over.
+    /// One bit is flipped.
     Bit,
-    /// Its sector cannot be read.
+    /// The sector becomes unreadable.
     Sector,
-    /// It was never written, though the disk had said so: an entry with others before and behind
-    /// it. Of the last one nobody could tell; there production has its note of what was synced.
+    /// A synced entry is missing. Only entries between two others are affected: the loss of the
+    /// last one is undetectable here, and production detects it with its sync marker.
     Lost,
-    /// Another entry was written in its place: that of the same index of another partition, where
-    /// there is one, or one of its own log.
+    /// The entry is overwritten by the entry with the same index in another partition or, if there
+    /// is none, by another entry of its own log.
     Misdirected,
 }
 
 impl State {
-    /// A batch goes to the disk, synced or not: what it names is named for ever.
+    /// Reports a written batch, synced or not, to the checkers. From now on, each epoch and index
+    /// in it must always denote the same entry.
     pub(super) fn written(&mut self, batch: &Batch) {
         for store in &batch.stores {
             for record in &store.records {
@@ -40,7 +42,7 @@ impl State {
         }
     }
 
-    /// A log loses what lies below an entry.
+    /// Removes the entries of a log below `below`.
     fn evict(&mut self, partition: PartitionId, below: EntryIndex) {
         let gone = (partition, EntryIndex(0))..(partition, below);
         let gone: Vec<_> = self.platters.log.extract_if(gone, |_, _| true).collect();
@@ -55,7 +57,7 @@ impl State {
         }
     }
 
-    /// A batch is durable.
+    /// Makes a batch durable.
     pub(super) fn settle(&mut self, batch: &Batch) {
         for store in &batch.stores {
             if store.cut.is_some() || store.cut_after.is_some() {
@@ -113,9 +115,9 @@ impl State {
 }
 
 impl SimDisk {
-    /// The process that had the disk open is dead. Of the batches that it had written and not
-    /// synced, some first ones are there, each whole: mostly all when only the process died,
-    /// because the operating system goes on writing, and seldom any when the power went.
+    /// Simulates the death of the process that has the disk open. A prefix of its unsynced batches
+    /// survives, each batch atomically. After a process crash most survive, because the operating
+    /// system keeps writing; after a power failure few do.
     pub(crate) fn abandon(&self, power: bool) {
         let mut state = self.lock();
         state.opened += 1;
@@ -129,14 +131,14 @@ impl SimDisk {
         }
     }
 
-    /// It fails no more, and is as fast as ever.
+    /// Ends a full disk, a pending sync error and a stall.
     pub(crate) fn heal(&self) {
         let mut state = self.lock();
         (state.full, state.fail_next_sync, state.stalled_until) = (false, false, None);
     }
 
-    /// Harms a stored entry or state, if that may happen to its partition; says what partition it
-    /// is of.
+    /// Corrupts the entry or checkpoint selected by `pick`, if `is_allowed` accepts its partition.
+    /// Returns that partition if something was corrupted.
     pub(crate) fn harm(
         &self,
         how: Harm,
@@ -177,8 +179,8 @@ impl SimDisk {
             Harm::Sector => drop(bad.insert((of, STATE))),
             Harm::Lost | Harm::Misdirected => return None,
         }
-        // A state is made from the log: while that is whole, nothing is lost with it. Of one that
-        // cannot be read nobody knows whether the log was behind it.
+        // A checkpoint can be rebuilt from an untrimmed log, so no data is lost. An unreadable one
+        // does count, because the node cannot tell whether the log was behind it.
         if how == Harm::Sector || cut.contains(&of) {
             state.atlas.damage(of);
         }
@@ -187,13 +189,13 @@ impl SimDisk {
 }
 
 impl SimDisk {
-    /// A file vanishes.
+    /// Deletes a file.
     pub(crate) fn remove_file(&self, name: &str) {
         self.lock().platters.files.remove(name);
     }
 
-    /// Turns a bit of the metadata over: of a cell, mostly the snapshot where there is one, or of
-    /// an entry of their log. Gives what it was, if there was anything.
+    /// Flips a bit in a metadata cell or a metadata log entry, preferring the snapshot if there is
+    /// one. Returns a description of the target, or `None` if there is no metadata.
     pub(crate) fn spoil(&self, pick: u64) -> Option<String> {
         let mut state = self.lock();
         let Platters { cells, changes, .. } = &mut state.platters;
@@ -213,7 +215,7 @@ impl SimDisk {
     }
 }
 
-/// An entry that may have been written to a place by mistake.
+/// Picks the entry that a misdirected write puts at `key`.
 fn stray(log: &BTreeMap<Place, Bytes>, place: Place, pick: u64) -> Option<Bytes> {
     let (others, own): (Vec<_>, Vec<_>) = log
         .iter()
@@ -223,7 +225,7 @@ fn stray(log: &BTreeMap<Place, Bytes>, place: Place, pick: u64) -> Option<Bytes>
     Some(all[(pick as usize).checked_rem(all.len())?].1.clone())
 }
 
-/// One bit of the bytes turned over: mostly towards the end, where an entry has its payload.
+/// Returns the bytes with one bit flipped, usually near the end, where an entry has its payload.
 fn turn(bytes: &Bytes, pick: u64) -> Bytes {
     let mut bytes = bytes.to_vec();
     let len = bytes.len();

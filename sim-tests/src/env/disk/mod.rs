@@ -1,7 +1,8 @@
-//! A simulated disk: what was synced stays, what was not may not, and it breaks when told to.
+//! A simulated disk: synced writes are durable, unsynced writes may be lost, and faults are
+//! injected on demand.
 //!
-//! It outlives the processes that use it. Each process opens it anew; what a dead one still has
-//! under way never arrives.
+//! The disk outlives the processes that use it. Each process opens it again, and the pending
+//! operations of a dead process never complete.
 
 mod atlas;
 #[cfg(test)]
@@ -31,59 +32,60 @@ pub(crate) use faults::Harm;
 use crate::invariants::{FeatureLevels, Findings, check_directory_format};
 use crate::plan::{DiskPace, Draw};
 
-/// The index that stands for a partition's state.
+/// The entry index that denotes a partition's checkpoint.
 const STATE: EntryIndex = EntryIndex(0);
 
-/// What the platters hold.
+/// The contents of a disk.
 #[derive(Clone, Default)]
 pub(crate) struct Platters {
     files: BTreeMap<String, Vec<u8>>,
     pub(crate) log: BTreeMap<(PartitionId, EntryIndex), Bytes>,
     states: BTreeMap<PartitionId, Bytes>,
-    /// Entries, and states by index 0, that cannot be read until something else is written there.
+    /// Entries, and checkpoints (index 0), that are unreadable until they are overwritten.
     bad: BTreeSet<(PartitionId, EntryIndex)>,
-    /// The highest epoch that was accepted.
+    /// The highest accepted leader epoch of each partition.
     accepted: BTreeMap<PartitionId, Epoch>,
-    /// Partitions whose log does not begin at its first entry any more.
+    /// Partitions whose log has been trimmed, and no longer starts at its first entry.
     cut: BTreeSet<PartitionId>,
-    /// How often a log gave way to a state that begins later.
+    /// Number of snapshots that have replaced a log.
     installed: u64,
     changes: BTreeMap<ChangeIndex, Bytes>,
     cells: BTreeMap<Cell, Bytes>,
-    /// Written by the process that runs, and not yet synced; in order.
+    /// Batches that the running process has written but not yet synced, in order.
     unsynced: VecDeque<Batch>,
 }
 
-/// A disk with its faults, shared by the world and the process that has it open.
+/// A disk and its active faults, shared by the world and the process that has it open.
 pub(crate) struct State {
     pub(crate) platters: Platters,
-    /// What a start would find of partitions whose logs have lost their beginnings and lack nothing
-    /// else: what follows does not change that, only a cut does.
+    /// Cached recovery results of trimmed but otherwise complete partitions. Appends do not
+    /// invalidate an entry; truncation, trimming and corruption do.
     found: BTreeMap<PartitionId, Arc<Replica>>,
     pub(crate) atlas: Atlas,
     pub(crate) findings: Findings,
-    /// Whether others hold copies of its partitions: what it holds may be cut, and by itself says
-    /// nothing.
+    /// Whether other disks hold replicas of its partitions. Its logs may then be truncated, so a
+    /// synced entry is not necessarily committed.
     is_one_of_many: bool,
-    /// Who is told of each step of the metadata log, when it is written and when it is synced.
+    /// Called for each metadata write, once when it is written and once when it is synced.
     witness: Option<Witness>,
     pace: DiskPace,
     dice: Draw,
-    /// Which process has it open; an older one's writes and answers are lost.
+    /// Identifies the process that has the disk open. Operations of earlier processes never
+    /// complete.
     opened: u64,
     pub(crate) full: bool,
-    /// How many bytes of entries it has room for, where that is not as many as come.
+    /// Capacity in bytes of log entries, or `None` for unlimited.
     pub(crate) bound: Option<usize>,
     pub(crate) fail_next_sync: bool,
     pub(crate) stalled_until: Option<tokio::time::Instant>,
 }
 
-/// How far a step has come.
+/// The durability of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
-    /// The disk may lose it.
+    /// The write may still be lost.
     Written,
-    /// It stays.
+    /// The write is durable.
     Synced,
 }
 
@@ -95,7 +97,7 @@ pub(crate) struct SimDisk {
     state: Arc<Mutex<State>>,
 }
 
-/// The disk as one process has opened it.
+/// The disk as opened by one process.
 #[derive(Clone)]
 pub(crate) struct SimStorage {
     disk: SimDisk,
@@ -122,13 +124,13 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Others hold copies of its partitions.
+    /// Marks the disk as part of a cluster, in which other disks hold replicas of its partitions.
     pub(crate) fn one_of_many(self) -> Self {
         self.lock().is_one_of_many = true;
         self
     }
 
-    /// Has somebody told of each step of the metadata log.
+    /// Sets the observer of metadata writes.
     pub(crate) fn witnessed(
         self,
         witness: impl Fn(Moment, &MetadataWrite) + Send + Sync + 'static,
@@ -137,25 +139,26 @@ impl SimDisk {
         self
     }
 
-    /// What is synced, as a copy of the directory that is made now would have it.
+    /// Returns the synced contents, as a copy of the data directory would contain them.
     pub(crate) fn image(&self) -> Platters {
         let platters = self.lock().platters.clone();
         Platters { unsynced: VecDeque::new(), ..platters }
     }
 
-    /// The last synced entry of a partition's log; `None` where it has none.
+    /// Returns the index of the last synced entry of a partition, or `None` if its log is empty.
     pub(crate) fn log_end(&self, partition: PartitionId) -> Option<EntryIndex> {
         let state = self.lock();
         let all = (partition, EntryIndex(0))..=(partition, EntryIndex(u64::MAX));
         state.platters.log.range(all).next_back().map(|(&(_, index), _)| index)
     }
 
-    /// A synced entry of a partition's log, if it is there.
+    /// Returns a synced entry of a partition's log.
     pub(crate) fn entry(&self, partition: PartitionId, at: EntryIndex) -> Option<Bytes> {
         self.lock().platters.log.get(&(partition, at)).cloned()
     }
 
-    /// What a start would find of a partition whose log has lost its beginning; nothing of others.
+    /// Returns the replica that a restart would recover for a trimmed partition, or `None` if the
+    /// partition has not been trimmed.
     pub(crate) fn cut_partition(&self, partition: PartitionId) -> Option<Arc<Replica>> {
         let mut state = self.lock();
         state.platters.cut.contains(&partition).then_some(())?;
@@ -174,12 +177,12 @@ impl SimDisk {
         Some(found)
     }
 
-    /// How many bytes of entries it holds.
+    /// Returns the total size of all log entries.
     pub(crate) fn log_bytes(&self) -> usize {
         self.lock().platters.log_bytes()
     }
 
-    /// How many of them are of which partition.
+    /// Returns the size of each partition's log entries.
     pub(crate) fn log_bytes_of_each(&self) -> BTreeMap<PartitionId, usize> {
         let mut all = BTreeMap::new();
         for ((partition, _), entry) in &self.lock().platters.log {
@@ -188,12 +191,12 @@ impl SimDisk {
         all
     }
 
-    /// How often a log on it gave way to a state that begins later.
+    /// Returns the number of snapshots that have replaced a log on this disk.
     pub(crate) fn installed(&self) -> u64 {
         self.lock().platters.installed
     }
 
-    /// Puts an image in the place of what it holds. Its process must be dead.
+    /// Replaces the contents with an image. The disk's process must be dead.
     pub(crate) fn restore(&self, image: Platters) {
         let mut state = self.lock();
         state.platters = image;
@@ -204,7 +207,7 @@ impl SimDisk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits as long as the disk takes for something of at most `us_max` microseconds.
+    /// Waits for a random latency in the given range, and then until any stall ends.
     async fn take_time(&self, (us_min, us_max): (u64, u64)) {
         let span = Duration::from_micros(self.lock().dice.range(us_min, us_max));
         tokio::time::sleep(span).await;
@@ -221,7 +224,7 @@ impl SimDisk {
 }
 
 impl State {
-    /// Checks that forms up to `level` may be written to this disk.
+    /// Checks that data formats up to feature level `level` may be written to this disk.
     fn check_level(&self, level: u32) {
         if level == BASE_LEVEL {
             return;
@@ -234,14 +237,14 @@ impl State {
         }
     }
 
-    /// How many bytes of entries it holds, and has room for, where there is a bound.
+    /// Returns the used bytes and the capacity, if the capacity is limited.
     fn usage(&self) -> Option<(usize, usize)> {
         self.bound.map(|bound| (self.platters.log_bytes(), bound))
     }
 }
 
 impl SimStorage {
-    /// Returns if the process that asks is alive; the answers to a dead one never come.
+    /// Returns at once if the calling process is alive, and never if it is dead.
     async fn alive(&self) {
         if self.disk.lock().opened != self.opened {
             std::future::pending::<()>().await;
@@ -258,7 +261,8 @@ impl Storage for SimStorage {
     async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
         self.alive().await;
         let mut state = self.disk.lock();
-        // Room is kept for what erases, for the metadata, and for states that let entries go.
+        // Space is reserved for deletions, metadata, and checkpoints that allow entries to be
+        // trimmed.
         let is_small = batch.stores.iter().all(Store::makes_room);
         if !is_small && (state.full || state.usage().is_some_and(|(used, bound)| used >= bound)) {
             return Err(CommitError::NoSpace);
@@ -288,7 +292,7 @@ impl Storage for SimStorage {
         Ok(())
     }
 
-    /// What is deleted here takes no room.
+    /// Does nothing: deleted data takes no space on this disk.
     async fn reclaim(&self, _: Reclaim, _: Progress) {}
 
     async fn read(&self, range: ReadRange) -> Result<Vec<Record>, ReadError> {
@@ -410,7 +414,7 @@ impl Storage for SimStorage {
 }
 
 impl Platters {
-    /// Whether a node has never had this directory.
+    /// Whether no node has used this data directory yet.
     pub(crate) fn are_new(&self) -> bool {
         self.files.is_empty()
     }
@@ -419,8 +423,8 @@ impl Platters {
         self.log.values().map(Bytes::len).sum()
     }
 
-    /// Messages of a range, each checked; damage before the first wanted one does not matter, and
-    /// what is missing is as bad as what is damaged.
+    /// Reads and verifies the messages of a range. Corruption before the first requested message is
+    /// ignored. A missing entry counts as corrupt.
     fn messages(&self, range: ReadRange) -> Result<Vec<Record>, Unreadable> {
         let ReadRange { partition, from, first: lowest, below, count_max, bytes_max } = range;
         let (mut found, mut bytes, mut damage) = (Vec::<Record>::new(), 0, None);
@@ -431,7 +435,8 @@ impl Platters {
         if first.0 != partition {
             return Ok(found);
         }
-        // An entry's index is above its offset: the one at `from` + 1 is not past the wanted one.
+        // An entry's index is greater than its offset, so index `from` + 1 is not past the first
+        // requested message.
         let mut index = first.1.max(EntryIndex(from.0.saturating_add(1)).min(below));
         while index < below && found.len() < count_max {
             match self.entry(partition, index) {
@@ -464,7 +469,7 @@ impl Platters {
         }
     }
 
-    /// Whether the disk gives what stands at a place.
+    /// Fails if the entry or checkpoint is on a bad sector.
     fn reads(&self, (partition, index): (PartitionId, EntryIndex)) -> Result<(), Unreadable> {
         let reason = || "input/output error".to_owned();
         let is_bad = self.bad.contains(&(partition, index));

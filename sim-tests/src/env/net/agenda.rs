@@ -1,4 +1,4 @@
-//! What is to happen on the network, and the timer of the task that lets it happen.
+//! The queue of pending network events, and the timer that wakes the delivery task.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
-/// The shortest sleep, as tokio's: what is due within it happens together.
+/// Timer resolution, as in Tokio. Events due within it are processed together.
 const GRAIN: Duration = Duration::from_millis(1);
 
-/// Events by their times, those of one time in the order in which they were added.
+/// Events ordered by due time, and then by insertion.
 ///
-/// Whoever adds one sets the timer: waking the task only for that would double its steps.
+/// `add` sets the timer itself: waking the task just to do that would double its polls.
 pub(super) struct Agenda<E> {
     events: BTreeMap<(Instant, u64), Box<E>>,
     added: u64,
     timer: Sleep,
-    /// Whether the task will look at the timer's deadline, or before.
+    /// Whether the task will be woken at or before the timer's deadline.
     is_set: bool,
     task: Waker,
 }
 
 impl<E> Agenda<E> {
-    /// An empty one, whose task is yet to look for the first time.
+    /// Creates an empty queue whose task has not been polled yet.
     pub(super) fn new() -> Self {
         let (timer, task) = (tokio::time::sleep(GRAIN), Waker::noop().clone());
         Self { events: BTreeMap::new(), added: 0, timer, is_set: true, task }
@@ -37,7 +37,7 @@ impl<E> Agenda<E> {
         }
     }
 
-    /// The next one that is due. Where none is, this task is woken when one will be.
+    /// Returns the next due event. If none is due, arranges for `task` to be woken when one is.
     pub(super) fn take(&mut self, now: Instant, task: &Waker) -> Option<E> {
         if let Some(first) = self.events.first_entry().filter(|first| first.key().0 <= now) {
             return Some(*first.remove());

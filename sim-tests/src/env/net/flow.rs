@@ -1,4 +1,4 @@
-//! One connection: two ends, and what is under way from each to the other.
+//! One end of a simulated TCP connection, and the segments that it has in flight.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -9,33 +9,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-/// How many bytes may be written and not yet read at the other end.
+/// Maximum number of bytes written but not yet read by the other end.
 pub(super) const WINDOW_BYTES: usize = 256 << 10;
-/// After how long what is not answered is sent again, at first; then it doubles.
+/// Initial retransmission timeout. It doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// The same for what opens a connection.
+/// Initial retransmission timeout while connecting.
 const OPEN_RETRY: Duration = Duration::from_secs(1);
-/// After how long without success a connection is given up.
+/// Time without progress after which a connection fails.
 pub(super) const GIVE_UP: Duration = Duration::from_secs(60);
 
-/// What one end sends to the other.
+/// A segment sent from one end to the other.
 #[derive(Clone, Debug)]
 pub(super) enum Segment {
-    /// Somebody wants to connect.
+    /// Requests a connection (SYN).
     Open,
-    /// Somebody listens.
+    /// Accepts the connection (SYN-ACK).
     Opened,
-    /// Both know.
+    /// Completes the handshake (ACK).
     Established,
     Data(Bytes),
-    /// How many bytes were read since the last time; this end may write as many more.
+    /// A window update: the receiver of this segment may write this many more bytes.
     Read(usize),
-    /// Nothing more comes.
+    /// Ends the stream (FIN).
     Finish,
 }
 
-/// Why segments wait: the link or the other machine is silent.
+/// The retransmission state of an end whose link is cut, or whose peer has no power.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stall {
     pub(super) since: Instant,
@@ -45,22 +45,22 @@ pub(super) struct Stall {
 /// One end of a connection.
 pub(super) struct End {
     pub(super) at: SocketAddr,
-    /// What it has sent that did not arrive yet, in order, with when it will.
+    /// Segments sent but not yet delivered, in order, with their arrival times.
     pub(super) under_way: VecDeque<(Instant, Segment)>,
     pub(super) stall: Option<Stall>,
-    /// Bytes written that the other end has not read, as far as this one knows.
+    /// Bytes written that the other end has not reported as read.
     pub(super) unread: usize,
     pub(super) received: VecDeque<Bytes>,
-    /// Bytes that were read here and that the other end does not know to be: it is told when they
-    /// are half of what it may write.
+    /// Bytes read but not yet reported to the other end. A window update is sent at half the
+    /// window.
     pub(super) untold: usize,
     pub(super) open: bool,
-    /// It has said that nothing more comes.
+    /// Whether this end has sent `Finish`.
     pub(super) finished: bool,
-    /// The other end has said so.
+    /// Whether this end has received `Finish`.
     pub(super) ended: bool,
     pub(super) broken: Option<ErrorKind>,
-    /// Its process has let go of it.
+    /// Whether the process has dropped this end.
     pub(super) gone: bool,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
@@ -90,7 +90,7 @@ impl End {
         wakers.into_iter().flatten().for_each(Waker::wake);
     }
 
-    /// It hears nothing more, and says nothing more.
+    /// Fails this end: it stops sending and receiving.
     pub(super) fn fail(&mut self, kind: ErrorKind) {
         self.broken = self.broken.or(Some(kind));
         self.under_way.clear();
@@ -98,7 +98,8 @@ impl End {
         self.wake();
     }
 
-    /// What it has sent meets silence: when to try again, or never.
+    /// Records a failed delivery. Returns the time of the next retransmission, or `None` if the
+    /// connection has timed out.
     pub(super) fn stall(&mut self, now: Instant) -> Option<Instant> {
         let opening = matches!(self.under_way.front(), Some((_, Segment::Open)));
         let first = if opening { OPEN_RETRY } else { RETRY_MIN };
@@ -111,7 +112,7 @@ impl End {
     }
 }
 
-/// The time that a loss costs a connection.
+/// Returns the delay that a lost packet adds on a connection.
 pub(super) fn lost() -> Duration {
     RETRY_MIN
 }

@@ -1,30 +1,30 @@
-//! How good a directed link is.
+//! The latency, bandwidth and faults of a directed link, and the network's traffic counters.
 
 use std::time::Duration;
 
 use crate::plan::Draw;
 
-/// What a link does to what goes over it. What is 0 draws nothing.
+/// The settings of a directed link. A rate of 0 consumes no random numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Knobs {
-    /// The shortest and the longest time that it usually takes, in microseconds.
+    /// Minimum and maximum of the normal latency, in microseconds.
     pub(crate) latency_us: (u64, u64),
-    /// How many of a thousand take longer.
+    /// Packets per thousand that get extra latency.
     pub(crate) tail_permille: u64,
-    /// How much longer at most, in microseconds; each order of magnitude alike.
+    /// Maximum extra latency in microseconds, sampled log-uniformly.
     pub(crate) tail_us_max: u64,
-    /// How many of a thousand are lost. On a connection they are sent again.
+    /// Packets per thousand that are lost. Connections retransmit them.
     pub(crate) loss_permille: u64,
-    /// How many of a thousand datagrams come twice.
+    /// Datagrams per thousand that are duplicated.
     pub(crate) duplicate_permille: u64,
-    /// How many bytes a millisecond it carries; 0 for as many as come.
+    /// Bandwidth in bytes per millisecond, or 0 for unlimited.
     pub(crate) bytes_per_ms: u64,
-    /// Nothing gets through.
+    /// Whether the link drops everything.
     pub(crate) cut: bool,
 }
 
 impl Knobs {
-    /// A link without fault that takes between so many microseconds.
+    /// Returns a fault-free link with the given latency range.
     pub(crate) fn calm(latency_us: (u64, u64)) -> Self {
         let (tail_permille, tail_us_max, loss_permille, duplicate_permille) = (0, 0, 0, 0);
         Self {
@@ -60,18 +60,18 @@ fn share(dice: &mut Draw, permille: u64) -> bool {
     permille > 0 && dice.range(0, 999) < permille
 }
 
-/// What has happened on a network.
+/// Traffic counters of a network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     /// Datagrams that were sent.
     pub(crate) datagrams: u64,
     /// Datagrams that did not arrive.
     pub(crate) lost: u64,
-    /// Datagrams that came twice.
+    /// Datagrams that were duplicated.
     pub(crate) doubled: u64,
-    /// Connections that were asked for.
+    /// Connection attempts.
     pub(crate) connections: u64,
-    /// Connections that were given up because a link or a machine was silent.
+    /// Connections that timed out on a cut link or a machine without power.
     pub(crate) given_up: u64,
     /// Bytes that connections delivered.
     pub(crate) bytes: u64,

@@ -1,14 +1,15 @@
-//! A simulated network: what nodes' sockets are made of, with every directed link as good or bad
-//! as the world says.
+//! A simulated network for the nodes' peer sockets. Each directed link has its own latency and
+//! faults.
 //!
-//! Datagrams are lost, doubled, delayed and so reordered. Connections deliver everything in order
-//! as long as they live; loss costs them time. A link that is cut says nothing: what is under way
-//! over it is sent again, later each time, until the connection is given up; connecting over it
-//! takes until the caller's patience ends. A machine that lost power is silent. A process that
-//! ended on a machine that lives closes its connections, as its kernel would.
+//! Datagrams can be lost, duplicated, delayed and reordered. A live connection delivers everything
+//! in order, and packet loss only delays it. A cut link drops packets silently: data in flight is
+//! retransmitted with backoff until the connection times out, and a connection attempt hangs until
+//! the caller gives up. A machine that lost power is silent. When a process exits on a running
+//! machine, its connections are closed, as the kernel would do.
 //!
-//! It is no part of madsim's network, which has one rate of loss for all and ends the connections
-//! of a killed node at once, even through a partition. What is under way here outlives its sender.
+//! This is separate from madsim's network, which has a single loss rate and closes a killed node's
+//! connections immediately, even across a network partition. Here, packets in flight outlive their
+//! sender.
 
 mod addresses;
 mod agenda;
@@ -31,42 +32,42 @@ use state::State;
 
 use crate::plan::Draw;
 
-/// The network of a world. A clone is the same network.
+/// A handle to the network of a world. Clones share the same network.
 #[derive(Clone)]
 pub(crate) struct Net {
     state: Arc<Mutex<State>>,
 }
 
 impl Net {
-    /// A network on which every link is as `knobs` say. It must be made by the world itself: what
-    /// carries it is a task of the machine that makes it.
+    /// Creates a network in which every link has the settings `config`. Must be called by the world
+    /// itself, because the delivery task runs on the calling madsim node.
     pub(crate) fn new(knobs: Knobs, dice: Draw) -> Self {
         let net = Self { state: Arc::new(Mutex::new(State::new(knobs, dice))) };
         tokio::spawn(net.clone().carry());
         net
     }
 
-    /// Binds the sockets of a process. A machine that had lost power is back.
+    /// Binds the sockets of a process, and powers its machine on if it was off.
     ///
     /// # Errors
     ///
-    /// When a process has the address.
+    /// Fails if the address is in use.
     pub(crate) fn bind(&self, at: SocketAddr) -> std::io::Result<SimSockets> {
         SimSockets::bind(self, at)
     }
 
-    /// Changes what is expected of the link from one machine to another.
+    /// Changes the settings of the link from one machine to another.
     pub(crate) fn set(&self, from: IpAddr, to: IpAddr, change: impl FnOnce(&mut Knobs)) {
         change(self.lock().knobs_mut((from, to)));
     }
 
-    /// Nothing gets from one machine to another until the link is healed; the way back is
-    /// another link.
+    /// Cuts the link from one machine to another until it is healed. The reverse link is
+    /// unaffected.
     pub(crate) fn cut(&self, from: IpAddr, to: IpAddr) {
         self.set(from, to, |knobs| knobs.cut = true);
     }
 
-    /// Nothing gets from any of some machines to any of others, nor back.
+    /// Cuts all links between two groups of machines, in both directions.
     #[cfg(test)]
     pub(crate) fn part(&self, some: &[IpAddr], others: &[IpAddr]) {
         for &one in some {
@@ -77,18 +78,18 @@ impl Net {
         }
     }
 
-    /// All links are as at first, and what they delay comes within a second or so.
+    /// Restores all links to their initial settings, and limits extra delays to about a second.
     pub(crate) fn heal(&self) {
         self.lock().heal();
     }
 
-    /// A machine loses power: none of its connections says goodbye, and it is silent until a
-    /// process binds sockets on it again. To be called before its node is killed.
+    /// Cuts a machine's power. Its connections are not closed, and it stays silent until a process
+    /// binds sockets on it again. Must be called before its madsim node is killed.
     pub(crate) fn lose_power(&self, machine: IpAddr) {
         self.lock().lose_power(machine);
     }
 
-    /// What has happened so far.
+    /// Returns the traffic counters.
     #[cfg(test)]
     pub(crate) fn counts(&self) -> Counts {
         self.lock().counts
@@ -98,7 +99,7 @@ impl Net {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets everything happen when it is due.
+    /// Returns the task that processes network events when they are due.
     fn carry(self) -> impl Future<Output = ()> {
         std::future::poll_fn(move |context| {
             self.lock().pass(context.waker());

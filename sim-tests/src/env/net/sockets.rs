@@ -1,4 +1,4 @@
-//! The sockets of a simulated process, as the network of a node uses them.
+//! The `Sockets` implementation of a simulated process.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -14,10 +14,11 @@ use super::Net;
 use super::flow::{Segment, WINDOW_BYTES};
 use super::state::{Host, Place, Side, State};
 
-/// The longest piece that is on its way as one.
+/// Maximum size of a data segment.
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
 
-/// The sockets of one process. A clone is the same sockets; they are free when the last is gone.
+/// The sockets of one process. Clones share them, and the address is released when the last clone
+/// is dropped.
 #[derive(Clone)]
 pub(crate) struct SimSockets {
     bound: Arc<Bound>,
@@ -35,7 +36,7 @@ impl Drop for Bound {
         if state.hosts.get(&self.at).is_some_and(|host| host.serial == self.serial)
             && let Some(host) = state.hosts.remove(&self.at)
         {
-            // Nobody will accept them any more.
+            // Close the connections that were never accepted.
             host.connected.iter().for_each(|&number| state.let_go((number, Side::Listener)));
         }
     }
@@ -56,7 +57,8 @@ impl SimSockets {
         Ok(Self { bound: Arc::new(Bound { net: net.clone(), at, serial }) })
     }
 
-    /// What `look` finds at the sockets; nothing when they are not this process's any more.
+    /// Calls `f` on this process's sockets. Returns `None` if the process no longer owns the
+    /// address.
     fn host<T>(&self, look: impl FnOnce(&mut Host) -> Option<T>) -> Option<T> {
         let mut state = self.bound.net.lock();
         let host = state.hosts.get_mut(&self.bound.at);
@@ -80,7 +82,7 @@ impl Sockets for SimSockets {
     async fn connect(&self, to: SocketAddr) -> io::Result<Halves<Self>> {
         let number = self.bound.net.lock().connect(self.bound.at, to);
         let place = (number, Side::Dialer);
-        // From here on somebody lets go of the connection, whoever gives up waiting for it.
+        // Create the halves now, so that the connection is released if the caller stops waiting.
         let halves = self.halves(place);
         std::future::poll_fn(|context| {
             let mut state = self.bound.net.lock();
@@ -133,14 +135,14 @@ impl Sockets for SimSockets {
     }
 }
 
-/// What both halves of an end hold; the connection ends when neither does.
+/// The connection end shared by a reader and a writer. It is closed when both are dropped.
 struct Half {
     net: Net,
     place: Place,
 }
 
 impl Half {
-    /// Does something with the end, if it has not broken.
+    /// Calls `act` for this end, or returns the error if the connection has failed.
     fn with<T>(
         &self,
         act: impl FnOnce(&mut State, Place) -> Poll<io::Result<T>>,

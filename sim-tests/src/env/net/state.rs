@@ -1,4 +1,4 @@
-//! What is under way on the network, and what comes of it when it is due.
+//! The state of the simulated network: links, hosts, connections, and the delivery of due packets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
@@ -15,11 +15,12 @@ use super::flow::{End, Segment, lost};
 use super::knobs::{Counts, Knobs};
 use crate::plan::Draw;
 
-/// How many datagrams wait at a socket at most.
+/// Maximum number of datagrams queued at a socket.
 const DATAGRAMS_MAX: usize = 4_096;
-/// A datagram that would wait longer than this in front of a narrow link is dropped.
+/// Maximum queueing delay on a bandwidth-limited link. A datagram that would wait longer is
+/// dropped.
 const QUEUE_MAX: Duration = Duration::from_millis(200);
-/// How much longer than usual a packet takes at most when all has healed, in microseconds.
+/// Maximum extra latency after healing, in microseconds.
 const HEALED_TAIL_US_MAX: u64 = 1_000_000;
 
 /// One of the two ends of a connection.
@@ -38,10 +39,10 @@ impl Side {
     }
 }
 
-/// A connection by its number, and an end of it.
+/// Identifies a connection end by connection number and side.
 pub(super) type Place = (usize, Side);
 
-/// The two ends: the one that dialed, and the one that was dialed.
+/// The dialer's and the listener's end of a connection.
 pub(super) struct Flow([End; 2]);
 
 impl Flow {
@@ -52,7 +53,7 @@ impl Flow {
 
 /// The sockets of a process.
 pub(super) struct Host {
-    /// Which process.
+    /// Identifies the process.
     pub(super) serial: u64,
     pub(super) datagrams: VecDeque<(SocketAddr, Bytes)>,
     pub(super) connected: VecDeque<usize>,
@@ -66,11 +67,11 @@ enum Event {
         to: SocketAddr,
         body: Bytes,
     },
-    /// What an end has sent may arrive.
+    /// Segments sent by an end are due.
     Arrive(Place),
-    /// What an end has sent met silence and is sent again.
+    /// A stalled end retransmits.
     Retry(Place),
-    /// An end learns that there is nobody at the other.
+    /// An end learns that the other end is closed.
     Reset(Place, ErrorKind),
 }
 
@@ -81,14 +82,14 @@ pub(super) struct State {
     usual: Knobs,
     links: BTreeMap<(IpAddr, IpAddr), Knobs>,
     pub(super) hosts: BTreeMap<SocketAddr, Host>,
-    /// Until when links are busy with what was sent over them.
+    /// Time until which each bandwidth-limited link is busy.
     busy: BTreeMap<(IpAddr, IpAddr), Instant>,
     /// Machines without power.
     dark: BTreeSet<IpAddr>,
-    /// Every connection that there was, by its number; nothing of those that are forgotten.
+    /// All connections by number, with `None` for those that have been freed.
     flows: Vec<Option<Box<Flow>>>,
     agenda: Agenda<Event>,
-    /// Numbers processes.
+    /// The last serial number given to a process.
     last: u64,
 }
 
@@ -123,8 +124,8 @@ impl State {
         self.links.get(&link).copied().unwrap_or(self.usual)
     }
 
-    /// All links are as at first, but none delays a packet until its sender is taken for down; what
-    /// waits in front of a narrow one waits no longer.
+    /// Restores all links to their initial settings, and caps the extra latency so that no node is
+    /// suspected. Releases the segments queued on bandwidth-limited links.
     pub(super) fn heal(&mut self) {
         self.links.clear();
         self.usual.tail_us_max = self.usual.tail_us_max.min(HEALED_TAIL_US_MAX);
@@ -146,8 +147,8 @@ impl State {
         late.into_iter().for_each(|place| self.agenda.add(soon, Event::Arrive(place)));
     }
 
-    /// How long so many bytes take over a link, behind what was sent before; nothing where they
-    /// would wait for longer than `wait_max` and are dropped.
+    /// Returns the queueing and transmission delay of `bytes` on a link, or `None` if they would
+    /// queue for longer than `wait_max` and are dropped.
     fn crossing(
         &mut self,
         (from, to): (SocketAddr, SocketAddr),
@@ -176,7 +177,7 @@ impl State {
         self.hosts.retain(|at, _| at.ip() != machine);
         for flow in self.flows.iter_mut().flatten() {
             for end in flow.0.iter_mut().filter(|end| end.at.ip() == machine) {
-                // What has left the machine arrives; what it would have sent again does not.
+                // Segments that have left the machine still arrive. Pending retransmissions do not.
                 if end.stall.take().is_some() {
                     end.under_way.clear();
                 }
@@ -186,7 +187,7 @@ impl State {
         (0..self.flows.len()).for_each(|number| self.forget(number));
     }
 
-    /// Lets happen what is due, and has this task woken when more is.
+    /// Processes all due events, and arranges for `task` to be woken for the next one.
     pub(super) fn pass(&mut self, task: &Waker) {
         let now = Instant::now();
         while let Some(event) = self.agenda.take(now, task) {
@@ -237,7 +238,7 @@ impl State {
         self.flows[flow].as_mut().map(|flow| flow.end(side))
     }
 
-    /// Begins to connect.
+    /// Starts a handshake, and returns the connection number.
     pub(super) fn connect(&mut self, from: SocketAddr, to: SocketAddr) -> usize {
         self.counts.connections += 1;
         let number = self.flows.len();
@@ -246,7 +247,7 @@ impl State {
         number
     }
 
-    /// Puts a segment on its way, behind all that its end has sent before.
+    /// Sends a segment, to arrive after all earlier segments of the same end.
     pub(super) fn send(&mut self, place: Place, segment: Segment) {
         let Some(flow) = &mut self.flows[place.0] else { return };
         let (from, to) = (flow.end(place.1).at, flow.end(place.1.other()).at);
@@ -268,7 +269,7 @@ impl State {
         }
     }
 
-    /// What an end has sent arrives, as far as it is due, unless there is silence.
+    /// Delivers an end's due segments, or stalls it if the link is cut or the peer has no power.
     fn arrive(&mut self, place: Place, now: Instant, retry: bool) {
         let (number, side) = place;
         let Some(flow) = &mut self.flows[number] else { return };
@@ -307,7 +308,7 @@ impl State {
         }
     }
 
-    /// The other end takes what this one has sent.
+    /// Handles a segment from `sender` at the other end.
     fn take(&mut self, sender: Place, segment: Segment) {
         let place = (sender.0, sender.1.other());
         let Some(at) = self.end(place).map(|end| end.at) else { return };
@@ -316,7 +317,7 @@ impl State {
         match segment {
             Segment::Open if listens => self.send(place, Segment::Opened),
             Segment::Open => self.reset(sender, ErrorKind::ConnectionRefused),
-            // A read that nobody waits for, and the end of what nobody reads, need no answer.
+            // A dropped end ignores window updates and `Finish`, without a reset.
             Segment::Read(_) | Segment::Finish if end.gone => {}
             Segment::Opened | Segment::Established | Segment::Data(_) if end.gone => {
                 self.reset(sender, ErrorKind::ConnectionReset);
@@ -353,7 +354,7 @@ impl State {
         }
     }
 
-    /// Tells an end that there is nobody at the other, unless that is lost on the way.
+    /// Sends a reset to an end, unless the link is cut.
     fn reset(&mut self, to: Place, kind: ErrorKind) {
         let Some(flow) = &mut self.flows[to.0] else { return };
         let (from, at) = (flow.end(to.1.other()).at, flow.end(to.1).at);
@@ -364,7 +365,7 @@ impl State {
         }
     }
 
-    /// The process of an end lets go of it.
+    /// Closes an end that its process has dropped.
     pub(super) fn let_go(&mut self, place: Place) {
         let Some(end) = self.end(place) else { return };
         let finished = std::mem::replace(&mut end.finished, true);
@@ -375,7 +376,7 @@ impl State {
         self.forget(place.0);
     }
 
-    /// Forgets a connection of which no process has an end.
+    /// Frees a connection once both ends are dropped.
     fn forget(&mut self, number: usize) {
         self.flows[number].take_if(|flow| flow.0.iter().all(|end| end.gone));
     }

@@ -1,4 +1,5 @@
-//! The simulated network keeps the laws that real sockets keep, and is as bad as it is told to be.
+//! Checks that the simulated network passes the socket conformance suite, and injects faults as
+//! configured.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -50,7 +51,7 @@ fn echo(inbound: &mut Inbound, lane: Lane) {
     });
 }
 
-/// Two nodes, of which the second gives back what it is asked.
+/// Starts two nodes, of which the second echoes requests.
 fn pair(net: &Net) -> (Peers<SimSockets>, Peers<SimSockets>) {
     let ((one, _), (other, mut inbound)) = (node(net, 1, 1), node(net, 2, 1));
     echo(&mut inbound, Lane::Control);
@@ -66,7 +67,7 @@ async fn ask(from: &Peers<SimSockets>, wait: Duration) -> Result<Bytes, CallErro
     from.call(address(2), Lane::Control, Bytes::from_static(b"x"), wait).await
 }
 
-/// How long it takes until a call succeeds.
+/// Returns the time until a call succeeds.
 async fn healed(from: &Peers<SimSockets>) -> Duration {
     let began = Instant::now();
     let calls = async { while ask(from, Duration::from_secs(1)).await.is_err() {} };
@@ -91,7 +92,7 @@ impl Bench for SimBench {
         loop {
             match self.net.bind(at) {
                 Ok(sockets) => return sockets,
-                // The tasks of the former process let go of it in a moment.
+                // The previous process's tasks release the address shortly.
                 Err(_) => sleep(Duration::from_millis(1)).await,
             }
         }
@@ -156,7 +157,7 @@ fn what_a_process_leaves_behind_does_not_stop_the_others() {
         let dialer = net.bind(address(4)).expect("the address is free");
         let halves = dialer.connect(address(3)).await.expect("somebody listens");
         sleep(SOON).await;
-        // Nothing is under way, and nobody has accepted the connection.
+        // The connection is idle, and has not been accepted.
         drop(sockets);
         let (one, _other) = pair(&net);
         assert!(healed(&one).await < Duration::from_secs(4));
@@ -179,7 +180,7 @@ fn what_gets_there_and_what_comes_back_are_two_links() {
             assert!(took > Duration::from_secs(2), "noticed by silence alone, after {took:?}");
             let cut = ask(&one, SOON).await;
             assert!(matches!(cut, Err(CallError::NotDelivered(_))), "{cut:?}");
-            // Datagrams still go the other way.
+            // Datagrams still pass in the other direction.
             let before = net.counts().lost;
             for (peers, to) in [(&one, 2), (&other, 1)] {
                 peers.datagram(address(to), Bytes::from_static(b"x"));
@@ -234,7 +235,7 @@ fn a_short_cut_breaks_nothing() {
     });
 }
 
-/// What of many datagrams arrives, in the order in which it does.
+/// Sends 2,000 numbered datagrams, and returns the numbers in order of arrival.
 fn arrivals(seed: u64, change: impl Fn(&mut Knobs)) -> Vec<u32> {
     run(seed, async {
         let net = net(seed);
@@ -296,7 +297,7 @@ fn the_same_seed_gives_the_same_order() {
     assert_ne!(arrivals(6, bad), arrivals(7, bad));
 }
 
-/// Loss costs a connection time, and neither order nor bytes.
+/// Packet loss delays a connection, but neither reorders nor loses its bytes.
 #[test]
 fn connections_are_whole_over_a_bad_link() {
     run(8, async {

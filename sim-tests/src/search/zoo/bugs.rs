@@ -1,12 +1,13 @@
-//! Every planted bug: where it is sought, the rule of docs/protocol.md that it breaks, the
-//! invariant that must say so, and what a plan must have to be worth a run.
+//! The list of planted bugs. Each entry gives the world in which to search, the protocol rule in
+//! `docs/design/` that the bug breaks, the invariant that must catch it, and the conditions that a
+//! plan must meet.
 
 use sprawl_core::zoo::Bug;
 use sprawl_core::zoo::Bug::*;
 
 use super::{Needs, Planted, World};
 
-/// All of them.
+/// All planted bugs.
 pub(crate) const ZOO: &[Planted] = &[
     node(NoSync, "P4", "AckMeansDurable", &[]),
     node(ChecksumUnverified, "P7", "NoCorruptByteServed", &["bit-flip"]),

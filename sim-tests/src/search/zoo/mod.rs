@@ -1,4 +1,5 @@
-//! The planted bugs as the simulator knows them: who must catch each, where, and how soon it did.
+//! The catalogue of planted bugs: the invariant that must catch each, the world in which to search,
+//! and the recorded search results.
 
 mod bugs;
 mod record;
@@ -10,37 +11,37 @@ pub(crate) use bugs::ZOO;
 pub(crate) use record::{Measured, Record};
 pub(crate) use short_seeds::ShortSeeds;
 
-/// Conditions of plans, by their names (`condition.rs`).
+/// Names of plan conditions (see the `condition` module).
 type Needs = &'static [&'static str];
 
-/// A planted bug, and who must catch it where.
+/// A planted bug, with the invariant that must catch it and the world in which to search.
 pub(crate) struct Planted {
     pub(crate) bug: Bug,
-    /// The rule of docs/protocol.md that it breaks.
+    /// The protocol rule in `docs/design/` that the bug breaks.
     pub(crate) rule: &'static str,
     pub(crate) invariant: &'static str,
     pub(crate) world: World,
-    /// Seeds whose plans lack one of these are not run, and count as if they had shown nothing.
+    /// Seeds whose plans lack one of these conditions are skipped, and count as misses.
     pub(crate) needs: Needs,
 }
 
-/// Where a bug is sought.
+/// The world in which to search for a bug.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum World {
-    /// In a node with its clients.
+    /// A single node with its clients.
     Node,
-    /// Among the nodes of a cluster.
+    /// A cluster.
     Cluster,
-    /// Among many machines of the membership alone.
+    /// The gossip protocol alone.
     Gossip,
-    /// The same, in those runs alone in which links and processes fail.
+    /// The gossip protocol alone, only in runs with link and process failures.
     Churn,
-    /// Among the nodes of a cluster, in two processes that are to do the same.
+    /// A cluster that is run in two processes, which must produce the same events.
     Twice,
 }
 
 impl Planted {
-    /// How the command line names it: `no-sync` for [`Bug::NoSync`].
+    /// Returns the bug's command-line name: `no-sync` for [`Bug::NoSync`].
     pub(crate) fn id(&self) -> String {
         let mut id = String::new();
         for letter in format!("{:?}", self.bug).chars() {
@@ -53,7 +54,7 @@ impl Planted {
     }
 }
 
-/// The planted bug of this name; else which there are.
+/// Finds a planted bug by its command-line name. The error lists the valid names.
 pub(crate) fn named(id: &str) -> Result<&'static Planted, String> {
     ZOO.iter().find(|planted| planted.id() == id).ok_or_else(|| {
         let all: Vec<_> = ZOO.iter().map(Planted::id).collect();

@@ -1,32 +1,32 @@
-//! How soon each planted bug was caught when that was last measured: `sim-tests/zoo.txt`.
+//! The recorded search effort for each planted bug: `sim-tests/zoo.txt`.
 
 use std::collections::BTreeMap;
 use std::io;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/zoo.txt");
 const HEAD: &str = "# bug, median seeds, median runs, most runs, a seed that shows it\n";
-/// How many times longer than was measured a bug may take to be caught.
+/// Factor by which the median number of seeds may exceed the recorded one.
 const WORSE_MAX: u64 = 3;
 
-/// What all searches for one bug came to.
+/// The statistics of all searches for one bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Measured {
-    /// The median of the seeds until it was caught, run or left out.
+    /// Median number of seeds until the bug was caught, including skipped seeds.
     pub(crate) seeds: u64,
-    /// The median and the most of those that were run.
+    /// Median and maximum number of seeds that were actually run.
     pub(crate) runs: u64,
     pub(crate) runs_max: u64,
     pub(crate) shown_by: u64,
 }
 
 impl Measured {
-    /// Whether the simulator has lost its edge since `before`.
+    /// Whether the bug now takes too many seeds to catch, compared with `before`.
     pub(crate) fn is_worse_than(&self, before: &Self) -> bool {
         self.seeds > WORSE_MAX * before.seeds
     }
 }
 
-/// The measurements, by the names of the bugs.
+/// The recorded statistics, by bug name.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record(pub(crate) BTreeMap<String, Measured>);
 

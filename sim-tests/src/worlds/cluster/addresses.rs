@@ -35,7 +35,7 @@ impl World {
         Some(())
     }
 
-    /// Whether a machine has moved, and the metadata still have its old address.
+    /// Whether a machine has moved and the metadata still has its old address.
     pub(super) fn is_address_change_pending(&self) -> bool {
         let view = self.watch.newest();
         self.machines.iter().any(|machine| {
@@ -51,8 +51,8 @@ impl World {
     }
 }
 
-/// Whether a process runs that has not joined yet. Seeds are fixed for the life of a simulated
-/// process, so it could never join if they moved.
+/// Whether the machine runs a process that has not joined yet. Seeds are fixed for the life of a
+/// simulated process, so it could never join if they moved.
 fn needs_its_seeds(machine: &Machine) -> bool {
     match machine.handle() {
         Some(node) => node.waits().is_some(),

@@ -1,4 +1,4 @@
-//! What waits for a phase of the protocol, in whichever machine it shows itself.
+//! Triggers that fire when any machine enters a given protocol phase.
 
 use tokio::sync::oneshot;
 
@@ -6,7 +6,7 @@ use super::trap::Armed;
 use crate::coverage::{Coverage, Phase};
 use crate::time::elapsed;
 
-/// The phases of a run: which faults have met them, and which wait for them.
+/// The phase coverage of a run, and the triggers that wait for a phase.
 #[derive(Default)]
 pub(super) struct Phases {
     pub(super) coverage: Coverage,
@@ -14,14 +14,15 @@ pub(super) struct Phases {
 }
 
 impl Phases {
-    /// Resolves to the machine that shows a phase, after so many times that pass.
+    /// Arms a trigger that skips `passes` occurrences of `phase`, then resolves to the machine of
+    /// the next one.
     pub(super) fn ambush(&mut self, phase: Phase, passes: u64) -> oneshot::Receiver<usize> {
         let (armed, sprung) = Armed::new(phase, passes);
         self.ambushes.push(armed);
         sprung
     }
 
-    /// A machine shows a phase.
+    /// Records that a machine entered a phase, and fires the triggers that are due.
     pub(super) fn passes(&mut self, machine: usize, phase: Phase) {
         self.coverage.passes(phase, elapsed());
         let due = self.ambushes.extract_if(.., |armed| armed.point == phase && armed.is_due());

@@ -1,4 +1,5 @@
-//! Who changes the metadata, through any node, and remembers what was acknowledged.
+//! Clients that create and delete topics through any node, and record which changes were
+//! acknowledged.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,10 +15,10 @@ use super::watch::Watch;
 use crate::invariants::{Findings, MetadataLinearizable};
 use crate::plan::Draw;
 
-/// A request at a node that nothing happens to is answered in this time.
+/// Time within which a node that no fault affects must respond.
 const ANSWER_WAIT: Duration = Duration::from_secs(20);
 
-/// What was asked for and acknowledged, over all clients. A clone is the same book.
+/// The metadata changes requested and acknowledged, over all clients. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Book {
     crowd: Crowd,
@@ -33,7 +34,7 @@ struct Written {
     unknown: u64,
 }
 
-/// What became of a change.
+/// The outcome of a metadata change. The variant names are part of the run's event hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     Agreed,
@@ -55,14 +56,14 @@ impl Book {
         (written.agreed, written.unknown)
     }
 
-    /// Holds the view of a node against all that was acknowledged.
+    /// Checks a node's view against all acknowledged changes.
     pub(super) fn check(&self, machine: usize, node: &NodeHandle) {
         let (view, Written { changes, .. }) = (node.view(), &*self.lock());
         let has = |name: &TopicName| view.topics.contains_key(name);
         changes.check(machine, changes.names(), has, &self.findings);
     }
 
-    /// Asks a machine for a change, and notes what became of it.
+    /// Creates or deletes a topic through a machine, and records the outcome.
     pub(super) async fn ask(&self, machine: &Machine, name: &TopicName, make: bool) -> Fate {
         let Some(node) = machine.handle() else { return Fate::Refused };
         let touched = machine.touched();
@@ -96,7 +97,7 @@ impl Book {
         if fate == Fate::Agreed {
             written.agreed += 1;
             written.changes.agreed(name, make);
-            // Whoever acknowledges it shows it.
+            // The node that acknowledged the change must have it in its view.
             if undisturbed {
                 let has = |name: &TopicName| node.view().topics.contains_key(name);
                 written.changes.check(machine.number, [name].into_iter(), has, &self.findings);
@@ -106,7 +107,7 @@ impl Book {
     }
 }
 
-/// Makes and removes topics until all is closed.
+/// Creates and deletes topics until the workload stops.
 pub(super) async fn change(book: Book, client: u64, pause_ms: u64, mut dice: Draw) {
     let mut own: Vec<TopicName> = Vec::new();
     for number in 0_u64.. {

@@ -1,11 +1,11 @@
-//! The machines that clients go to, any of them at any time, and until when they do.
+//! The machines that clients may send requests to, and the flag that stops the workload.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::machine::{Machine, Standing};
 use crate::plan::Draw;
 
-/// The machines of a run, for all clients. A clone is the same one.
+/// The machines of a run, shared by all clients. Clones share the state.
 #[derive(Clone, Default)]
 pub(super) struct Crowd {
     inner: Arc<Mutex<Inner>>,
@@ -22,18 +22,18 @@ impl Crowd {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// There is another machine to go to.
     pub(super) fn knows(&self, machine: &Machine) {
         self.lock().machines.push(machine.clone());
     }
 
-    /// All of them.
     pub(super) fn all(&self) -> Vec<Machine> {
         self.lock().machines.clone()
     }
 
-    /// Those that run and may be struck; nobody while one has an older disk that was not told yet:
-    /// who would tell it must live, and it must not start once more with a number that is new.
+    /// Returns the running machines that a fault may target.
+    ///
+    /// Returns none while a machine has a rolled-back disk and has not been rejected yet. The nodes
+    /// that would reject it must stay up, and it must not restart with a fresh boot number.
     pub(super) fn up(&self) -> Vec<Machine> {
         let mut all = self.all();
         if all.iter().any(Machine::is_outdated) {
@@ -43,7 +43,7 @@ impl Crowd {
         all
     }
 
-    /// Nothing new is asked for, and nothing once more.
+    /// Stops the workload: clients send no new requests and no retries.
     pub(super) fn close(&self) {
         self.lock().closed = true;
     }
@@ -52,7 +52,8 @@ impl Crowd {
         self.lock().closed
     }
 
-    /// A machine to go to; none where the dice name one that has left, or all is closed.
+    /// Picks a random machine. Returns `None` if it has left the cluster or the workload has
+    /// stopped.
     pub(super) fn pick(&self, dice: &mut Draw) -> Option<Machine> {
         let inner = self.lock();
         let machine = (!inner.closed).then(|| {

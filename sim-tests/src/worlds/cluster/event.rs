@@ -1,4 +1,4 @@
-//! The catalogue of what may befall a cluster, and how each class of it is drawn.
+//! The catalogue of cluster faults, and how each class is sampled.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,88 +6,89 @@ use crate::coverage::Phase;
 use crate::env::disk::Harm;
 use crate::plan::{Class, Draw};
 
-/// What happens. A `node` is a draw: which of those that are there it means, their number decides.
+/// A fault or a membership change. A `node` field is a random number, taken modulo the number of
+/// running machines.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Event {
-    /// A process is killed; its machine goes on.
+    /// A process is killed; its machine stays on.
     Crash { node: u64, down_ms: u64 },
-    /// A process is told to end, and hands over what it leads.
+    /// A process does a controlled shutdown and hands over its leaderships.
     Stop { node: u64, down_ms: u64 },
     /// A machine loses power.
     PowerFailure { node: u64, down_ms: u64 },
-    /// Some machines lose power at once, each after its own draw, and come back apart.
+    /// A random subset of machines loses power at once; they restart at different times.
     PowerSome { draw: u64, down_ms: u64 },
     /// All machines lose power at once.
     PowerAll { down_ms: u64 },
-    /// Some machines lose power at once when a message has just been acknowledged by a topic that
-    /// does so early.
+    /// Some machines lose power right after a topic acknowledges a message before syncing it.
     PowerAnswered { draw: u64, down_ms: u64 },
-    /// A machine loses power when its disk has been handed such a step and has not synced it,
-    /// after so many that pass.
+    /// A machine loses power between a given kind of Raft write and its sync, after skipping a
+    /// number of such writes.
     PowerAt { node: u64, point: Point, passes: u64, down_ms: u64 },
-    /// Whichever machine shows a phase of the protocol loses power in that moment, after so many
-    /// times that pass.
+    /// The machine that enters a given protocol phase loses power, after skipping a number of
+    /// occurrences.
     PowerIn { phase: Phase, passes: u64, down_ms: u64 },
-    /// All machines lose power again and again, each time for so long.
+    /// All machines lose power repeatedly.
     PowerAgain { times: u64, each_ms: u64 },
-    /// Some processes stand still, one of the others loses power, and they go on with what they
-    /// knew.
+    /// Some processes pause, another machine loses power, and the paused ones resume with stale
+    /// state.
     PowerMeanwhile { draw: u64, node: u64, for_ms: u64 },
-    /// A process is killed, another node reaches nobody for a while, and a third one is told to
-    /// leave when others have what it holds: all within a moment.
+    /// One process is killed, a second node is isolated for a while, and a third is drained and
+    /// decommissioned, all at once.
     AllAtOnce { draw: u64, for_ms: u64 },
-    /// A process stands still.
+    /// A process pauses.
     Pause { node: u64, for_ms: u64 },
-    /// A node's disk is replaced by an empty one; it comes back under its name.
+    /// A node's disk is replaced by an empty one; the node restarts under the same name.
     Wipe { node: u64, down_ms: u64 },
-    /// A machine loses power, and a bit of the metadata on its disk turns over.
+    /// A machine loses power, and a bit of the metadata on its disk flips.
     Spoil { node: u64, draw: u64, down_ms: u64 },
-    /// A machine loses power, and its disk is put back to what it held before its newest start.
+    /// A machine loses power, and its disk is rolled back to its state before the latest boot.
     RollBack { node: u64, down_ms: u64 },
-    /// The first node's disk is replaced by an empty one, and it reaches nobody for a while.
+    /// The first node's disk is replaced by an empty one, and the node is isolated for a while.
     WipeFirst { for_ms: u64 },
-    /// A bit of an entry or a state on a node's disk turns over.
+    /// A bit flips in an entry or a checkpoint on a node's disk.
     Flip { node: u64, pick: u64 },
-    /// An entry that a disk had synced was never written.
+    /// An entry that a disk reported as synced was never written.
     LostWrite { node: u64, pick: u64 },
-    /// An entry lies on a node's disk where another one is to stand.
+    /// An entry is written to the position of another entry on a node's disk.
     Misdirect { node: u64, pick: u64 },
-    /// An entry or a state on a node's disk cannot be read.
+    /// An entry or a checkpoint on a node's disk becomes unreadable.
     BadSector { node: u64, pick: u64 },
-    /// A machine loses power, and the file that says who it is is gone.
+    /// A machine loses power, and its identity file disappears.
     FileGone { node: u64, down_ms: u64 },
-    /// A disk says of its next sync that it failed.
+    /// The next sync of a disk fails.
     SyncError { node: u64 },
-    /// A disk takes nothing for a while.
+    /// A disk rejects all writes for a while.
     NoSpace { node: u64, for_ms: u64 },
-    /// A disk answers nothing for most of every two seconds, so often.
+    /// A disk stalls for most of every two seconds, several times in a row.
     Grey { node: u64, times: u64 },
-    /// Who leads a partition and those who hold copies of it do not reach one another.
+    /// The links between a partition's leader and its followers are cut.
     CutLeader { pick: u64, for_ms: u64 },
     /// A wall clock jumps.
     ClockJump { node: u64, by_ms: i64 },
-    /// Two parts do not reach one another.
+    /// The network splits into two sides.
     Halves { draw: u64, for_ms: u64 },
-    /// A node reaches nobody, and nobody reaches it.
+    /// A node is cut off in both directions.
     Isolate { node: u64, for_ms: u64 },
-    /// A node hears nobody, or nobody hears it.
+    /// A node's inbound or outbound traffic is dropped.
     OneWay { node: u64, deaf: bool, for_ms: u64 },
     /// Some links are cut in one direction each.
     Ragged { draw: u64, for_ms: u64 },
-    /// Each node reaches a majority, its neighbours in a ring, and no two the same one.
+    /// Each node reaches only its neighbours in a ring, which form a different majority for every
+    /// node.
     Ring { draw: u64, for_ms: u64 },
-    /// The links of some nodes are cut one by one, and come back one by one in another order.
+    /// The links of some nodes are cut one by one, and restored one by one in a different order.
     Swizzle { draw: u64, for_ms: u64 },
-    /// A node is cut off and not, by turns.
+    /// A node is isolated and reconnected repeatedly.
     Flap { node: u64, times: u64, each_ms: u64 },
-    /// All links lose much.
+    /// All links have heavy packet loss.
     Lossy { permille: u64, for_ms: u64 },
-    /// No link carries more than this.
+    /// The bandwidth of every link is limited.
     Narrow { bytes_per_ms: u64, for_ms: u64 },
-    /// Another node joins.
+    /// A new node joins.
     Join,
-    /// A node is told to leave for good: at once, or when others have what it holds.
+    /// A node is decommissioned, either at once or after its replicas have moved.
     Leave { node: u64, at_once: bool },
     /// A node restarts at a new address; the old one drops packets or refuses connections.
     Readdress { node: u64, silent: bool, down_ms: u64 },
@@ -95,24 +96,25 @@ pub(crate) enum Event {
     ReaddressAll { swap: bool, silent: bool, down_ms: u64 },
 }
 
-/// A step of the group's that a disk is handed.
+/// A kind of disk write by the metadata Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Point {
     /// A vote.
     Vote,
-    /// An entry.
+    /// A log entry.
     Entry,
-    /// The end of the log is cut off.
+    /// A truncation of the end of the log.
     Cut,
-    /// The beginning of the log is removed.
+    /// A purge of the start of the log.
     Purge,
     /// A snapshot.
     Snapshot,
 }
 
 impl Event {
-    /// The class that the swarm turns on and off, and that the summary counts.
+    /// Returns the fault class, which swarm testing turns on and off per seed and the summary
+    /// counts.
     pub(crate) fn class(&self) -> &'static str {
         match self {
             Event::Crash { .. } => "crash",
@@ -158,7 +160,7 @@ impl Event {
         }
     }
 
-    /// By how much a wall clock jumps, if that is what happens.
+    /// Returns the size of the jump in milliseconds, if this is a clock jump.
     pub(super) fn jump(&self) -> Option<i64> {
         match self {
             Event::ClockJump { by_ms, .. } => Some(*by_ms),
@@ -166,7 +168,8 @@ impl Event {
         }
     }
 
-    /// What becomes of something that is stored, and of what, if that is what happens.
+    /// Returns the kind of corruption and the random number that selects its target, if this fault
+    /// corrupts partition data.
     pub(super) fn harm(&self) -> Option<(Harm, u64)> {
         match *self {
             Event::Flip { pick, .. } => Some((Harm::Bit, pick)),
@@ -291,7 +294,7 @@ pub(crate) const CLASSES: [Class<Event>; 40] = [
     Class { most: 2, draw: readdress_all },
 ];
 
-/// The names of all classes.
+/// Returns the names of all fault classes.
 pub(crate) fn classes() -> Vec<&'static str> {
     let drawn = |(at, class): (u64, Class<Event>)| (class.draw)(&mut Draw::new(1, at)).class();
     (0..).zip(CLASSES).map(drawn).collect()

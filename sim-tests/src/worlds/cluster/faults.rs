@@ -1,9 +1,9 @@
-//! What goes wrong in a cluster, and the atlas of what may: a fault that the protocol cannot
-//! survive is dropped and counted.
+//! Fault injection for clusters, and the fault budget: a fault that the protocol is not meant to
+//! survive is skipped and counted.
 //!
-//! The disks of a minority of voters may be destroyed, in every set of voters whose majority may
-//! matter; while that minority is not replaced, no other. And no disk is destroyed, and no node
-//! told to leave at once, with which the last copy of a partition would go that may lead.
+//! Only the disks of a minority of voters may be destroyed, in every voter set whose quorum may
+//! still matter, until those voters are replaced. No disk is destroyed, and no node is
+//! decommissioned at once, if a partition would lose its last electable replica.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,14 +19,14 @@ use super::machine::{Machine, Standing, ip};
 use super::world::World;
 use crate::env::disk::Harm;
 
-/// A cluster does not shrink below so many nodes by leaving.
+/// Cluster size below which no node is decommissioned.
 const NODES_MIN: usize = 3;
-/// Nor does it grow beyond so many by joining.
+/// Cluster size beyond which no node joins.
 const NODES_MAX: usize = 15;
-/// How many disks are destroyed at a time before the metadata say that their nodes are down: fewer
-/// than a topic has copies.
+/// Maximum number of destroyed disks whose nodes the metadata has not yet marked down. Less than a
+/// topic's replication factor.
 const UNNOTICED_MAX: usize = 2;
-/// For how long a grey disk answers nothing, of each turn.
+/// Time for which a grey disk stalls in each period.
 const GREY_STALL: Duration = Duration::from_millis(1_400);
 const GREY_TURN: Duration = Duration::from_secs(2);
 
@@ -34,10 +34,10 @@ impl World {
     pub(super) fn strike(&mut self, what: &Event) {
         self.watch.world(&format!("{what:?}"));
         if self.allowed_and_done(what).is_some() {
-            // A trap is counted when it springs.
+            // A triggered fault is counted when its trigger fires.
             let is_trap = matches!(what, Event::PowerAt { .. } | Event::PowerIn { .. });
             *self.outcome.faults.entry(what.class()).or_insert(0) += u64::from(!is_trap);
-            // What waits for its moment strikes then.
+            // A deferred fault records its coverage when it takes effect.
             if !is_trap && !matches!(what, Event::PowerAnswered { .. }) {
                 self.watch.strikes(what.class());
             }
@@ -119,11 +119,11 @@ impl World {
         Some(())
     }
 
-    /// Cuts the power of the machine in which a trap springs, if it does before all heals.
+    /// Cuts the power of the machine on which a trigger fires, if it fires before healing.
     fn power_when(&mut self, what: &Event, sprung: oneshot::Receiver<usize>, down: Duration) {
         let (crowd, what) = (self.crowd.clone(), what.clone());
         self.until_healed(async move {
-            // One that is replaced never springs.
+            // A trigger that was replaced never fires.
             let Ok(number) = sprung.await else { return };
             if let Some(machine) = crowd.up().into_iter().find(|one| one.number == number) {
                 machine.watch.springs(number, &what);
@@ -132,7 +132,7 @@ impl World {
         });
     }
 
-    /// Cuts the power of some when a message has just been acknowledged that need not be synced.
+    /// Cuts the power of some machines right after a message that may be unsynced is acknowledged.
     fn power_answered(&mut self, class: &'static str, draw: u64, down_ms: u64) {
         let (some, answered) = (self.some(draw), self.mail.answered_early());
         let (crowd, watch) = (self.crowd.clone(), self.watch.clone());
@@ -147,7 +147,7 @@ impl World {
         });
     }
 
-    /// Cuts the power of all that run, each time when they have had it for a while.
+    /// Repeatedly cuts the power of all running machines, with some uptime in between.
     fn power_again(&mut self, times: u64, each: Duration) {
         let crowd = self.crowd.clone();
         self.until_healed(async move {
@@ -160,7 +160,7 @@ impl World {
         });
     }
 
-    /// Cuts the power of one while others stand still, who go on with what they knew.
+    /// Cuts the power of one machine while others are paused. They resume with stale state.
     fn power_meanwhile(&mut self, draw: u64, struck: &Machine, span: Duration) {
         let mut others = self.some(draw);
         others.retain(|other| other.number != struck.number);
@@ -168,7 +168,7 @@ impl World {
         struck.restart(true, span / 2);
     }
 
-    /// Kills one, cuts another off, and tells a third to leave.
+    /// Kills one node, isolates a second, and decommissions a third.
     fn all_at_once(&mut self, draw: u64, span: Duration) -> Option<()> {
         self.pick(draw)?.restart(false, span / 2);
         let alone = ip(self.pick(draw >> 8)?.number);
@@ -176,7 +176,7 @@ impl World {
         self.leave(&self.pick(draw >> 16)?, false)
     }
 
-    /// Replaces the first node's disk by an empty one, and cuts it off for a while.
+    /// Replaces the first node's disk by an empty one, and isolates the node for a while.
     fn wipe_first(&mut self, span: Duration) -> Option<()> {
         let machine = self.machines.first().cloned()?;
         (machine.standing() == Standing::Up).then_some(())?;
@@ -211,15 +211,16 @@ impl World {
         up.get(at).cloned()
     }
 
-    /// Those that run and whose bit is set.
+    /// Returns the running machines whose bit is set in the mask.
     pub(super) fn some(&self, draw: u64) -> Vec<Machine> {
         let mut up = self.crowd.up();
         up.retain(|machine| draw >> (machine.number % 32) & 1 == 1);
         up
     }
 
-    /// Moves a wall clock. Of the voters the clocks of more than half must be right when all start,
-    /// and of fewer than three nodes the only voter's.
+    /// Moves a wall clock, if at most a third of the machines are then far off. A majority of the
+    /// voters' clocks must be right when all nodes start; with fewer than three nodes, the only
+    /// voter's clock must be.
     fn jump(&self, machine: &Machine, by_ms: i64) -> Option<()> {
         let others = self.machines.iter().filter(|other| other.standing() != Standing::Gone);
         let mut others: Vec<&Machine> = others.collect();
@@ -228,10 +229,12 @@ impl World {
         (!machine.is_far_off(by_ms) || others.len() < wrong_max).then(|| machine.jump(by_ms))
     }
 
-    /// Harms what another one holds too who may lead, and who will go on counting: of one copy of a
-    /// partition, whose set keeps two at least. Where messages are acknowledged early one who loses
-    /// power counts no more, so that may be all the others: there harm is done only when all has
-    /// healed.
+    /// Corrupts partition data that another electable replica, which will stay in the ISR, also
+    /// holds.
+    ///
+    /// At most one replica per partition is corrupted, and only if the minimum ISR is at least two.
+    /// In a topic that acknowledges early, a power failure can remove all other replicas from the
+    /// ISR, so such topics are corrupted only after healing.
     fn harm(&self, machine: &Machine, (how, pick): (Harm, u64)) -> Option<()> {
         let (view, damaged) = (self.watch.newest(), self.watch.damaged());
         let may = |partition| {
@@ -244,7 +247,7 @@ impl World {
                 && (is_first || self.watch.is_harmed(machine.number, partition))
                 && self.is_held_beside(partition, machine.number, true)
         };
-        // Of what it leads it is read sooner.
+        // Prefer partitions that the machine leads, because their data is read sooner.
         let disk = machine.disk();
         let own = self.watch.member(machine.number).and_then(|member| view.disk_of(member));
         let leads =
@@ -255,8 +258,8 @@ impl World {
         Some(())
     }
 
-    /// Harm is done once more, where it is at all: nobody starts any more who would find it, and
-    /// then everything is read back.
+    /// Repeats the plan's corruptions just before the final read-back. No node restarts after this,
+    /// so reads have to detect them.
     pub(super) fn harm_again(&self) {
         let up = self.crowd.up();
         let harms = self.plan.faults.iter().filter_map(|fault| fault.what.harm());
@@ -265,12 +268,13 @@ impl World {
         }
     }
 
-    /// Whether somebody else holds all that was committed to a partition on a disk as it was
-    /// written, and is not to leave: a ruling under way may take it out of the set, or be about to,
-    /// where its run is over and nobody has noticed. Of one that is harmed somewhere, or is about
-    /// to be, it has to run and be known to, and before all has healed there have to be two: the
-    /// copy that is harmed may lead, and takes whoever it does not hear out of the set, however
-    /// whole (P7).
+    /// Whether another machine holds an intact copy of all committed entries of a partition and
+    /// will stay in its ISR. A pending change may be about to remove it, and so may a crash that
+    /// has not been detected yet.
+    ///
+    /// If the partition is corrupt somewhere, or is about to be, that machine must be running and
+    /// registered, and before healing there must be two. The corrupt replica may be the leader, and
+    /// removes unresponsive followers from the ISR even if they are intact (P7).
     fn is_held_beside(&self, partition: PartitionId, machine: usize, is_harmed: bool) -> bool {
         let view = self.watch.newest();
         let Some(known) = view.partitions.get(&partition) else { return true };
@@ -292,7 +296,7 @@ impl World {
             let member = disk.and_then(|disk| known.member(disk));
             other.number != machine
                 && other.standing() != Standing::Gone
-                // Told so by a request that may be under way.
+                // Its shutdown or decommission request may still be in flight.
                 && !other.says_farewell()
                 && !self.watch.is_harmed(other.number, partition)
                 && member.is_some_and(|member| member.is_electable())
@@ -302,9 +306,12 @@ impl World {
         self.machines.iter().filter(|other| holds(other)).count() >= wanted
     }
 
-    /// Whether all that a machine holds, and all that was damaged elsewhere, is held beside it. Who
-    /// holds a partition that is just being made is not known yet; and while there is one copy of
-    /// everything, one may be placed there before anybody knows that it is gone, or is to go.
+    /// Whether every partition that a machine holds, and every corrupt partition, is also held
+    /// elsewhere.
+    ///
+    /// False while partitions are being created, because their placement is not known yet. Also
+    /// false below the replication feature level, where a partition's only replica may be placed on
+    /// the machine before its loss is detected.
     fn may_go(&self, machine: usize) -> bool {
         let (view, damaged) = (self.watch.newest(), self.watch.damaged());
         let disk = self.watch.member(machine).and_then(|member| view.disk_of(member));
@@ -316,8 +323,9 @@ impl World {
             && damaged.iter().all(|partition| self.is_held_beside(*partition, machine, true))
     }
 
-    /// Whether a process may be told to end, by which its copies leave their sets: not where the
-    /// copy that would stay was destroyed a moment ago, or is damaged, and nobody knows.
+    /// Whether a process may do a controlled shutdown, which removes its replicas from their ISRs.
+    /// It may not if the remaining replica is destroyed or corrupt and this has not been detected
+    /// yet.
     pub(super) fn may_end(&self, machine: &Machine) -> bool {
         let view = self.watch.newest();
         let disk = self.watch.member(machine.number).and_then(|member| view.disk_of(member));
@@ -332,18 +340,17 @@ impl World {
         held.all(|one| self.is_held_beside(one.id, machine.number, damaged.contains(&one.id)))
     }
 
-    /// Cuts the power of a machine and damages its metadata, if enough others are whole.
+    /// Cuts a machine's power and corrupts its metadata, if the fault budget allows.
     fn spoil(&mut self, machine: &Machine, draw: u64, down: Duration) -> Option<()> {
         self.destroy(machine)?;
         let what = machine.spoil(draw);
         self.watch.world(&format!("machine {}: damaged is {what:?}", machine.number));
         machine.start_after(down);
-        // Where there was nothing to damage it was a loss of power.
+        // With nothing to corrupt, this was only a power failure.
         what.map(drop)
     }
 
-    /// Cuts the power of a machine and takes away the file that says who it is, if enough others
-    /// are whole.
+    /// Cuts a machine's power and deletes its identity file, if the fault budget allows.
     fn forget(&mut self, machine: &Machine, down: Duration) -> Option<()> {
         self.destroy(machine)?;
         machine.forgets_itself();
@@ -351,9 +358,9 @@ impl World {
         Some(())
     }
 
-    /// Cuts the power of a machine and gives it the disk that it had before its newest start, if
-    /// enough others are whole and all who vote know that start: one who does not, and is asked by
-    /// it or asks it first, takes its word for what it has forgotten.
+    /// Cuts a machine's power and rolls its disk back to before the latest boot, if the fault
+    /// budget allows and all voters know of that boot. A voter that does not know of it would trust
+    /// the stale state.
     fn roll_back(&mut self, machine: &Machine, down: Duration) -> Option<()> {
         let run = machine.can_be_rolled_back()?;
         let voters: BTreeSet<NodeId> = self.watch.voters().into_iter().flatten().collect();
@@ -371,16 +378,16 @@ impl World {
         Some(())
     }
 
-    /// Puts an empty disk in the place of one, if enough others are whole.
+    /// Replaces a machine's disk by an empty one, if the fault budget allows.
     fn wipe(&mut self, machine: &Machine) -> Option<()> {
         self.destroy(machine)?;
         machine.wipe();
         Some(())
     }
 
-    /// Cuts the power of a machine whose disk is about to be destroyed, if enough others are whole.
+    /// Cuts the power of a machine whose disk is about to be destroyed, if the fault budget allows.
     fn destroy(&mut self, machine: &Machine) -> Option<()> {
-        // The first of one seed names nobody but itself: with an empty disk it founds anew.
+        // A sole seed lists only itself, so with an empty disk it would bootstrap a new cluster.
         let names_itself = machine.number == 0 && self.plan.starts_ms.len() == 1;
         let member = self.watch.member(machine.number).filter(|_| !names_itself);
         let mut destroyed = self.destroyed.clone();
@@ -390,9 +397,9 @@ impl World {
             let lost = voters.intersection(&destroyed).count();
             lost * 2 < voters.len()
         });
-        // A node that has just founded a cluster is not known for it yet.
+        // A node that has just bootstrapped a cluster is not yet known as a member.
         let is_known = !sets.is_empty() && member.is_some();
-        // As long as the metadata take them for up, a new topic may have its copies there.
+        // New topics may get replicas on destroyed nodes until the metadata marks them down.
         let view = self.watch.newest();
         let seem_up = view.nodes.values().filter(|node| node.down.is_none());
         let unnoticed = seem_up.filter(|node| destroyed.contains(&node.id)).count();
@@ -405,8 +412,8 @@ impl World {
         Some(())
     }
 
-    /// Whether one of the others whom an empty machine asks for a cluster is one of its members,
-    /// and stays: where all of them are gone or empty, it waits until it is given other seeds.
+    /// Whether another seed is a cluster member and will stay one. If all seeds are gone or empty,
+    /// a node with an empty disk waits until it is given other seeds.
     fn are_found_without(&self, machine: usize) -> bool {
         let mut seeds = self.machines.iter().take(self.plan.starts_ms.len());
         seeds.any(|seed| {
@@ -418,12 +425,12 @@ impl World {
         })
     }
 
-    /// Goes on with a fault of the network until it ends, or all heals.
+    /// Runs an ongoing fault until it ends or all faults are healed.
     pub(super) fn until_healed(&mut self, fault: impl Future<Output = ()> + Send + 'static) {
         self.weather.push(tokio::spawn(fault));
     }
 
-    /// A node is told to leave, if enough stay.
+    /// Decommissions a node, if enough nodes remain.
     fn leave(&self, machine: &Machine, at_once: bool) -> Option<()> {
         let node = machine.handle()?;
         let disk = node.identity().disk;

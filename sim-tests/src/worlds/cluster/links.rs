@@ -1,5 +1,5 @@
-//! What goes wrong with the links of a cluster. The protocol survives all of it, so the atlas has
-//! no say here.
+//! Network faults of a cluster. The protocol must survive all of them, so the fault budget does not
+//! apply.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use crate::env::net::{Knobs, Net};
 use crate::plan::Draw;
 
 impl World {
-    /// What happens to links; nothing else does here.
+    /// Injects a network fault. Returns `None` for other events, and if the fault has no target.
     pub(super) fn links_go_wrong(&mut self, what: &Event) -> Option<()> {
         let ms = Duration::from_millis;
         match *what {
@@ -55,7 +55,7 @@ impl World {
         Some(())
     }
 
-    /// Cuts who leads a partition off from those who hold copies of it, and from nobody else.
+    /// Cuts the links between a partition's leader and its followers, and no others.
     fn cut_leader(&mut self, pick: u64, span: Duration) -> Option<()> {
         let view = self.watch.newest();
         let at = (pick as usize).checked_rem(view.partitions.len())?;
@@ -76,7 +76,7 @@ impl World {
         (!links.is_empty()).then(|| self.cut(links, span))
     }
 
-    /// Nothing gets to some, or from them, or both, for a while.
+    /// Drops traffic to a group of machines, from it, or both, for a while.
     pub(super) fn part(&mut self, some: &[IpAddr], span: Duration, (to, from): (bool, bool)) {
         let mut links = Vec::new();
         for other in self.machines.iter().map(|machine| ip(machine.number)) {
@@ -103,8 +103,8 @@ impl World {
         self.cut(links, span);
     }
 
-    /// Cuts the links of some one by one in the first half of a span, and mends them in the second:
-    /// FoundationDB's swizzle-clogging.
+    /// Cuts the links of some machines one by one during the first half of the duration, and
+    /// restores them during the second: FoundationDB's swizzle-clogging.
     fn swizzle(&mut self, draw: u64, span: Duration) -> Option<()> {
         let (some, all) = (self.some(draw), self.running());
         let pairs = some.iter().flat_map(|one| all.iter().map(|other| (ip(one.number), *other)));
@@ -125,7 +125,7 @@ impl World {
         Some(())
     }
 
-    /// Where the machines are that run.
+    /// Returns the addresses of the running machines.
     fn running(&self) -> Vec<IpAddr> {
         self.crowd.up().iter().map(|machine| ip(machine.number)).collect()
     }
@@ -153,7 +153,7 @@ impl World {
         });
     }
 
-    /// Every link is worse in one way for a while, and then as usual.
+    /// Degrades one setting of every link for a while, then restores it.
     fn on_every_link(
         &mut self,
         set: fn(&mut Knobs, u64),
@@ -168,7 +168,8 @@ impl World {
         });
     }
 
-    /// Every link is as good as it can be from now on, also that of a machine that comes yet.
+    /// Turns off loss, duplication and tail latency on every link, including those of the next
+    /// machine to be added.
     pub(super) fn calm_links(&self) {
         every_link(&self.net, self.machines.len() + 1, |knobs| {
             (knobs.tail_permille, knobs.loss_permille, knobs.duplicate_permille) = (0, 0, 0);
@@ -182,8 +183,8 @@ fn every_link(net: &Net, count: usize, change: impl Fn(&mut Knobs)) {
     }
 }
 
-/// The links without which each machine reaches just enough neighbours in a ring for a majority:
-/// Jepsen's majorities-ring. Of three machines or fewer there are none.
+/// Returns the links to cut so that each machine reaches just enough neighbours in a ring for a
+/// majority: Jepsen's majorities-ring. Empty for three machines or fewer.
 fn across_a_ring(all: &[IpAddr], draw: u64) -> Vec<(IpAddr, IpAddr)> {
     let (ring, count) = (Draw::new(draw, 0).shuffled(all.iter().copied()), all.len());
     let reach = (count / 2).div_ceil(2);

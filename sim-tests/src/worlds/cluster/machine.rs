@@ -1,4 +1,4 @@
-//! A machine of the cluster: its disk, its clock, and the process that runs on it, if one does.
+//! A simulated machine: its disk, its clock, and the node process that runs on it, if any.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -29,58 +29,58 @@ use crate::invariants::{Exit, Verdict};
 use crate::plan::{DUE_KEPT, Draw};
 use crate::trace::Witnesses;
 
-/// The port between nodes.
+/// The peer port.
 const PORT: u16 = 7_946;
-/// A wall clock that is wrong by more than this makes a dedup window forget.
+/// Wall clock error beyond which a dedup window may drop ids too early.
 const FAR_OFF_MS: u64 = 60_000;
-/// The port for clients, at which nobody listens in this world.
+/// The client port. Nothing listens on it in this world.
 const HTTP_PORT: u16 = 9_070;
 
-/// The purposes of the dice of machines, each with a stream for every machine.
+/// Base RNG streams. Each machine adds its number.
 #[repr(u64)]
 enum Purpose {
     Machine = 20_000,
     Drift = 21_000,
 }
 
-/// Whether a fault may meet a machine.
+/// The state of a machine, which decides whether a fault may target it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// It has not started.
+    /// Not started yet.
     New,
-    /// It runs, as far as the world knows.
+    /// Running, as far as the simulator knows.
     Up,
-    /// A fault has it.
+    /// Down or paused because of a fault.
     Struck,
-    /// It has left the cluster.
+    /// Removed from the cluster.
     Gone,
 }
 
-/// The first address of a machine, which also names it in the faults of links.
+/// Returns the initial address of a machine, which also identifies it in link faults.
 pub(super) fn ip(number: usize) -> IpAddr {
     ip_in(1, number)
 }
 
-/// The address of a machine in a subnet.
+/// Returns the address of a machine in a subnet.
 pub(super) fn ip_in(subnet: u8, number: usize) -> IpAddr {
     [10, subnet, (number / 200) as u8, (number % 200) as u8 + 1].into()
 }
 
-/// A machine. A clone is the same one.
+/// A simulated machine. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Machine {
     pub(super) number: usize,
-    /// Which one its node takes itself for.
+    /// The number in its node's name. Differs from `number` if the disk was cloned.
     name: usize,
     plan: Arc<ClusterPlan>,
     pub(super) net: Net,
     bucket: Option<Bucket>,
     pub(super) watch: Watch,
     began: tokio::time::Instant,
-    /// What cuts its power.
+    /// The trigger that cuts its power before a sync.
     pub(super) trap: Trap,
     wall_error: WallError,
-    /// Whether it looks for nobody, and founds a cluster.
+    /// Whether it has no seeds and bootstraps its own cluster.
     founds: bool,
     inner: Arc<Mutex<Inner>>,
 }
@@ -89,24 +89,23 @@ struct Inner {
     standing: Standing,
     id: Option<madsim::task::NodeId>,
     disk: SimDisk,
-    /// What its disk held when its newest process started.
+    /// The contents of the disk when the latest process started.
     before: Platters,
-    /// Whether it was all of those who vote then: what it agreed on alone with that disk would be
-    /// the cluster's history again, as if most disks of a larger one had been put back.
+    /// Whether it was the only voter at that boot. A rollback would then rewrite the cluster's
+    /// history, like rolling back most disks of a larger cluster.
     was_alone: bool,
     dice: Draw,
     handle: Option<NodeHandle>,
     exit: Option<String>,
-    /// That its disk cannot be started from any more.
+    /// Set if the node must refuse to run from this disk.
     condemned: Option<Verdict>,
-    /// Whether it was told to leave the cluster for good.
+    /// Whether the node was asked to decommission.
     leaves: bool,
-    /// Whether its process was told to end, and no other one was started.
+    /// Whether the process was asked to shut down, and no new one has started.
     ends: bool,
-    /// Whether the version of the program that runs, and the one that starts next, is the one
-    /// before this one.
+    /// Whether the running process, and the next one to start, use an older version.
     old: (bool, bool),
-    /// How often something was done to it from outside.
+    /// Number of starts, kills, exits, pauses and resumes.
     touched: u64,
 }
 
@@ -150,12 +149,12 @@ impl Machine {
         }
     }
 
-    /// The same machine, which looks for nobody.
+    /// Makes the machine bootstrap its own cluster instead of contacting seeds.
     pub(super) fn founds(self) -> Self {
         Self { founds: true, ..self }
     }
 
-    /// Another machine, onto whose disk that of this one was copied while it ran.
+    /// Returns a new machine with a clone of this machine's disk, taken while it runs.
     pub(super) fn copied(&self, number: usize) -> Self {
         let around = (&self.net, &self.bucket, &self.watch);
         let mut copy = Self::new(number, &self.plan, around, self.began);
@@ -178,37 +177,37 @@ impl Machine {
         self.lock().standing = standing;
     }
 
-    /// The node that runs on it, if one does.
+    /// Returns the running node, if any.
     pub(super) fn handle(&self) -> Option<NodeHandle> {
         self.lock().handle.clone()
     }
 
-    /// The last entry of a partition that is synced on its disk, if it has any.
+    /// Returns the last synced entry of a partition on the disk, if any.
     pub(super) fn log_end(&self, partition: PartitionId) -> Option<EntryIndex> {
         self.lock().disk.log_end(partition)
     }
 
-    /// What a start would find of a partition whose log has lost its beginning.
+    /// Returns the replica that a restart would recover, if the start of its log has been trimmed.
     pub(super) fn cut_partition(&self, partition: PartitionId) -> Option<Arc<Replica>> {
         self.lock().disk.cut_partition(partition)
     }
 
-    /// Its disk, as somebody finds it who stands before it.
+    /// Returns the disk, for direct inspection and fault injection.
     pub(super) fn disk(&self) -> SimDisk {
         self.lock().disk.clone()
     }
 
-    /// What its node is called.
+    /// Returns the node's name.
     pub(super) fn name(&self) -> String {
         format!("n{}", self.name)
     }
 
-    /// Its current IP address.
+    /// Returns the current IP address.
     pub(super) fn address(&self) -> IpAddr {
         self.net.address_of(ip(self.number))
     }
 
-    /// How often a replica on its disk was given the state.
+    /// Returns the number of snapshots installed on the disk.
     pub(super) fn installed(&self) -> u64 {
         self.lock().disk.installed()
     }
@@ -221,14 +220,14 @@ impl Machine {
         self.lock().id
     }
 
-    /// Why the process ended by itself, if it did, until it is killed or another one starts.
+    /// Returns why the process exited on its own, if it did. Cleared by the next kill or start.
     pub(super) fn exit(&self) -> Option<Exit> {
         let inner = self.lock();
         let (reason, leaves, is_old) = (inner.exit.clone()?, inner.leaves, inner.old.0);
         Some(Exit { machine: self.number, reason, leaves, is_old })
     }
 
-    /// Starts a process, the first one or another.
+    /// Starts or restarts the process.
     pub(super) fn start(&self) {
         self.watch.process(self.number, Stand::Starts, "starts");
         let id = {
@@ -254,7 +253,7 @@ impl Machine {
         self.lock().id = Some(node.id());
     }
 
-    /// Kills the process, by itself or with the power.
+    /// Kills the process. With `power`, the machine also loses power.
     pub(super) fn kill(&self, power: bool) {
         if power {
             self.net.lose_power(self.address());
@@ -274,20 +273,20 @@ impl Machine {
         disk.abandon(power);
     }
 
-    /// Kills it, and starts it again after a while.
+    /// Kills the process, and starts it again after `down`.
     pub(super) fn restart(&self, power: bool, down: Duration) {
         self.stands(Standing::Struck);
         self.kill(power);
         self.start_after(down);
     }
 
-    /// Tells the process to end, and starts another one a while after it has.
+    /// Shuts the process down, and starts it again `down` after it has exited.
     pub(super) fn stop(&self, down: Duration) {
         self.stands(Standing::Struck);
         let machine = self.clone();
         tokio::spawn(async move {
             machine.end().await;
-            // Healing may have seen to it that another one is started.
+            // Healing may have restarted it already.
             if machine.standing() == Standing::Struck {
                 machine.kill(false);
                 machine.start_after(down);
@@ -295,7 +294,7 @@ impl Machine {
         });
     }
 
-    /// Tells the process to end, and returns when it has.
+    /// Requests a controlled shutdown, and waits for it to finish.
     pub(super) async fn end(&self) {
         self.watch.process(self.number, Stand::Ends, "is told to end");
         self.lock().ends = true;
@@ -315,7 +314,7 @@ impl Machine {
         });
     }
 
-    /// Puts an empty disk in the place of its own. The process must be dead.
+    /// Replaces the disk by an empty one. The process must be dead.
     pub(super) fn wipe(&self) {
         let mut inner = self.lock();
         let mut dice = inner.dice.clone();
@@ -326,8 +325,8 @@ impl Machine {
         self.watch.wiped(self.number);
     }
 
-    /// Turns a bit of the metadata on its disk over; gives of what. The process must be dead, and
-    /// the next one must see it.
+    /// Flips a bit of the metadata on the disk, and returns which item was hit. The process must be
+    /// dead, and the next one must detect the corruption.
     pub(super) fn spoil(&self, draw: u64) -> Option<String> {
         let mut inner = self.lock();
         let what = inner.disk.spoil(draw)?;
@@ -335,16 +334,15 @@ impl Machine {
         Some(what)
     }
 
-    /// The file that says who the node is goes. The process must be dead, and the next one must see
-    /// it.
+    /// Deletes the identity file. The process must be dead, and the next one must detect the loss.
     pub(super) fn forgets_itself(&self) {
         let mut inner = self.lock();
         inner.disk.remove_file(IDENTITY_FILE);
         inner.condemned = Some(Verdict::NAMELESS);
     }
 
-    /// The run that is here, if the cluster knows of it, and there was one before it, when others
-    /// voted too: then it refuses what its disk held between the two.
+    /// Returns the current disk and boot if the cluster would detect a rollback: this boot is
+    /// registered, there was an earlier one, and the node was not the only voter then.
     pub(super) fn can_be_rolled_back(&self) -> Option<(DiskId, Boot)> {
         let inner = self.lock();
         let node = inner.handle.as_ref()?;
@@ -354,8 +352,8 @@ impl Machine {
         can.then_some((identity.disk, identity.boot))
     }
 
-    /// Puts what its disk held before the newest start in its place. The process must be dead, and
-    /// the next one must be refused.
+    /// Restores the disk to its state before the latest boot. The process must be dead, and the
+    /// cluster must reject the next one.
     pub(super) fn roll_back(&self) {
         let mut inner = self.lock();
         inner.disk.restore(inner.before.clone());
@@ -364,39 +362,36 @@ impl Machine {
         self.watch.haunts(self.number);
     }
 
-    /// Whether it has an older disk, and was not told yet.
+    /// Whether the disk was rolled back and the cluster has not rejected it yet.
     pub(super) fn is_outdated(&self) -> bool {
         self.condemned() == Some(Verdict::OUTDATED)
     }
 
-    /// It is told to leave for good.
     pub(super) fn is_told_to_leave(&self) {
         self.lock().leaves = true;
     }
 
-    /// Whatever starts on it from now on is of this version of the program.
+    /// Makes every later process run the current version.
     pub(super) fn upgrades(&self) {
         self.lock().old.1 = false;
     }
 
-    /// Whether what runs on it is of the version before.
+    /// Whether the running process uses an older version.
     pub(super) fn is_old(&self) -> bool {
         self.lock().old.0
     }
 
-    /// Whether it was told to leave for good.
     pub(super) fn leaves(&self) -> bool {
         self.lock().leaves
     }
 
-    /// Whether it was told to end, or to leave for good: wherever others count it asks to count no
-    /// more.
+    /// Whether the node is shutting down or being decommissioned, and so asks to leave its ISRs.
     pub(super) fn says_farewell(&self) -> bool {
         let inner = self.lock();
         inner.leaves || inner.ends
     }
 
-    /// That nothing may run from its disk.
+    /// Returns the reason why no node may run from the disk, if any.
     pub(super) fn condemned(&self) -> Option<Verdict> {
         self.lock().condemned
     }
@@ -415,12 +410,13 @@ impl Machine {
         self.wall_error.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// Whether its wall clock, moved by so much, is so wrong that a window forgets by it.
+    /// Whether the wall clock, after a jump of `by_ms`, would be wrong enough to expire a dedup
+    /// window.
     pub(super) fn is_far_off(&self, by_ms: i64) -> bool {
         (self.wall_error.load(Ordering::Relaxed) + by_ms).unsigned_abs() > FAR_OFF_MS
     }
 
-    /// By how many millionths its clocks are too fast.
+    /// Returns how fast the machine's clocks run, in parts per million.
     fn drift(&self) -> i64 {
         let most = self.plan.drift_ppm;
         let mut dice = Draw::new(self.plan.seed, Purpose::Drift as u64 + self.number as u64);
@@ -441,7 +437,7 @@ impl Machine {
             (inner.handle, inner.exit) = (None, Some(reason));
             inner.touched += 1;
         }
-        // The world kills what is left of the process.
+        // The world kills the remaining tasks of the process.
         std::future::pending::<()>().await;
     }
 

@@ -1,6 +1,7 @@
-//! Clusters of whole nodes: they find each other, agree on the metadata, and go on through faults.
+//! The cluster world: complete nodes that discover each other, replicate metadata and messages, and
+//! run under injected faults.
 //!
-//! All that one node does by itself is the other world's matter (`world/`).
+//! The behaviour of a node on its own is tested in the single-node world.
 
 mod addresses;
 mod ambush;
@@ -43,7 +44,7 @@ use crate::event_log::Chronicle;
 use crate::invariants::Findings;
 use crate::trace::Watch as Seen;
 
-/// What became of a run.
+/// The result and statistics of a cluster run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) violations: BTreeMap<&'static str, String>,
@@ -51,79 +52,79 @@ pub(crate) struct Outcome {
     pub(crate) events: u64,
     pub(crate) simulated: Duration,
     pub(crate) nodes: u64,
-    /// What the group did, over all nodes.
+    /// Activity of the metadata Raft group, summed over all nodes.
     pub(crate) raft: RaftCounts,
-    /// Views of one version that were compared between nodes.
+    /// Number of comparisons between metadata views of the same version.
     pub(crate) compared: u64,
-    /// How often clients did or saw something before all healed.
+    /// Number of client operations before the faults were healed.
     pub(crate) operations: u64,
     /// Messages acknowledged before the faults were healed.
     pub(crate) stored_before_healing: u64,
-    /// Changes that were acknowledged, and those of which nobody knows.
+    /// Metadata changes that were acknowledged, and those with an unknown outcome.
     pub(crate) agreed: u64,
     pub(crate) unknown: u64,
-    /// Messages that were acknowledged, of these read back, and lost with their only disk.
+    /// Messages acknowledged, read back, and lost together with all their replicas.
     pub(crate) mail: (u64, u64, u64),
-    /// Messages that were read while all went on.
+    /// Messages read while the workload was running.
     pub(crate) observed: u64,
-    /// Partitions that were restored from the object store when all else was lost.
+    /// Partitions restored from the object store after the loss of all nodes.
     pub(crate) restored: u64,
-    /// States that were given to replicas which lacked what was removed, and messages that were
-    /// acknowledged and removed.
+    /// Snapshots installed on replicas, and acknowledged messages removed by retention.
     pub(crate) installed: u64,
     pub(crate) removed: u64,
-    /// Messages that were acknowledged before they were synced, and lost when all crashed.
+    /// Messages acknowledged before they were synced, and lost when all their replicas crashed.
     pub(crate) forgotten: u64,
     /// How often each message feature was exercised.
     pub(crate) features: Vec<(&'static str, u64)>,
-    /// What subscriptions came to.
+    /// Delivery statistics of all subscriptions.
     pub(crate) subscribers: Counts,
-    /// Copies and leads that were moved between nodes that lived, and members that came with the
-    /// tail of a log.
+    /// Replicas and leaderships moved between live nodes, and replicas that joined an ISR while
+    /// still backfilling.
     pub(crate) moved: (u64, u64, u64),
-    /// How long it took until all was published when a process had been told to end in calm.
+    /// Time until all topics accepted publishes after a controlled shutdown in a healthy cluster.
     pub(crate) served_on_after: Option<Duration>,
-    /// How long it took until all was published again when a third was killed in calm.
+    /// Time until all topics accepted publishes after a third of a healthy cluster was killed.
     pub(crate) served_again_after: Option<Duration>,
-    /// How long it took at the end until subscriptions had had all.
+    /// Time that the subscriptions took to drain at the end of the run.
     pub(crate) drained_after: Option<Duration>,
-    /// Whether its plan has faults.
+    /// Whether the plan contains faults.
     pub(crate) has_faults: bool,
-    /// Faults that happened, by class, and those that the atlas forbade.
+    /// Faults injected, by class, and the number rejected by the fault budget.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) forbidden: u64,
-    /// What they have met.
+    /// The protocol phases that the faults coincided with.
     pub(crate) reached: Reached,
     /// Whether a node had not registered its new address when the faults healed.
     pub(crate) healed_while_moving: bool,
-    /// How long it took from healing until there was a leader, and until all agreed.
+    /// Time from healing until the metadata Raft group had a leader, and until all nodes converged.
     pub(crate) led_after: Duration,
     pub(crate) settled_after: Duration,
-    /// How long it took from healing until every topic took a message.
+    /// Time from healing until every topic accepted a message.
     pub(crate) writable_after: Duration,
-    /// How long it took until there was another leader when one was killed in calm.
+    /// Time until a new metadata leader was elected after the leader of a healthy cluster was
+    /// killed.
     pub(crate) led_again_after: Option<Duration>,
 }
 
 impl Outcome {
-    /// Whether it says nothing: where all holds, a message of each topic at least is read back.
+    /// Whether the run proves nothing. A passing run must read back at least one message per topic.
     pub(crate) fn is_vacuous(&self) -> bool {
         self.violations.is_empty() && self.mail.1 < mail::TOPICS
     }
 }
 
-/// A world on a machine of its own, which is switched off when its run is over: a task that still
-/// waits holds the runtime, which holds the task, and neither would ever be freed.
+/// Runs a world on its own madsim node, and kills that node afterwards. Otherwise a pending task
+/// and the runtime would keep each other alive, and neither would be freed.
 async fn contained<T: Send + 'static>(world: impl Future<Output = T> + Send + 'static) -> T {
     let place = Handle::current().create_node().name("world").build();
     let outcome = place.spawn(world).await.expect("nobody ends it");
     Handle::current().kill(place.id());
-    // What is killed is dropped when its turn comes.
+    // Killed tasks are dropped only when the scheduler next runs them.
     tokio::time::sleep(Duration::from_millis(1)).await;
     outcome
 }
 
-/// Runs a plan on this thread, from its first event to its judgement.
+/// Runs a plan on this thread, including the final checks.
 pub(crate) fn run(plan: &ClusterPlan, watch: Seen) -> Outcome {
     let (plan, until) = (plan.clone(), watch.until);
     simulate(plan.seed, watch, |findings, watch| async move {
@@ -132,14 +133,14 @@ pub(crate) fn run(plan: &ClusterPlan, watch: Seen) -> Outcome {
     .0
 }
 
-/// Runs the death of a third on this thread, from the first start to its judgement.
+/// Runs a mass-failure plan on this thread, including the final checks.
 pub(crate) fn run_third(plan: &ThirdPlan, watch: Seen) -> (Outcome, Third) {
     let (plan, seed) = (plan.clone(), plan.cluster.seed);
     let live = |findings, watch| third::live_through(plan, findings, watch);
     simulate(seed, watch, live)
 }
 
-/// Runs a world from a seed; one that panics has seen nothing else.
+/// Runs a world from a seed. A panic is reported as `NoPanic`, with default statistics.
 fn simulate<T, F>(
     seed: u64,
     Seen { log, story, ticks, until, .. }: Seen,
@@ -175,7 +176,8 @@ mod tests {
     use super::*;
     use crate::worlds::apart;
 
-    /// Where it led the metadata, its seeds hand its first registration on to its dead self.
+    /// If the wiped node was the metadata leader, its seeds forward its first registration to its
+    /// previous, dead identity.
     #[test]
     fn a_node_with_a_new_disk_is_back_soon_though_it_led() {
         let outcomes = [0, 1, 2].map(|node| {

@@ -1,5 +1,5 @@
-//! What happens in a run of a cluster, expanded from its seed. Each class of faults is off in half
-//! of the seeds, and then draws nothing.
+//! The plan of a cluster run, expanded from its seed. Each fault class is off in half of the seeds,
+//! and then samples nothing.
 
 use std::time::Duration;
 
@@ -12,30 +12,30 @@ use super::workload::Workload;
 use super::{subscribers, workload};
 use crate::plan::{BucketPlan, DiskPace, Draw, Parts, schedule};
 
-/// Plans of another version are not run.
+/// The plan format version. Plans of other versions are rejected.
 const VERSION: u32 = 12;
-/// From how many retained bytes on a new copy is given the newest first.
+/// Choices for the retained size above which a new replica gets a snapshot and backfills the rest.
 pub(super) const NEWEST_FIRST_BYTES: [u64; 3] = [0, 2_000, 4 << 20];
-/// How many bytes of what is older it asks for at a time by default.
+/// Default size of a backfill request, in bytes.
 pub(super) const OLDER_BYTES: u64 = 1 << 20;
 
-/// How long faults and work last.
+/// Duration of the fault phase and the workload.
 pub(crate) const CHAOS_MS: u64 = 40_000;
-/// For how long the disks keep at most what an object store has: longer than a run takes.
+/// Longest local retention of archived data. Longer than any run.
 const KEEP_MS_MAX: u64 = 3_600_000;
-/// How many of a hundred clusters are upgraded while all goes on, and until when.
+/// Percentage of runs with a rolling upgrade, and the time by which it is due.
 const UPGRADES_PERCENT: u64 = 20;
 const UPGRADED_MS: u64 = 30_000;
-/// How long it goes before that in clusters that grow old: longer than the dedup window remembers,
-/// so that logs lose their beginnings.
+/// Duration of the aging phase before the workload. Longer than the dedup window, so that retention
+/// trims the logs.
 const AGE_MS: u64 = 150_000;
-/// So many of a hundred clusters do.
+/// Percentage of runs with an aging phase.
 const AGES_PERCENT: u64 = 5;
 
-/// What a node keeps in memory for readers, where nobody says otherwise.
+/// Default size of a node's entry cache.
 pub(super) const CACHE_BYTES: usize = 64 << 20;
 
-/// The purposes of the dice.
+/// The RNG streams of a plan.
 #[repr(u64)]
 enum Purpose {
     Nodes = 10_000,
@@ -48,58 +48,59 @@ enum Purpose {
     Clocks = 10_007,
     Versions = 10_008,
     Bucket = 10_009,
-    /// The classes follow, one stream each.
+    /// First stream of the fault classes, which have one each.
     Faults = 10_016,
 }
 
-/// A run of a cluster.
+/// The plan of a cluster run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClusterPlan {
     pub(crate) version: u32,
     pub(crate) seed: u64,
-    /// When each of the first nodes starts; each lists all of them as seeds.
+    /// Start time of each initial node. Every node has all of them as seeds.
     pub(crate) starts_ms: Vec<u64>,
-    /// Over how many zones the nodes are spread.
+    /// Number of zones that the nodes are spread over.
     pub(crate) zones: u32,
-    /// After how many entries the metadata are stored as a snapshot.
+    /// Number of metadata log entries between two snapshots.
     pub(crate) snapshot_entries: u64,
-    /// How many bytes of entries a node keeps in memory for readers, and after how many entries the
-    /// state of a partition is stored.
+    /// Size of a node's entry cache, and the number of entries between two partition checkpoints.
     pub(crate) cache_bytes: usize,
     pub(crate) checkpoint_entries: u64,
-    /// From how many retained bytes on a new copy is given the newest first.
+    /// Retained size above which a new replica gets a snapshot first and backfills the rest.
     pub(crate) newest_first_bytes: u64,
-    /// How many bytes of what is older it asks for at a time.
+    /// Size of a backfill request, in bytes.
     pub(crate) older_bytes: u32,
-    /// How many of these a second; 0 for as many as come.
+    /// Backfill rate limit in bytes per second; 0 means unlimited.
     pub(crate) older_rate: u64,
     pub(crate) link: LinkPlan,
     pub(crate) disk: DiskPace,
-    /// Where old messages go, if anywhere.
+    /// The object store, if the cluster has one.
     #[serde(default)]
     pub(crate) bucket: Option<BucketPlan>,
-    /// By how many millionths the clocks of a machine go too fast or too slow at most.
+    /// Maximum clock drift of a machine, fast or slow, in parts per million.
     pub(crate) drift_ppm: u64,
-    /// When each of the first nodes gets this version of the program: until then it has the one
-    /// before. Those that are not named have this one from the beginning.
+    /// Time at which each initial node is upgraded from an older version. Nodes without an entry
+    /// run the current version from the start.
     pub(crate) upgrades_ms: Vec<u64>,
-    /// Who changes the metadata: how many at once, with what pause between two changes.
+    /// Number of clients that change the metadata, and their mean pause between two changes.
     pub(crate) clients: u32,
     pub(crate) change_pause_ms: u64,
-    /// As many read, and twice as many publish, with what pause between two requests.
+    /// Mean pause between two requests of a reader or publisher. There are `clients` readers and
+    /// twice as many publishers.
     pub(crate) pause_ms: u64,
-    /// How long the cluster is left alone with topics that keep little, before all else.
+    /// Duration of the fault-free aging phase, in which topics with minimal retention are written
+    /// to.
     pub(crate) age_ms: u64,
-    /// How many topics acknowledge what their replicas have received, synced or not.
+    /// Number of topics that acknowledge a message once it is replicated, before it is synced.
     pub(crate) early: u64,
-    /// How many topics go on with one copy where no other is in sync.
+    /// Number of topics with a minimum ISR of one.
     #[serde(default)]
     pub(crate) alone: u64,
-    /// Whether nodes compress what they say to one another.
+    /// Whether nodes compress peer traffic.
     #[serde(default)]
     pub(crate) packs: bool,
-    /// Who subscribes.
+    /// The subscriptions and their clients.
     pub(crate) subscribers: Vec<ClusterSubscriber>,
     /// The attributes of messages, and the pipelined publisher.
     #[serde(default)]
@@ -108,7 +109,7 @@ pub(crate) struct ClusterPlan {
     pub(crate) faults: Vec<ClusterFault>,
 }
 
-/// How good every link is when nothing else is wrong with it.
+/// The baseline quality of every link.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LinkPlan {
@@ -119,7 +120,7 @@ pub(crate) struct LinkPlan {
     pub(crate) duplicate_permille: u64,
 }
 
-/// Something that happens at a time.
+/// A fault and the time at which it is injected.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClusterFault {
@@ -128,8 +129,8 @@ pub(crate) struct ClusterFault {
 }
 
 impl ClusterPlan {
-    /// The plan of a seed, for so many nodes, or as many as the seed says; `calm` leaves all faults
-    /// out.
+    /// Returns the plan of a seed. `nodes` overrides the initial cluster size, and `calm` leaves
+    /// all faults out.
     pub(crate) fn of_seed(seed: u64, nodes: Option<u32>, calm: bool) -> Self {
         let mut dice = Draw::new(seed, Purpose::Nodes as u64);
         let drawn = dice.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 9, 12, 15]);
@@ -180,15 +181,15 @@ impl ClusterPlan {
         };
         workload::add_features(&mut plan);
         if plan.early > 0 {
-            // Where messages are acknowledged early a copy counts when it has everything: entry by
-            // entry that would take longer than any disk or link does.
+            // With early acknowledgement a replica joins the ISR only after its backfill.
+            // Backfilling one entry at a time would make that unrealistically slow.
             plan.older_bytes = plan.older_bytes.max(1_000);
             plan.older_rate *= 5;
         }
         plan
     }
 
-    /// The same plan, in which all heals after this long, if it does not before.
+    /// Shortens the fault phase to at most the given duration, and drops the later faults.
     pub(crate) fn healed_after(mut self, span: Duration) -> Self {
         self.chaos_ms = self.chaos_ms.min(span.as_millis() as u64);
         self.faults.retain(|fault| fault.at_ms < self.chaos_ms);
@@ -197,7 +198,7 @@ impl ClusterPlan {
 }
 
 impl ClusterPlan {
-    /// What may become smaller.
+    /// The parts of the plan that the shrinker may reduce.
     pub(crate) const PARTS: Parts = Parts {
         lists: &[("/faults", 0), ("/subscribers", 0), ("/starts_ms", 1), ("/upgrades_ms", 0)],
         options: &["/bucket", "/workload/pipeline"],
@@ -221,7 +222,7 @@ impl ClusterPlan {
         pauses: &["/pause_ms", "/change_pause_ms"],
     };
 
-    /// Whether this build runs the plan.
+    /// Checks that this build can run the plan.
     pub(crate) fn is_run(&self) -> Result<(), String> {
         match self.version {
             VERSION if self.starts_ms.is_empty() => Err("starts_ms names no node".to_owned()),
@@ -244,7 +245,7 @@ fn link(dice: &mut Draw, calm: bool) -> LinkPlan {
     }
 }
 
-/// How fast a disk is.
+/// Samples the latencies of a disk.
 pub(super) fn pace(dice: &mut Draw) -> DiskPace {
     let sync_us_min = dice.log_range(50, 5_000);
     let sync_us_max = dice.log_range(sync_us_min, 40_000);

@@ -1,5 +1,5 @@
-//! Looks again and again at what replicas have applied and at what their disks hold, for
-//! CommittedPrefixAgrees and InSyncHoldsCommitted.
+//! Polls the applied state and the disks of all replicas, to check CommittedPrefixAgrees and
+//! InSyncHoldsCommitted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,12 +16,11 @@ use super::machine::Machine;
 use super::watch::Watch;
 use crate::invariants::{CommittedPrefixAgrees, Findings, Held};
 
-/// How often all replicas are looked at.
 const LOOK: Duration = Duration::from_millis(500);
-/// A node that does not answer at once is looked at the next time.
+/// A node that does not respond within this time is skipped until the next poll.
 const WAIT: Duration = Duration::from_millis(50);
 
-/// What the replicas of a run have applied. A clone is the same.
+/// Tracks and checks what the replicas of a run have applied. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Replicas {
     findings: Findings,
@@ -32,9 +31,9 @@ pub(super) struct Replicas {
 #[derive(Default)]
 struct Applied {
     chains: CommittedPrefixAgrees,
-    /// The last entry of each partition that somebody has applied.
+    /// The highest index of each partition that any replica has applied.
     committed: BTreeMap<PartitionId, EntryIndex>,
-    /// What stands there on the disk of the one who was first seen to have applied it.
+    /// The entry at such an index, from the disk of the first machine seen to apply it.
     entries: BTreeMap<(PartitionId, EntryIndex), Bytes>,
 }
 
@@ -47,7 +46,7 @@ impl Replicas {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at all machines again and again.
+    /// Polls all machines until the run ends.
     pub(super) async fn watch(self, crowd: Crowd) {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -62,12 +61,12 @@ impl Replicas {
         }
     }
 
-    /// Compares all disks with what was committed, as far as that is known.
+    /// Checks all disks against the entries known to be committed.
     pub(super) fn check_disks(&self, machines: &[Machine]) {
         machines.iter().for_each(|machine| self.check_disk(machine));
     }
 
-    /// Looks at one.
+    /// Records and checks the commit index and hash chain of each replica on a node.
     pub(super) async fn look(&self, machine: usize, node: &NodeHandle) {
         let Ok(Some(shards)) = tokio::time::timeout(WAIT, node.describe()).await else { return };
         let mut applied = self.lock();
@@ -80,8 +79,8 @@ impl Replicas {
         }
     }
 
-    /// Takes the last committed entries from the disk of a machine that has applied them, if it was
-    /// the first that was seen to.
+    /// Copies the last committed entries from a machine's disk, if it was the first seen to apply
+    /// them.
     fn note_entries(&self, machine: &Machine) {
         let mut applied = self.lock();
         let Applied { chains, committed, entries } = &mut *applied;
@@ -98,9 +97,10 @@ impl Replicas {
         }
     }
 
-    /// Compares a machine's disk, whether something runs on it or not, with what was committed. The
-    /// metadata are as new as any that a leader has counted by: whoever is in a set of theirs, and
-    /// has not lost what it had, was in every set before or held all when it came.
+    /// Checks a machine's disk against the committed entries, whether or not a process runs on it.
+    ///
+    /// The view is at least as new as any that a leader has committed under. Each ISR member that
+    /// has not lost its data was therefore in every earlier ISR, or had caught up when it joined.
     fn check_disk(&self, machine: &Machine) {
         let view = self.watch.newest();
         let member = self.watch.member(machine.number);
@@ -110,7 +110,8 @@ impl Replicas {
             let member = view.partitions.get(&partition).and_then(|known| known.member(disk));
             let Some(member) = member else { continue };
             let cut = machine.cut_partition(partition);
-            // A tail holds what its state was made from, and what follows that.
+            // A backfilling replica holds everything that its snapshot covers, and the entries
+            // after it.
             let given = cut.as_ref().filter(|_| member.standing == Standing::Tail);
             let end = machine.log_end(partition).max(given.map(|given| given.commit()));
             let held = Held {

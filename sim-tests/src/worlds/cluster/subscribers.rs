@@ -1,35 +1,36 @@
-//! Who subscribes in a run of a cluster: to what, from where, and how reliably it acknowledges.
+//! The subscriber plans of a cluster run: topics, start position, and acknowledgement behaviour.
 
 use serde::{Deserialize, Serialize};
 
 use crate::plan::{Draw, Filter};
 
-/// How long a message may stay unacknowledged, in ms.
+/// Range of ack deadlines, in milliseconds.
 const ACK_WAIT_MS: (u64, u64) = (200, 8_000);
-/// How late a subscriber comes at most.
+/// Latest time at which a subscriber starts.
 const LATE_MS_MAX: u64 = 20_000;
-/// How many topics it names at most.
+/// Maximum number of topics per subscription.
 const TOPICS_MAX: u64 = 3;
 
-/// A durable subscription, and the client that it has, which goes to any node.
+/// A durable subscription and its client, which sends requests to any node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClusterSubscriber {
     pub(crate) at_ms: u64,
-    /// The numbers of the topics that it names.
+    /// The numbers of the subscribed topics.
     pub(crate) topics: Vec<u64>,
-    /// Whether it begins with the next message, and not with the first one.
+    /// Whether the subscription starts at the next message instead of the earliest.
     pub(crate) latest: bool,
     pub(crate) ack_wait_ms: u64,
-    /// How often a message is delivered at most; none for the broker's default.
+    /// Maximum number of deliveries per message, or `None` for the default.
     pub(crate) max_deliver: Option<u32>,
-    /// How many messages it takes at once, and how long it works on them at most.
+    /// Maximum number of messages per pull, and the longest time spent processing them.
     pub(crate) max: u64,
     pub(crate) work_ms: u64,
-    /// How many of a hundred messages it gives back, and with what pause at most.
+    /// Percentage of messages that the client nacks, and the longest redelivery delay that it
+    /// requests.
     pub(crate) nacks_percent: u64,
     pub(crate) nack_delay_ms: u64,
-    /// How many of a hundred pulls it forgets: their leases end.
+    /// Percentage of pulls that the client never settles, so that their leases expire.
     pub(crate) forgets_percent: u64,
     /// Share of deliveries that it sends to the dead-letter topic, in percent.
     #[serde(default)]
@@ -38,7 +39,7 @@ pub(crate) struct ClusterSubscriber {
     pub(crate) filter: Option<Filter>,
 }
 
-/// The subscribers of a run, one to three, of so many topics.
+/// Samples one to three subscribers over the given number of topics.
 pub(super) fn draw(dice: &mut Draw, topics: u64) -> Vec<ClusterSubscriber> {
     (0..dice.range(1, 3)).map(|_| one(dice, topics)).collect()
 }

@@ -1,5 +1,4 @@
-//! What cuts a machine's power at the worst moment: when its disk has been handed a step that it
-//! has not synced.
+//! Triggers that cut a machine's power between a Raft write and its sync.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -8,32 +7,32 @@ use tokio::sync::oneshot;
 
 use super::event::Point;
 
-/// The trap of a machine. A clone is the same one.
+/// The sync trigger of a machine. Clones share the state.
 #[derive(Clone, Default)]
 pub(super) struct Trap(Arc<Mutex<Option<Armed<Point>>>>);
 
-/// Waits for a point, and tells in which machine it has come.
+/// A trigger that waits for a point, and reports the machine that reached it.
 pub(super) struct Armed<P> {
     pub(super) point: P,
-    /// How many times it lets the point pass.
+    /// Number of occurrences still to skip.
     passes: u64,
     spring: oneshot::Sender<usize>,
 }
 
 impl<P> Armed<P> {
-    /// With what resolves when it springs, to an error when it never will.
+    /// Returns the trigger and a receiver that resolves when it fires, or fails if it is dropped.
     pub(super) fn new(point: P, passes: u64) -> (Self, oneshot::Receiver<usize>) {
         let (spring, sprung) = oneshot::channel();
         (Self { point, passes, spring }, sprung)
     }
 
-    /// Its point has come; says whether this is the time.
+    /// Counts an occurrence of the point, and returns whether the trigger should fire.
     pub(super) fn is_due(&mut self) -> bool {
         self.passes.checked_sub(1).map(|left| self.passes = left).is_none()
     }
 
     pub(super) fn spring(self, machine: usize) {
-        // Whoever waited for it may have been healed.
+        // Healing may have cancelled the receiver.
         let _ = self.spring.send(machine);
     }
 }
@@ -43,14 +42,14 @@ impl Trap {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Arms it, in the place of what it waited for.
+    /// Arms the trigger, replacing any earlier one.
     pub(super) fn arm(&self, point: Point, passes: u64) -> oneshot::Receiver<usize> {
         let (armed, sprung) = Armed::new(point, passes);
         *self.lock() = Some(armed);
         sprung
     }
 
-    /// The disk of its machine has been handed a step.
+    /// Handles a write that the machine's disk has received but not synced.
     pub(super) fn written(&self, machine: usize, step: &MetadataWrite) {
         let due = self.lock().take_if(|armed| armed.point.is_at(step) && armed.is_due());
         due.into_iter().for_each(|armed| armed.spring(machine));

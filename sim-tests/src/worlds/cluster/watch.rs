@@ -1,5 +1,5 @@
-//! What is seen of the nodes of a cluster: every step of every control machine and every deed of
-//! every member of the group, in one chain hash and past the checkers.
+//! Observes every state machine step and every Raft event of a cluster. Each one is added to the
+//! run's hash chain and passed to the invariant checkers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,14 +34,12 @@ use crate::invariants::{
 };
 use crate::time::elapsed;
 
-/// What was moved between nodes that live.
+/// Counts of moves between live nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Moves {
-    /// Copies.
     pub(super) copies: u64,
-    /// The lead of partitions.
     pub(super) leads: u64,
-    /// Members that came to a set with nothing that is older than their state.
+    /// Replicas that joined an ISR while still backfilling.
     pub(super) tails: u64,
 }
 
@@ -64,7 +62,7 @@ impl Moves {
     }
 }
 
-/// Watches all nodes of a run. A clone is the same one.
+/// Observes all nodes of a run. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Watch {
     inner: Arc<Mutex<Watched>>,
@@ -79,26 +77,26 @@ struct Watched {
     clusters: OneClusterPerSeeds,
     leaders: OneLeaderPerEpoch,
     placement: PlacementWatch,
-    /// The newest view that was shown, who is down by it, and how often that has changed.
+    /// The newest view, the nodes that it marks down, and the number of liveness changes.
     newest: (Arc<View>, BTreeSet<DiskId>, u64),
     moves: Moves,
     phases: Phases,
-    /// When a copy of a partition was last taken on trust, as far as was shown.
+    /// The last time that a possibly incomplete replica of each partition was trusted.
     trusted: BTreeMap<PartitionId, Instant>,
     sprung: Vec<&'static str>,
-    /// Copies of which something is not as it was written, on which machines.
+    /// Corrupted replicas, as partition and machine.
     harmed: BTreeSet<(PartitionId, usize)>,
-    /// Who votes by which entry of the log, with its term, from the newest committed one on.
+    /// Term and voter sets by log index, from the latest committed configuration on.
     voters: BTreeMap<u64, (u64, Voters)>,
-    /// What entries will do to copies that nobody has applied, by their index, with their term.
+    /// Term and effect on replicas of the entries that no node has applied yet, by index.
     pending: BTreeMap<u64, (u64, Pending)>,
-    /// Whom the leader of a partition wants out of its set, as of the newest version that it knew.
+    /// The ISR removals that each leader has requested, at the newest version that it knew.
     asked: BTreeMap<PartitionId, (u64, BTreeSet<DiskId>)>,
-    /// The last entry that anybody has applied.
+    /// The highest index that any node has applied.
     applied: u64,
-    /// Which member of the group a machine is.
+    /// The Raft id of each machine.
     members: BTreeMap<usize, NodeId>,
-    /// Machines whose disks are not what the group knows: what they store and say counts nowhere.
+    /// Machines with a cloned or rolled-back disk. Their Raft events are not checked.
     ghosts: BTreeSet<usize>,
 }
 
@@ -133,12 +131,11 @@ impl Watch {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What watches one machine.
     pub(super) fn of(&self, machine: usize) -> NodeTrace {
         NodeTrace { watch: self.clone(), machine }
     }
 
-    /// Something that the world did.
+    /// Records an action of the simulator. The text is part of the run's hash.
     pub(super) fn world(&self, event: &str) {
         let mut watched = self.lock();
         watched.chronicle.event(event);
@@ -148,49 +145,46 @@ impl Watch {
         watched.story.happens(Lane::World, Kind::Fault, None, || event.to_owned());
     }
 
-    /// A process of a machine starts, or ends: from now on it is something else.
+    /// Records a change in the state of a machine's process.
     pub(super) fn process(&self, machine: usize, stand: Stand, what: &str) {
         let mut watched = self.lock();
         watched.chronicle.columns.set(machine, stand);
         watched.passes(machine, what);
     }
 
-    /// The process of a machine stands still, or goes on.
     pub(super) fn stands_still(&self, machine: usize, still: bool) {
         let mut watched = self.lock();
         watched.chronicle.columns.stands_still(machine, still);
         watched.passes(machine, if still { "stands still" } else { "goes on" });
     }
 
-    /// Resolves to the machine that shows a phase, after so many times that pass.
+    /// Skips `passes` occurrences of `phase`, then resolves to the machine of the next one.
     pub(super) fn ambush(&self, phase: Phase, passes: u64) -> oneshot::Receiver<usize> {
         self.lock().phases.ambush(phase, passes)
     }
 
-    /// A trap springs in a machine.
     pub(super) fn springs(&self, machine: usize, what: &Event) {
         self.world(&format!("it strikes machine {machine}: {what:?}"));
         self.strikes(what.class());
         self.lock().sprung.push(what.class());
     }
 
-    /// A fault of a class strikes.
+    /// Records a fault for phase coverage.
     pub(super) fn strikes(&self, class: &'static str) {
         self.lock().phases.coverage.strikes(class, elapsed());
     }
 
-    /// What faults have met.
     pub(super) fn reached(&self) -> Reached {
         self.lock().phases.coverage.reached()
     }
 
-    /// The class of each trap that has sprung.
+    /// Returns the fault class of each trigger that has fired.
     pub(super) fn sprung(&self) -> Vec<&'static str> {
         self.lock().sprung.clone()
     }
 
-    /// A watch over the nodes of another cluster, with what it finds: their events are in a chain
-    /// of their own, and their partitions are others.
+    /// Returns an observer and findings for a second cluster, which has its own hash chain and its
+    /// own partitions.
     pub(super) fn beside(&self) -> (Self, Findings) {
         let watched = self.lock();
         let (story, chronicle) = (watched.story.clone(), watched.chronicle.beside());
@@ -198,7 +192,7 @@ impl Watch {
         (Self::new(findings.clone(), chronicle, story), findings)
     }
 
-    /// Something that a client saw.
+    /// Records a client's observation. The text is part of the run's hash.
     pub(super) fn client(&self, event: &str) {
         let mut watched = self.lock();
         watched.chronicle.event(event);
@@ -208,30 +202,28 @@ impl Watch {
         watched.story.happens(Lane::Clients, Kind::Client, None, || event.to_owned());
     }
 
-    /// The chain hash so far, and over how many events.
+    /// Returns the hash chain so far, and the number of events in it.
     pub(super) fn chain(&self) -> (u64, u64) {
         self.lock().chronicle.sum()
     }
 
-    /// What the group did, and how often views were compared.
+    /// Returns the Raft statistics, and the number of view comparisons.
     pub(super) fn counts(&self) -> (RaftCounts, u64) {
         let watched = self.lock();
         (watched.raft.counts(), watched.views.compared)
     }
 
-    /// When a copy of a partition was last taken on trust.
+    /// Returns when a possibly incomplete replica of a partition was last trusted.
     pub(super) fn trusted(&self, partition: PartitionId) -> Option<Instant> {
         self.lock().trusted.get(&partition).copied()
     }
 
-    /// Something of a partition is not as it was written on a machine's disk.
     pub(super) fn harmed(&self, machine: usize, partition: PartitionId) {
         self.world(&format!("partition {partition} is harmed on machine {machine}"));
         self.lock().harmed.insert((partition, machine));
     }
 
-    /// Whether a change that was asked for, and that nobody has applied, takes somebody out of a
-    /// partition's set.
+    /// Whether a requested change that no node has applied yet removes `disk` from an ISR.
     pub(super) fn is_leaving(&self, partition: PartitionId, disk: DiskId) -> bool {
         let watched = self.lock();
         let mut pending = watched.pending.values();
@@ -241,53 +233,49 @@ impl Watch {
             || pending.any(|(_, pending)| pending.excluded.contains(&(partition, disk)))
     }
 
-    /// Whether a change that nobody has applied makes partitions.
+    /// Whether a change that no node has applied yet creates partitions.
     pub(super) fn are_made(&self) -> bool {
         self.lock().pending.values().any(|(_, pending)| pending.creates)
     }
 
-    /// Whether one has.
     pub(super) fn is_harmed(&self, machine: usize, partition: PartitionId) -> bool {
         self.lock().harmed.contains(&(partition, machine))
     }
 
-    /// The partitions of which something is harmed somewhere.
+    /// Returns the partitions that have a corrupted replica.
     pub(super) fn damaged(&self) -> BTreeSet<PartitionId> {
         self.lock().harmed.iter().map(|(partition, _)| *partition).collect()
     }
 
-    /// How often a node was declared down, or back.
+    /// Returns how often a node was marked down or up again.
     pub(super) fn verdicts(&self) -> u64 {
         self.lock().newest.2
     }
 
-    /// What was moved though nobody had failed.
     pub(super) fn moves(&self) -> Moves {
         self.lock().moves
     }
 
-    /// The newest metadata that a node has shown.
+    /// Returns the newest metadata view of any node.
     pub(super) fn newest(&self) -> Arc<View> {
         self.lock().newest.0.clone()
     }
 
-    /// Every set of voters whose majority may matter now.
+    /// Returns every voter set whose quorum may still matter.
     pub(super) fn voters(&self) -> Vec<BTreeSet<NodeId>> {
         self.lock().voters.values().flat_map(|(_, voters)| voters).cloned().collect()
     }
 
-    /// Which member of the group a machine is, if it is one.
+    /// Returns a machine's Raft id, if it has one.
     pub(super) fn member(&self, machine: usize) -> Option<NodeId> {
         self.lock().members.get(&machine).copied()
     }
 
-    /// Whether a machine is all of those who vote.
     pub(super) fn is_alone(&self, machine: usize) -> bool {
         let me: BTreeSet<NodeId> = self.member(machine).into_iter().collect();
         self.voters().iter().all(|set| *set == me)
     }
 
-    /// A machine has an empty disk.
     pub(super) fn wiped(&self, machine: usize) {
         let mut watched = self.lock();
         watched.harmed.retain(|(_, other)| *other != machine);
@@ -295,8 +283,7 @@ impl Watch {
         watched.ghosts.remove(&machine);
     }
 
-    /// A machine has the disk of a member as it once was, or as another one has it: whoever counts
-    /// on what it says, counts on nothing.
+    /// Stops checking the Raft events of a machine with a cloned or rolled-back disk.
     pub(super) fn haunts(&self, machine: usize) {
         let mut watched = self.lock();
         watched.members.remove(&machine);
@@ -305,8 +292,8 @@ impl Watch {
 }
 
 impl Watch {
-    /// Somebody has decided that one of these machines goes on with what it knows: the group is
-    /// another one, which nobody has elected, and its views are compared from here on.
+    /// Records an unsafe recovery from one of these machines. The resulting Raft group was not
+    /// elected, so views are compared only from here on.
     pub(super) fn recovered(&self, machines: impl Iterator<Item = usize>) {
         machines.for_each(|machine| self.haunts(machine));
         let mut watched = self.lock();
@@ -325,7 +312,6 @@ impl Watched {
         }
     }
 
-    /// Something becomes of a machine's process.
     fn passes(&mut self, machine: usize, what: &str) {
         self.chronicle.event((machine, what));
         if self.chronicle.is_short() {
@@ -364,7 +350,7 @@ impl Watched {
             RaftEvent::Appended(entries) => {
                 for entry in entries {
                     let id = entry.id;
-                    // Who lags appends what others have long had; only a later term takes back.
+                    // A lagging node appends old entries; only a later term overwrites.
                     self.voters.retain(|at, (term, _)| *at < id.index || *term >= id.term);
                     self.pending.retain(|at, (term, _)| *at < id.index || *term >= id.term);
                     let oldest = self.voters.first_key_value().map(|(at, _)| *at);
@@ -401,7 +387,7 @@ impl Watched {
         self.check(checked);
     }
 
-    /// A machine shows a view: it is checked, and of the newest one it is noted what has changed.
+    /// Checks a machine's view and, if it is the newest, records what has changed.
     fn shown(&mut self, machine: usize, view: &Arc<View>) {
         if self.views.shown(machine, view, &self.findings) {
             BoundsHold::shown(view, &self.findings);
@@ -437,7 +423,7 @@ impl Watched {
     }
 }
 
-/// What watches one machine.
+/// Observes one machine.
 #[derive(Clone)]
 pub(super) struct NodeTrace {
     watch: Watch,
@@ -445,7 +431,7 @@ pub(super) struct NodeTrace {
 }
 
 impl NodeTrace {
-    /// The machine's process has written a step of the metadata log.
+    /// Handles a write to the metadata log, before it is synced.
     pub(super) fn written(&self, step: &MetadataWrite) {
         let mut watched = self.watch.lock();
         if let Some((id, pending)) = raft::pending(step)
@@ -456,7 +442,7 @@ impl NodeTrace {
         }
     }
 
-    /// The machine's disk has synced a step of the metadata log.
+    /// Handles a synced write to the metadata log.
     pub(super) fn synced(&self, step: &MetadataWrite) {
         let mut watched = self.watch.lock();
         let member = watched.members.get(&self.machine).copied();
@@ -471,7 +457,6 @@ impl NodeTrace {
         Lane::Machine(self.machine)
     }
 
-    /// Where what is found is put.
     pub(super) fn findings(&self) -> Findings {
         self.watch.lock().findings.clone()
     }
@@ -514,7 +499,7 @@ impl Trace<Control> for NodeTrace {
                             .print(&format!("control {}", self.machine), &format!("{effect:?}"));
                     }
                 }
-                // They say every 200 ms that all is as it was.
+                // Heartbeats, sent every 200 ms, would flood the timeline.
                 ControlEffect::Send {
                     message: ControlMessage::Heartbeat(_) | ControlMessage::HeartbeatAnswer(_),
                     ..

@@ -1,4 +1,5 @@
-//! The world of a cluster: machines start, chaos passes, all heals, and what is left is judged.
+//! The main loop of a cluster run: starts the machines, injects the faults, heals them, and runs
+//! the final checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::invariants::{Findings, Verdict};
 use crate::plan::Draw;
 use crate::until::Until;
 
-/// The purposes of the dice that a run uses beside its plan's.
+/// The RNG streams that a run uses in addition to those of its plan.
 #[repr(u64)]
 enum Purpose {
     Net = 30_000,
@@ -32,14 +33,14 @@ enum Purpose {
     Pipeline = 37_000,
 }
 
-/// After how long a process that has ended by itself is started again.
+/// Delay before a process that exited on its own is restarted.
 const AGAIN: Duration = Duration::from_millis(500);
-/// How long it takes to put another version of the program in the place of one.
+/// Downtime of a node during its upgrade.
 const UPGRADE: Duration = Duration::from_millis(100);
-/// How often the world looks around.
+/// Interval at which the machines are supervised.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// The world of a run.
+/// The machines, network, clients and checkers of a cluster run.
 pub(super) struct World {
     pub(super) plan: Arc<ClusterPlan>,
     pub(super) net: Net,
@@ -53,15 +54,15 @@ pub(super) struct World {
     pub(super) subscribers: Subscribers,
     pub(super) replicas: Replicas,
     pub(super) outcome: Outcome,
-    /// Members of the group whose disks were destroyed.
+    /// Raft members whose disks were destroyed.
     pub(super) destroyed: std::collections::BTreeSet<sprawl_core::ids::NodeId>,
-    /// Faults of the network that go on.
+    /// The tasks of ongoing faults, which healing aborts.
     pub(super) weather: Vec<tokio::task::JoinHandle<()>>,
     pub(super) began: tokio::time::Instant,
 }
 
 impl World {
-    /// A world of which nothing has happened yet.
+    /// Creates a world with no machines yet.
     pub(super) fn new(plan: ClusterPlan, findings: Findings, watch: Watch) -> Self {
         let began = tokio::time::Instant::now();
         let link = &plan.link;
@@ -112,7 +113,7 @@ impl World {
         world.end().await
     }
 
-    /// All that the plan says happens, heals, and is judged.
+    /// Executes the plan, heals all faults, and runs the final checks.
     async fn unfold(&mut self) {
         self.begin();
         let age = Duration::from_millis(self.plan.age_ms);
@@ -130,7 +131,7 @@ impl World {
         judgement::judge(self).await;
     }
 
-    /// Another machine, not started yet.
+    /// Adds a machine without starting it.
     pub(super) fn machine(&mut self) -> Machine {
         let number = self.machines.len();
         let around = (&self.net, &self.bucket, &self.watch);
@@ -140,7 +141,7 @@ impl World {
         machine
     }
 
-    /// The first machines start.
+    /// Starts the initial machines.
     pub(super) fn begin(&mut self) {
         for start_ms in self.plan.starts_ms.clone() {
             let machine = self.machine();
@@ -150,7 +151,7 @@ impl World {
         tokio::spawn(self.replicas.clone().watch(self.crowd.clone()));
     }
 
-    /// Clients begin to change the metadata, to publish, and to read.
+    /// Starts the metadata clients, readers, publishers and subscribers.
     fn work(&self) {
         for client in 0..u64::from(self.plan.clients) {
             let dice = Draw::new(self.plan.seed, Purpose::Clients as u64 + client);
@@ -181,7 +182,7 @@ impl World {
         }
     }
 
-    /// Lets time pass; a process that exited is started again after a moment.
+    /// Advances to `time`, restarting any process that exits in the meantime.
     pub(super) async fn pass_until(&mut self, time: Duration) {
         while self.began.elapsed() < time {
             self.look_after();
@@ -190,8 +191,8 @@ impl World {
         }
     }
 
-    /// Each node that runs the version before gets this one at its time: its process is told to
-    /// end, as soon as that may be.
+    /// Upgrades each old node whose time has come, by a controlled shutdown as soon as that is
+    /// safe.
     fn upgrade(&self) {
         let passed = self.began.elapsed();
         for (machine, at_ms) in self.machines.iter().zip(&self.plan.upgrades_ms) {
@@ -221,14 +222,14 @@ impl World {
                 machine.kill(false);
                 machine.stands(Standing::Gone);
             } else if machine.standing() == Standing::Up {
-                // One that is paused is looked at again when it goes on.
+                // A paused machine is handled after it resumes.
                 machine.restart(false, AGAIN);
             }
         }
     }
 
-    /// The process on a disk that is not whole, or not the newest, must say so and end; then the
-    /// disk is replaced, as it asks for.
+    /// Checks that a process on a corrupt or rolled-back disk exits with the right error, then
+    /// replaces the disk as that error advises.
     fn replace(&self, machine: &Machine, verdict: Verdict) {
         if machine.handle().is_some() {
             verdict.runs(machine.number, &self.findings);
@@ -255,12 +256,12 @@ impl World {
             machine.disk().heal();
             machine.upgrades();
             match machine.standing() {
-                // It is paused, or its process is dead.
+                // The process is either paused or dead.
                 Standing::Struck if machine.handle().is_some() => {
                     machine.pause(false);
                     machine.stands(Standing::Up);
                 }
-                // What was killed at this very moment has a moment to end.
+                // A process that was killed at this instant needs time to be dropped.
                 Standing::Struck | Standing::New => {
                     machine.stands(Standing::Struck);
                     machine.start_after(Duration::from_millis(1));
@@ -273,7 +274,7 @@ impl World {
         }
     }
 
-    /// How often clients did or saw something so far.
+    /// Returns the number of client operations so far.
     fn operations(&self) -> u64 {
         let (agreed, unknown) = self.book.counts();
         let Counts { delivered, acked, given_back, .. } = self.subscribers.counts();
@@ -281,7 +282,7 @@ impl World {
         agreed + unknown + mail + delivered + acked + given_back
     }
 
-    /// Ends all that runs.
+    /// Kills all machines, and collects the statistics of the run.
     pub(super) async fn end(mut self) -> Outcome {
         for machine in &self.machines {
             machine.kill(false);
@@ -289,7 +290,7 @@ impl World {
         if let Some(id) = self.machines.first().and_then(Machine::id) {
             Handle::current().kill(id);
         }
-        // What a task holds is freed when it is killed, not with the runtime.
+        // A task's resources are freed when it is killed, not when the runtime is dropped.
         tokio::time::sleep(Duration::from_millis(100)).await;
         for class in self.watch.sprung() {
             *self.outcome.faults.entry(class).or_insert(0) += 1;

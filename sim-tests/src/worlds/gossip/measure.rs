@@ -1,10 +1,9 @@
-//! What the members' events say: how fast a change is known everywhere, how fast a death, and
-//! whether a verdict was false. ChangeKnownWithin, FailureDetectedWithin, NoFalseFailed and
-//! IncarnationMonotone are judged here.
+//! Measures propagation time, failure detection time and false positives from membership events.
+//! Checks ChangeKnownWithin, FailureDetectedWithin, NoFalseFailed and IncarnationMonotone.
 //!
-//! A change begins at the first node that knows of it: of a leave and an objection that is the
-//! member itself, of a join, a restart and a verdict the first other one. It ends at the last node
-//! that lived when it began and lives still.
+//! A change starts at the first node that knows of it: the member itself for a leave or a
+//! refutation, and the first other node for a join, a restart or a failure. It ends when it has
+//! reached every node that was live at its start and still is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,10 +13,10 @@ use sprawl_core::ids::DiskId;
 
 use crate::invariants::Findings;
 
-/// How long every live node has, at most, to know that a node is dead.
+/// Time limit for every live node to detect a crash.
 pub(crate) const DETECTED_MAX: Duration = Duration::from_secs(5);
 
-/// Durations, to be asked for quantiles.
+/// A sample of durations, for computing percentiles.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spans(Vec<u64>);
 
@@ -34,7 +33,7 @@ impl Spans {
         self.0.len()
     }
 
-    /// The spans at these parts of a hundred; zero where there are none.
+    /// Returns the given percentiles, or zeros if there are no samples.
     pub(crate) fn at<const N: usize>(&self, parts: [usize; N]) -> [Duration; N] {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -45,25 +44,25 @@ impl Spans {
     }
 }
 
-/// What was measured.
+/// The measurements of one or more runs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
-    /// From the first node that knows to the last, by kind of change.
+    /// Propagation time from the first node to the last, by kind of change.
     pub(crate) known: BTreeMap<MemberEventKind, Spans>,
-    /// The same, where some process stood still meanwhile.
+    /// Propagation time of the changes during which a process was paused.
     pub(crate) known_paused: BTreeMap<MemberEventKind, Spans>,
-    /// From a death to each live node's knowing it.
+    /// Time from a crash until each live node detected it.
     pub(crate) detected: Spans,
-    /// From a death to the last live node's knowing it.
+    /// Time from a crash until the last live node detected it.
     pub(crate) detected_by_all: Spans,
-    /// Suspicions of nodes that lived.
+    /// Number of times that a live node was suspected.
     pub(crate) doubted: u64,
-    /// Verdicts on nodes that lived.
+    /// Number of times that a live node was declared failed.
     pub(crate) false_verdicts: u64,
 }
 
 impl Tally {
-    /// How many changes were measured.
+    /// Returns the number of changes measured.
     pub(crate) fn changes(&self) -> usize {
         let of = |known: &BTreeMap<_, Spans>| known.values().map(Spans::len).sum::<usize>();
         of(&self.known) + of(&self.known_paused)
@@ -82,7 +81,8 @@ impl Tally {
         self.false_verdicts += other.false_verdicts;
     }
 
-    /// All kinds of change together, but for objections, which only follow a doubt.
+    /// Returns the propagation times of all changes except refutations, which only follow
+    /// suspicions.
     pub(crate) fn all_known(&self) -> Spans {
         let mut all = Spans::default();
         let changes = self.known.iter().filter(|(kind, _)| **kind != MemberEventKind::Refuted);
@@ -91,24 +91,24 @@ impl Tally {
     }
 }
 
-/// What the world knows of a node when another says something of it.
+/// The true state of the node that an event is about.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Truth {
-    /// Its process runs, with this boot number.
+    /// The boot number of its process, if one is running.
     pub(super) runs: Option<u64>,
 }
 
-/// The node that says something.
+/// The node that reports an event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observer {
     pub(super) node: usize,
-    /// Whether it speaks of itself.
+    /// Whether the event is about the node itself.
     pub(super) own: bool,
-    /// When it last stood still, until then.
+    /// The end of its most recent pause.
     pub(super) paused_until: u64,
 }
 
-/// A change that not all know.
+/// A change that has not reached all nodes.
 struct Change {
     kind: MemberEventKind,
     newest: (Incarnation, MemberState),
@@ -118,7 +118,7 @@ struct Change {
     paused: bool,
 }
 
-/// A death that not all know.
+/// A crash that not all nodes have detected.
 struct Death {
     boot: u64,
     at: u64,
@@ -126,19 +126,19 @@ struct Death {
     last: u64,
 }
 
-/// Measures, from members' events.
+/// Collects measurements from membership events.
 pub(super) struct Measure {
     pub(super) tally: Tally,
     findings: Findings,
-    /// Whether a false verdict, a slow change or a slow verdict is a violation.
+    /// Whether a false failure, slow propagation or slow detection is a violation.
     strict: bool,
     known_max: u64,
-    /// Nothing that begins before is measured.
+    /// Changes and crashes before this time are not measured.
     pub(super) from: u64,
     newest: BTreeMap<DiskId, (Incarnation, MemberState)>,
     changes: BTreeMap<DiskId, Vec<Change>>,
     deaths: BTreeMap<DiskId, Death>,
-    /// The last incarnation that a node showed of another.
+    /// For each node, the highest incarnation that it has reported of each member.
     shown: Vec<BTreeMap<DiskId, Incarnation>>,
 }
 
@@ -168,12 +168,12 @@ impl Measure {
         }
     }
 
-    /// A process begins: what it showed before is gone.
+    /// Resets the incarnations that a node has reported, because its process has restarted.
     pub(super) fn started(&mut self, node: usize) {
         self.shown[node].clear();
     }
 
-    /// A node says what became of a member; `live` gives those who are to know it too.
+    /// Handles a node's membership event. `live` returns the nodes that must learn of it too.
     pub(super) fn event(
         &mut self,
         at: u64,
@@ -234,7 +234,7 @@ impl Measure {
         self.settle(member);
     }
 
-    /// Closes what all know.
+    /// Records and removes a member's changes that have reached all nodes.
     fn settle(&mut self, member: DiskId) {
         let Some(open) = self.changes.get_mut(&member) else { return };
         for change in open.extract_if(.., |change| change.missing.is_empty()) {
@@ -282,14 +282,14 @@ impl Measure {
         }
     }
 
-    /// A node died; these live and counted it among the live.
+    /// Records a crash. `knew` holds the live nodes that considered the member alive.
     pub(super) fn died(&mut self, at: u64, member: DiskId, boot: u64, knew: BTreeSet<usize>) {
         if at >= self.from && !knew.is_empty() {
             self.deaths.insert(member, Death { boot, at, missing: knew, last: at });
         }
     }
 
-    /// A process has ended: nobody waits for what it learns.
+    /// Stops waiting for a node whose process has exited.
     pub(super) fn gone(&mut self, node: usize) {
         let changed: Vec<DiskId> = self.changes.keys().copied().collect();
         for member in changed {
@@ -307,7 +307,7 @@ impl Measure {
         }
     }
 
-    /// A node returns: whoever has not seen that it was dead need not any more.
+    /// Records a restart. Nodes that have not detected the crash no longer need to.
     pub(super) fn returned(&mut self, at: u64, member: DiskId) {
         if let Some(death) = self.deaths.remove(&member) {
             self.overdue(at, member, &death);
@@ -323,7 +323,7 @@ impl Measure {
         }
     }
 
-    /// The run ends: what is open and overdue is late.
+    /// Reports the changes and crashes that are still pending and overdue at the end of the run.
     pub(super) fn end(&mut self, at: u64) {
         for (member, death) in &self.deaths {
             self.overdue(at, *member, death);
@@ -353,7 +353,7 @@ mod tests {
         MemberEvent { member: MEMBER, incarnation, kind }
     }
 
-    /// What is violated when nodes say these things at these times, and then it ends.
+    /// Returns the invariants violated by these timed events, if the run ends at `end`.
     fn judged(
         said: &[(u64, usize, MemberEvent)],
         runs: Option<u64>,

@@ -1,8 +1,9 @@
-//! A world of gossip machines alone: one heap of events, a thousand nodes, hundreds of hours.
+//! The gossip world: only gossip state machines on one event queue, fast enough for a thousand
+//! nodes and hundreds of simulated hours.
 //!
-//! Nothing of the whole nodes' simulation is in it: no runtime, no sockets, no disk. Links have a
-//! latency each, lose, repeat and delay; processes stand still, die, return, leave and come. The
-//! same settings give the same events.
+//! It uses no runtime, sockets or disks. Each link has its own latency, and loses, duplicates and
+//! delays datagrams. Processes pause, crash, restart, leave and join. The same settings always give
+//! the same events.
 
 mod measure;
 mod network;
@@ -17,38 +18,38 @@ pub(crate) use measure::{Spans, Tally};
 use crate::invariants::Findings;
 use crate::plan::Draw;
 
-/// What happens in a run.
+/// The fault profile of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Profile {
-    /// 1 % loss, links of 0.5 to 5 ms; now and then one node leaves, joins, dies, returns
+    /// 1 % loss and 0.5 to 5 ms latency; single nodes occasionally leave, join, crash and restart
     Calm,
-    /// The same links; a third of the nodes dies at once, and returns
+    /// The same links; a third of the nodes crashes at once and restarts
     Third,
-    /// Every fault of networks and processes, then peace
+    /// All network and process faults, followed by a fault-free period
     Churn,
 }
 
-/// A run, as data.
+/// The settings of a gossip run.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     pub(crate) profile: Profile,
-    /// How much simulated time passes, the settling at the start not counted.
+    /// Simulated duration, excluding the warm-up.
     pub(crate) lasts: Duration,
-    /// For how long a process stands still at most, in calm runs; zero is never.
+    /// Longest random process pause, in all profiles except churn. Zero disables these pauses.
     pub(crate) pause_max: Duration,
-    /// How often machines are asked whether they keep their bounds: each so many steps.
+    /// Number of steps between two checks of a state machine's bounds.
     pub(crate) check_each: u64,
-    /// What changes are held against: the hard limit for each, from the first node that knows.
+    /// Time limit for a change to reach all nodes, measured from the first node that learns of it.
     pub(crate) known_max: Duration,
 }
 
-/// How long all nodes have to find each other before anything is measured.
+/// Time for the nodes to discover each other before measurement starts.
 pub(crate) const SETTLES: Duration = Duration::from_secs(20);
 
 impl Settings {
-    /// A short run, everything about it drawn from the seed.
+    /// Returns the settings of a short run, sampled from the seed.
     pub(crate) fn of_seed(seed: u64) -> Self {
         let mut draw = Draw::new(seed, 0);
         let profile = [Profile::Calm, Profile::Churn, Profile::Third][(seed % 3) as usize];
@@ -63,24 +64,24 @@ impl Settings {
     }
 }
 
-/// What a run came to.
+/// The result and statistics of a gossip run.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) tally: Tally,
-    /// Events of the heap that were handled.
+    /// Number of events processed.
     pub(crate) steps: u64,
-    /// A hash over all of them, datagrams' bytes included.
+    /// A hash of all events, including the bytes of datagrams.
     pub(crate) chain: u64,
     pub(crate) simulated: Duration,
-    /// The mean of bytes and datagrams that a node sent in a second, after it settled.
+    /// Mean bytes and datagrams sent per node and second, after the warm-up.
     pub(crate) bytes_a_second: f64,
     pub(crate) datagrams_a_second: f64,
-    /// How long after the last fault all views were equal; in runs with faults.
+    /// Time from healing until all views were equal, in runs with faults.
     pub(crate) converged_after: Option<Duration>,
     pub(crate) violations: BTreeMap<&'static str, String>,
 }
 
-/// Runs what the settings say, on this thread.
+/// Runs the gossip world on this thread.
 pub(crate) fn run(settings: &Settings) -> Outcome {
     let findings = Findings::default();
     let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

@@ -1,28 +1,29 @@
-//! The links between nodes: each has a latency of its own, and loses, repeats, delays or cuts.
+//! The links of the gossip world. Each has its own latency, and may lose, duplicate or delay
+//! datagrams, or be cut.
 
 use std::collections::BTreeSet;
 
 use crate::plan::Draw;
 
-/// The shortest way, in microseconds; the longest is ten times as long.
+/// Lowest latency, in microseconds. The highest is ten times as much.
 const LATENCY_LEAST: u64 = 500;
-/// What latencies differ by from link to link.
+/// Range of the latency differences between links.
 const LATENCY_SPREAD: u64 = 4_000;
-/// What they differ by from datagram to datagram.
+/// Range of the latency differences between datagrams on one link.
 const JITTER: u64 = 500;
-/// How long the heavy tail of delays is.
+/// Longest extra delay of a late datagram.
 const DELAY_MAX: u64 = 300_000;
 
-/// A wall between some nodes and the others.
+/// A network partition between one group of nodes and the rest.
 #[derive(Clone, Debug)]
 pub(super) struct Cut {
     /// The nodes of one side.
     pub(super) side: BTreeSet<usize>,
-    /// Whether the other side is still heard by this one.
+    /// Whether `side` still receives datagrams from the other nodes.
     pub(super) one_way: bool,
 }
 
-/// What the network does to datagrams, in thousandths of them.
+/// The current network faults. Rates are per thousand datagrams.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Weather {
     pub(super) loss: u64,
@@ -31,7 +32,7 @@ pub(super) struct Weather {
     pub(super) cuts: Vec<Cut>,
 }
 
-/// The network.
+/// The simulated network of a gossip run.
 pub(super) struct Network {
     seed: u64,
     draw: Draw,
@@ -55,7 +56,7 @@ impl Network {
         })
     }
 
-    /// The time from one node to another now, in microseconds.
+    /// Samples the latency from one node to another, in microseconds.
     pub(super) fn latency(&mut self, from: usize, to: usize) -> u64 {
         let (low, high) = (from.min(to) as u64, from.max(to) as u64);
         let mut link = self.seed ^ (low << 32 | high).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -64,7 +65,7 @@ impl Network {
         LATENCY_LEAST + own + self.draw.range(0, JITTER)
     }
 
-    /// After how long a datagram arrives: never, once, or twice.
+    /// Samples the delay of each arrival of a datagram, which arrives zero, one or two times.
     pub(super) fn deliveries(&mut self, from: usize, to: usize) -> [Option<u64>; 2] {
         if !self.weather.cuts.is_empty() && !self.passes(from, to) {
             return [None, None];

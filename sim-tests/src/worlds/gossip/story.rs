@@ -1,4 +1,4 @@
-//! What happens to the nodes of a run, and when: drawn before it begins.
+//! The schedule of faults and membership changes of a gossip run, sampled before it starts.
 
 use std::collections::BTreeSet;
 
@@ -7,36 +7,36 @@ use super::{Profile, SETTLES, Settings};
 use crate::plan::Draw;
 
 const SECOND: u64 = 1_000_000;
-/// From one change to the next, in calm runs.
+/// Time between two changes in a calm run.
 const CALM_STEP: u64 = 5 * SECOND;
-/// From the last change of four to the first of the next four.
+/// Pause between two rounds of four changes.
 const CALM_REST: u64 = 40 * SECOND;
-/// From the death of a third to its return, and from there to the next death.
+/// Time for which the crashed third stays down, and time from its restart to the next crash.
 const THIRD_DEAD: u64 = 15 * SECOND;
 const THIRD_WELL: u64 = 25 * SECOND;
-/// From one fault to the next, about, in runs with faults.
+/// Range of the typical time between two faults in a churn run.
 const CHURN_STEP: (u64, u64) = (200_000, 5 * SECOND);
 
-/// Something that the world does.
+/// A scheduled action of the simulator.
 #[derive(Clone, Debug)]
 pub(super) enum Deed {
-    /// The process says farewell and ends.
+    /// The node announces that it leaves, and exits.
     Leave(usize),
-    /// Where a node has left, another with an identity of its own begins.
+    /// A node with a new identity replaces one that has left.
     Join(usize),
-    /// The process dies.
+    /// The process crashes.
     Kill(usize),
-    /// It runs again, with a raised boot number.
+    /// The process starts with the next boot number.
     Start(usize),
-    /// The process stands still for so long.
+    /// The process pauses for this many microseconds.
     Pause(usize, u64),
-    /// The network changes.
+    /// The network faults change.
     Weather(Weather),
-    /// Whatever is wrong is put right; the dead stay dead.
+    /// All network faults end. Crashed nodes stay down.
     Heal,
 }
 
-/// All that happens, in order of time.
+/// Returns all actions of a run, ordered by time.
 pub(super) fn expand(settings: &Settings) -> Vec<(u64, Deed)> {
     let mut draw = Draw::new(settings.seed, 2);
     let (from, lasts) = (SETTLES.as_micros() as u64, settings.lasts.as_micros() as u64);
@@ -50,12 +50,13 @@ pub(super) fn expand(settings: &Settings) -> Vec<(u64, Deed)> {
     deeds
 }
 
-/// One node after the other leaves, is replaced, dies, returns; the others have time to see it.
+/// In each round one node leaves and is replaced, then one crashes and restarts. The steps are far
+/// enough apart to propagate.
 fn calm(draw: &mut Draw, nodes: usize, from: u64, until: u64) -> Vec<(u64, Deed)> {
     let mut deeds = Vec::new();
     let mut at = from;
     while at + 4 * CALM_STEP + 6 * SECOND <= until {
-        // The seeds stay, so that whoever joins finds somebody.
+        // Node 0 is a seed and stays up, so that a joining node always has a contact.
         let any = |draw: &mut Draw| draw.range(1, nodes as u64 - 1) as usize;
         let shift = draw.range(0, SECOND);
         let (leaver, victim) = (any(draw), any(draw));
@@ -86,7 +87,7 @@ fn third(draw: &mut Draw, nodes: usize, from: u64, until: u64) -> Vec<(u64, Deed
     deeds
 }
 
-/// Each class of faults on or off by seed.
+/// Samples random faults. The seed turns each fault class on or off.
 fn churn(draw: &mut Draw, nodes: usize, from: u64, until: u64) -> Vec<(u64, Deed)> {
     let mut deeds = Vec::new();
     let [storms, cuts, pauses, deaths, moves] = [(); 5].map(|()| draw.percent(60));

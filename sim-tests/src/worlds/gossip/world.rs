@@ -1,4 +1,4 @@
-//! The world: a heap of events, the nodes' processes, and the carrying out of what machines want.
+//! The event loop of the gossip world: runs the nodes' state machines and executes their effects.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -24,20 +24,20 @@ use super::{Outcome, Profile, SETTLES, Settings};
 use crate::invariants::{BoundsHold, Findings};
 use crate::plan::Draw;
 
-/// How long a stream waits for a peer that says nothing, in microseconds.
+/// Timeout of a stream to an unreachable peer, in microseconds.
 const STREAM_WAIT: u64 = 1_000_000;
-/// How long after the last fault all views must be equal, in microseconds.
+/// Time limit for all views to be equal after the last fault, in microseconds.
 const CONVERGES_MAX: u64 = 60_000_000;
-/// How often that is looked at.
+/// Interval between two convergence checks.
 const LOOK: u64 = 500_000;
-/// How long a process must have run to count among those who are to know a change at once.
+/// Uptime after which a process is expected to learn of changes in time.
 const SETTLED: u64 = 2_000_000;
-/// The mean time from one pause of a process to the next.
+/// Mean time between two pauses of a process.
 const PAUSE_EACH: u64 = 20_000_000;
-/// How many nodes are the seeds of all.
+/// Number of seed nodes.
 const SEEDS: usize = 3;
 
-/// Something that is to happen.
+/// A queued event.
 enum What {
     Wake { node: usize, run: u64 },
     Datagram { from: usize, to: usize, datagram: Bytes },
@@ -48,22 +48,22 @@ enum What {
     Look,
 }
 
-/// A node: its directory, and its process while there is one.
+/// A node: its persistent state, and its process if one is running.
 struct Node {
     disk: DiskId,
     boot: u64,
     contacts: Vec<u8>,
     machine: Option<Gossip>,
-    /// Counts processes: what was meant for an earlier one does not come to the next.
+    /// Process generation. Events addressed to an earlier generation are dropped.
     run: u64,
     began: u64,
-    /// The next wake that is on the heap.
+    /// Time of the next queued wake-up.
     wakes: u64,
     paused_until: u64,
     shown: Option<Arc<Members>>,
 }
 
-/// A run under way.
+/// The state of a gossip run.
 pub(super) struct World {
     settings: Settings,
     now: u64,
@@ -74,7 +74,7 @@ pub(super) struct World {
     nodes: Vec<Node>,
     identities: u64,
     owners: BTreeMap<DiskId, usize>,
-    /// Streams that wait for their answers: who asked.
+    /// The requester of each stream that awaits a response.
     asked: BTreeMap<RequestId, (usize, u64, ExchangeId)>,
     requests: u64,
     network: Network,
@@ -179,7 +179,7 @@ impl World {
         self.heap.push(Reverse((at, sequence, place)));
     }
 
-    /// Lives to the end, and tells.
+    /// Runs the simulation to its end.
     pub(super) fn live(mut self) -> Outcome {
         for (at, deed) in expand(&self.settings) {
             self.schedule(at, What::Deed(deed));
@@ -269,16 +269,16 @@ impl World {
         }
     }
 
-    /// Until when a process stands still that has something to do now.
+    /// Returns the end of a node's pause, if it is paused now.
     fn stands_still(&self, node: usize) -> Option<u64> {
         let until = self.nodes[node].paused_until;
         (until > self.now).then_some(until)
     }
 
-    /// What came while a process stood still is handled before it looks at its clock: so its wake
-    /// is a moment later.
+    /// Handles a timer. After a pause the timer fires one microsecond late, so that the input
+    /// received during the pause is handled first.
     fn wake(&mut self, node: usize, run: u64) {
-        // A wake that an earlier one has replaced says nothing.
+        // Ignore a wake-up that an earlier one has superseded.
         if self.nodes[node].run != run || self.nodes[node].wakes != self.now {
             return;
         }
@@ -340,7 +340,7 @@ impl World {
                 let (to, run) = (node_at(to), self.nodes[node].run);
                 self.sent.0 += request.len() as u64;
                 if self.network.passes(node, to) && self.network.passes(to, node) {
-                    // A connection is made before anything is said.
+                    // The connection handshake takes one round trip before the request is sent.
                     let after = 3 * self.network.latency(node, to);
                     let what = What::Request { from: node, run, exchange, to, request };
                     self.schedule(self.now + after, what);
@@ -484,7 +484,7 @@ impl World {
         self.wake_at(node, self.now);
     }
 
-    /// A process ends. Its directory keeps where it last knew others.
+    /// Ends a node's process, and persists the addresses of its last known peers.
     fn end(&mut self, node: usize) {
         let own = &mut self.nodes[node];
         own.machine = None;
@@ -496,7 +496,7 @@ impl World {
         self.measure.gone(node);
     }
 
-    /// Looks at the whole now and then: what nodes sent, and after healing whether they agree.
+    /// Periodically updates the traffic statistics and, after healing, checks for convergence.
     fn look(&mut self) {
         if self.now < self.measure.from {
             self.sent_before = self.sent;
@@ -512,7 +512,7 @@ impl World {
         self.schedule(self.now + LOOK, What::Look);
     }
 
-    /// Converges: where a live node's view of who lives is not the truth.
+    /// Checks Converges: describes a live node whose view differs from the true membership, if any.
     fn disagreement(&self) -> Option<String> {
         let live = || {
             self.nodes

@@ -1,5 +1,5 @@
-//! The end of a run: everything is read back, subscriptions receive the rest, and the clients'
-//! history is judged.
+//! The final checks of a single-node run: reads every topic back, lets the subscriptions drain, and
+//! checks the client history against the invariants.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,23 +14,22 @@ use crate::invariants::{
 };
 use crate::{client, history};
 
-/// How long subscriptions may take to receive the rest.
+/// Maximum time for the subscriptions to drain.
 const DRAIN_LIMIT: Duration = Duration::from_secs(60);
-/// The pause between two looks whether they have.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long what deleted topics have left may stay in the object store: it is looked for after
-/// twenty seconds at the latest, and removed partition by partition.
+/// Maximum time for which objects of deleted topics may remain in the object store. Garbage
+/// collection starts within 20 seconds, and removes one partition at a time.
 const TIDY_LIMIT: Duration = Duration::from_secs(120);
 
-/// How long a pull may be under way, whatever hinders the node.
+/// Maximum duration of a pull, under any fault.
 const PULL_LIMIT: Duration = Duration::from_secs(45);
 
-/// What was read back, by topic.
+/// The messages read back, by topic.
 type Back = BTreeMap<u32, ReadBack>;
 
 impl World {
-    /// Whether a fault destroyed something of a topic's only copy.
+    /// Whether a fault corrupted the only replica of a topic.
     pub(super) fn is_damaged(&self, topic: u32) -> bool {
         self.is_named_damaged(&client::topic_name(topic))
     }
@@ -43,7 +42,7 @@ impl World {
     }
 
     pub(super) async fn judge(&mut self) {
-        // Publishers may be within a last retry, which no limit of healing concerns.
+        // Wait for the publishers' last retries, to which no recovery limit applies.
         for publisher in std::mem::take(&mut self.publishers) {
             publisher.await.expect("nobody kills a publisher");
         }
@@ -72,8 +71,8 @@ impl World {
         self.count(&back);
     }
 
-    /// NothingIsLeftBehind: what deleted topics had in the object store goes, whatever that did not
-    /// do at the time.
+    /// Checks `NothingIsLeftBehind`: the objects of deleted topics are eventually removed, even if
+    /// the object store failed at the time of the deletion.
     pub(super) async fn tidy(&self) {
         let Some(bucket) = &self.bucket else { return };
         let quiet = tokio::time::Instant::now();
@@ -104,7 +103,8 @@ impl World {
         back
     }
 
-    /// Subscriptions receive what was read back, or the time for it is over.
+    /// Waits until the subscriptions have received every message that was read back, for at most
+    /// `DRAIN_LIMIT`.
     async fn drain(&mut self, back: &Back) {
         let quiet = tokio::time::Instant::now();
         loop {
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// Reads what has come to the dead letters, and where topics begin by now.
+    /// Reads new dead letters, and the current start offset of each topic.
     async fn look(&mut self) {
         for topic in 0..self.plan.topics {
             if self.is_named_damaged(&client::dead_letters_name(topic)) {
@@ -143,7 +143,7 @@ impl World {
         findings.violations().is_empty()
     }
 
-    /// Counts what happened that no client counts.
+    /// Counts the activity that no client counts: expiry, filtering, retention and dead-lettering.
     fn count(&self, back: &Back) {
         let mut history = self.shared.history();
         let (mut expired, mut filtered, mut retired) = (0, 0, 0);

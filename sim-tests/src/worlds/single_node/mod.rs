@@ -1,4 +1,5 @@
-//! A run: nodes and clients are built, chaos passes, all heals, and what is left is judged.
+//! The single-node world: starts a node and its clients, injects the plan's faults, heals them, and
+//! runs the final checks.
 
 mod judgement;
 mod process;
@@ -25,7 +26,7 @@ use crate::plan::{Draw, Keeping, Plan, What};
 use crate::trace::{SimTrace, Watch};
 use crate::until::Until;
 
-/// The purposes of the dice that a run uses beside its plan's.
+/// The RNG streams of a run, in addition to those that expand its plan.
 #[repr(u64)]
 enum Purpose {
     Disk = 1_000,
@@ -39,44 +40,44 @@ enum Purpose {
     Greedy = 6_000,
 }
 
-/// How long anything takes between nodes, in microseconds.
+/// Latency range of the peer network, in microseconds.
 const LATENCY_US: (u64, u64) = (500, 5_000);
-/// For how long an answer is waited for that is to be the last one before a power failure.
+/// Maximum wait for the acknowledgement that triggers a power failure.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// How long a partition may take to be writable again when all is healed.
+/// Maximum time from healing until a partition is writable again.
 const WRITABLE_LIMIT: Duration = Duration::from_secs(15);
-/// A run in which fewer messages were stored, or seen, says nothing.
+/// A run that stores or reads fewer messages than these minimums is vacuous.
 const STORED_MIN: usize = 50;
 const SEEN_MIN: u64 = 50;
 /// The same minimums for a short plan, which runs for a sixth of the time.
 const SHORT_MIN: (usize, u64) = (8, 8);
 
-/// What became of a run.
+/// The result and statistics of a single-node run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) violations: BTreeMap<&'static str, String>,
-    /// Why the run says nothing, if it does not.
+    /// The reason why the run proves nothing, if it is vacuous.
     pub(crate) vacuous: Option<String>,
     pub(crate) chain: u64,
     pub(crate) events: u64,
     pub(crate) simulated: Duration,
-    /// How often clients did or saw something before all healed.
+    /// Number of client operations before the faults were healed.
     pub(crate) operations: u64,
     pub(crate) stored: usize,
     pub(crate) seen: u64,
     pub(crate) acknowledged: u64,
-    /// What else clients did and saw, by kind.
+    /// Counts of other client activity, by kind.
     pub(crate) work: BTreeMap<&'static str, u64>,
     pub(crate) starts: u64,
-    /// Faults that happened, by class.
+    /// Injected faults, by class.
     pub(crate) faults: BTreeMap<&'static str, u64>,
-    /// What they have met.
+    /// The protocol phases that the faults coincided with.
     pub(crate) reached: Reached,
-    /// The longest a partition took to be writable after healing.
+    /// The longest time that a partition took to become writable after healing.
     pub(crate) writable_after: Duration,
 }
 
-/// Runs a plan on this thread, from its first event to its judgement.
+/// Runs a plan on this thread, including the final checks.
 pub(crate) fn run(plan: &Plan, watch: Watch) -> Outcome {
     let findings = Findings::telling(watch.story.clone());
     let (until, trace) = (watch.until, SimTrace::new(findings.clone(), watch));
@@ -96,7 +97,7 @@ pub(crate) fn run(plan: &Plan, watch: Watch) -> Outcome {
     outcome
 }
 
-/// The world of a run.
+/// The node, clients and simulated environment of a run.
 struct World {
     plan: Plan,
     disk: SimDisk,
@@ -104,7 +105,7 @@ struct World {
     net: Net,
     process: Process,
     node: NodeHandle,
-    /// The machine from which the world itself asks.
+    /// The machine that sends the requests of the final checks.
     judge: NodeHandle,
     shared: Shared,
     outcome: Outcome,
@@ -112,7 +113,7 @@ struct World {
     publishers: Vec<madsim::task::JoinHandle<()>>,
     /// The machines of the clients.
     clients: Vec<NodeId>,
-    /// Up to where each topic's dead letters were read.
+    /// The next dead-letter offset to read, by topic.
     letters: BTreeMap<u32, u64>,
 }
 
@@ -211,7 +212,7 @@ impl World {
         }
     }
 
-    /// Lets the faults happen, each at its time; restarts what has ended by itself.
+    /// Runs the fault phase: injects each fault at its time, and restarts the process if it exits.
     async fn chaos(&mut self) {
         let faults = self.plan.faults.clone();
         for fault in faults {
@@ -221,7 +222,7 @@ impl World {
         self.pass_until(self.plan.chaos()).await;
     }
 
-    /// Lets time pass; a process that exited is started again after a moment.
+    /// Runs until `time`, restarting the process after a short delay whenever it exits.
     async fn pass_until(&mut self, time: Duration) {
         while self.began.elapsed() < time {
             if let Some(reason) = self.process.take_exit() {
@@ -282,8 +283,8 @@ impl World {
         self.disk.harm(how, pick, |_| true).is_some()
     }
 
-    /// Cuts the power when a message has just been acknowledged; or, while the disk does nothing,
-    /// a repeat of one. Whether there was such an answer.
+    /// Cuts the power right after a publish is acknowledged. With `repeat`, stalls the disk and
+    /// waits for an acknowledged duplicate instead. Returns whether such an acknowledgement came.
     async fn power_answered(&mut self, repeat: bool, down: Duration) -> bool {
         if repeat {
             self.disk.lock().stalled_until = Some(tokio::time::Instant::now() + ANSWER_LIMIT);
@@ -297,7 +298,7 @@ impl World {
         answered
     }
 
-    /// Kills the process, by itself or with the power, and starts it again.
+    /// Kills the process, with a power failure if `power` is set, and restarts it after `down`.
     async fn restart(&mut self, down: Duration, power: bool) {
         let id: NodeId = self.node.id();
         if power {
@@ -312,7 +313,7 @@ impl World {
         Handle::current().restart(id);
     }
 
-    /// Ends every fault, and finds out how long the node takes to be itself again.
+    /// Heals all faults, and measures the time until every topic accepts a message again.
     async fn heal(&mut self) {
         self.shared.trace.world("all heals");
         self.outcome.operations = self.shared.history().operations();
@@ -322,7 +323,7 @@ impl World {
         self.pass_until(self.began.elapsed() + Duration::from_millis(200)).await;
         self.shared.enter(Phase::Drain);
         let healed = tokio::time::Instant::now();
-        // Time spent on topics whose only copy a fault destroyed, which take nothing any more.
+        // Time spent probing corrupt topics, which need not accept messages again.
         let mut unwritable = Duration::ZERO;
         for topic in 0..self.plan.topics {
             let shared = self.shared.clone();
@@ -341,7 +342,7 @@ impl World {
     }
 
     async fn end(mut self) -> Outcome {
-        // What a task holds is freed when it is killed, not with the runtime.
+        // Dropping the runtime does not free what a task holds; killing its node does.
         for machine in [&[self.node.id(), self.judge.id()], &self.clients[..]].concat() {
             Handle::current().kill(machine);
         }
@@ -366,7 +367,7 @@ impl World {
     }
 }
 
-/// Does something after a while, unless the run is over.
+/// Calls `action` after `for_ms`, unless the run has ended.
 fn after(for_ms: u64, what: impl FnOnce() + Send + 'static) {
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(for_ms)).await;

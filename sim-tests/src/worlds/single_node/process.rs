@@ -1,4 +1,5 @@
-//! One process of a node: what `sprawl` does from its start to its end.
+//! The simulated process of the single node: the equivalent of the `sprawl` binary from start to
+//! exit.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -19,11 +20,11 @@ use crate::env::object_store::Bucket;
 use crate::plan::{DUE_KEPT, Draw, Knobs};
 use crate::trace::{SimTrace, Witnesses};
 
-/// Where other nodes would reach the node.
+/// The node's peer address.
 pub(super) const ADDRESS: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), 7946);
 
-/// What the processes of one node have in common.
+/// State shared by the successive processes of the node.
 #[derive(Clone)]
 pub(super) struct Process {
     disk: SimDisk,
@@ -35,9 +36,9 @@ pub(super) struct Process {
     world: tokio::time::Instant,
     wall_error: WallError,
     starts: Arc<AtomicU64>,
-    /// Whether it has started: then it has read its wall clock, which may go wrong from now on.
+    /// Whether the node has started and read its wall clock. Only then may the clock jump.
     started: Arc<AtomicBool>,
-    /// Why it ended by itself, until the world has seen it.
+    /// The reason why the process exited, until the world takes it.
     exit: Arc<Mutex<Option<String>>>,
 }
 
@@ -64,13 +65,13 @@ impl Process {
         }
     }
 
-    /// Starts, serves, and ends when the disk fails.
+    /// Starts the node, and serves until it exits, such as after a disk failure.
     pub(super) async fn live(self) {
         self.starts.fetch_add(1, Ordering::Relaxed);
         self.trace.started();
         let reason = self.serve().await;
         *self.exit() = Some(reason);
-        // The world kills what is left of the process, its machines above all.
+        // The world then kills the remaining tasks of the process, including its state machines.
         std::future::pending::<()>().await;
     }
 
@@ -131,19 +132,21 @@ impl Process {
         self.exit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why it ended by itself, if it did; said once.
+    /// Takes the reason why the process exited, if it has.
     pub(super) fn take_exit(&self) -> Option<String> {
         self.exit().take()
     }
 
-    /// It was killed; its wall clock is right again before it starts.
+    /// Resets the state after the process was killed, and corrects its wall clock for the next
+    /// start.
     pub(super) fn killed(&self) {
         self.exit().take();
         self.started.store(false, Ordering::Relaxed);
         self.wall_error.store(0, Ordering::Relaxed);
     }
 
-    /// The wall clock jumps, if the process runs: a lone node's clock must be right when it starts.
+    /// Shifts the wall clock if the node is running, and returns whether it did. A single node
+    /// needs a correct clock when it starts.
     pub(super) fn jump(&self, by_ms: i64) -> bool {
         let runs = self.started.load(Ordering::Relaxed);
         if runs {
@@ -152,7 +155,7 @@ impl Process {
         runs
     }
 
-    /// How often it was started.
+    /// Returns the counter of process starts.
     pub(super) fn starts(&self) -> Arc<AtomicU64> {
         self.starts.clone()
     }

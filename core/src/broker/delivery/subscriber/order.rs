@@ -20,32 +20,33 @@ pub(in crate::broker::delivery) struct LogIndex<'a> {
     pub(in crate::broker::delivery) priorities: &'a PriorityIndex,
 }
 
-/// The positions of a subscription's scans. A scan passes only messages that are acknowledged,
-/// held or delayed.
+/// The positions of a subscription's scans. A scan skips only messages that are acknowledged,
+/// delayed or already tracked by the subscriber.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
     by_priority: [Offset; PRIORITIES],
-    /// The scan of the messages below the horizon of the priority index.
+    /// The position of the scan below the horizon of the priority index.
     unindexed: Offset,
-    /// The number of urgent messages in a row that overtook others.
+    /// The number of consecutive high-priority messages that overtook others.
     urgent_run: u32,
-    /// The number of messages in a row that overtook those of low priority.
+    /// The number of consecutive messages that overtook low-priority ones.
     normal_run: u32,
 }
 
-/// A message that may be delivered now. The smallest is the most urgent.
+/// A message that can be delivered now. The smallest value has the highest priority.
 type Candidate = (Reverse<Priority>, Offset);
 
 impl Subscriber {
-    /// Whether a message could be delivered if the window had room.
+    /// Whether a message could be delivered if the window had space.
     pub(super) fn has_candidate(&mut self, log: LogIndex<'_>) -> bool {
         self.ready.len() > 0
             || self.scan_normal(log).is_some()
             || self.scan_best(0..PRIORITIES as u8, log).is_some()
     }
 
-    /// Picks the next message. The most urgent goes first, but lets the others pass now and then.
-    /// Among normal ones, those in `ready` precede the scan, which keeps their order.
+    /// Picks the next message by priority. `URGENT_RUN_MAX` and `NORMAL_RUN_MAX` keep lower
+    /// priorities from starving. Normal messages in `ready` precede the scan, which keeps their
+    /// order.
     pub(super) fn choose(&mut self, log: LogIndex<'_>) -> Option<(Offset, Priority)> {
         let scanned = self.scan_normal(log).map(|offset| (Reverse(Priority::NORMAL), offset));
         let chosen = if self.is_fragmented(log) {
@@ -104,7 +105,7 @@ impl Subscriber {
         self.cursor.runs_len() >= CURSOR_RUNS_MAX + log.delayed.len() + self.parked.len()
     }
 
-    /// Whether so many retries wait that no new message is delivered.
+    /// Whether the waiting retries have reached `RETRIES_MAX`, which stops new deliveries.
     pub(super) fn has_too_many_retries(&self) -> bool {
         self.parked.len() >= RETRIES_MAX
     }
@@ -114,7 +115,7 @@ impl Subscriber {
         !is_delayed && !self.holds(offset)
     }
 
-    /// The first free message of normal priority.
+    /// The first deliverable message of normal priority.
     fn scan_normal(&mut self, log: LogIndex<'_>) -> Option<Offset> {
         if self.has_too_many_retries() {
             return None;
@@ -146,7 +147,8 @@ impl Subscriber {
         }
     }
 
-    /// The first free message of the highest of these priorities that has one in the index.
+    /// The first deliverable message of the highest priority in `numbers` that has one in the
+    /// index.
     fn scan_best(&mut self, numbers: std::ops::Range<u8>, log: LogIndex<'_>) -> Option<Candidate> {
         if log.priorities.is_empty() || self.has_too_many_retries() {
             return None;
@@ -164,8 +166,8 @@ impl Subscriber {
         None
     }
 
-    /// Makes a delayed message ready now that it is due. If many are ready already and its scan
-    /// has yet to reach it, it is left to the scan.
+    /// Makes a delayed message ready now that it is due. If `READY_MAX` messages are ready and the
+    /// scan has not passed this one, the scan delivers it instead.
     pub(in crate::broker::delivery) fn on_due(
         &mut self,
         offset: Offset,

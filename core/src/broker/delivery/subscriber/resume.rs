@@ -1,4 +1,4 @@
-//! The state that a subscriber takes over from earlier leaders, and leaves for the next.
+//! The delivery state that a subscriber inherits from earlier leaders and passes to the next.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ impl Subscriber {
         Some(LeaseChange { offset, attempt, state })
     }
 
-    /// Notes that an earlier leader may have delivered any message below `end`.
+    /// Records that an earlier leader may have delivered any message below `end`.
     pub(in crate::broker::delivery) fn inherit(&mut self, end: Offset) {
         self.inherited_end = end;
     }

@@ -1,5 +1,5 @@
-//! Who is to count: whoever has caught up is added, and whoever is gone or holds up the others is
-//! removed, where enough are left.
+//! ISR changes: adds caught-up followers, and removes failed or lagging ones while the minimum ISR
+//! size holds.
 
 use super::{Leader, PROPOSALS_MAX, PROPOSE_AGAIN, SLOW_AFTER};
 use crate::broker::replication::progress::{Progress, Stage};
@@ -9,19 +9,19 @@ use crate::cluster::metadata::{Addition, Adjustment, Member, Partition, Standing
 use crate::ids::DiskId;
 
 impl Leader {
-    /// Whether a member holds up the others.
+    /// Whether a follower is behind and has made no progress for `SLOW_AFTER`.
     fn is_slow(&self, disk: DiskId, scene: &Scene<'_>) -> bool {
         let waits = |progress: &&Progress| progress.held < scene.replica.last();
         let progress = self.followers.get(&disk).filter(waits);
         progress.is_some_and(|progress| scene.now.since(progress.moved) >= SLOW_AFTER)
     }
 
-    /// Whether this node's own disk holds up everybody.
+    /// Whether the leader's own disk is behind and has made no progress for `SLOW_AFTER`.
     fn is_stuck(&self, scene: &Scene<'_>) -> bool {
         self.own.0 < scene.replica.last() && scene.now.since(self.own.1) >= SLOW_AFTER
     }
 
-    /// Who is about to count, of those that are `near` enough.
+    /// The followers that are about to join the ISR, among those that satisfy `near`.
     pub(super) fn coming(
         &self,
         near: impl Fn(&Progress) -> bool,
@@ -39,9 +39,8 @@ impl Leader {
         self.followers.iter().filter(comes).map(|(disk, _)| *disk).collect()
     }
 
-    /// Whether a follower may count: it holds all that was ever committed, and has received what
-    /// all others have, where that was answered. One that was removed for lag waits for a while,
-    /// but not where nothing commits without it.
+    /// Whether a follower may join the ISR: it has all committed entries, and has received all that
+    /// were acknowledged on receipt. The rejoin backoff is skipped if nothing commits without it.
     fn is_ready(&self, partition: &Partition, progress: &Progress, scene: &Scene<'_>) -> bool {
         let is_wanted = || !scene.view.is_enough(&partition.in_sync, partition.min_in_sync);
         self.holds_committed(progress)
@@ -49,14 +48,14 @@ impl Leader {
             && (progress.may_return(scene.now) || is_wanted())
     }
 
-    /// Whether a follower has acknowledged in this epoch, under its present run, what is committed
-    /// and the reign's first entry, and with it all that was ever committed. That the first entry
-    /// is committed itself is not asked: the set may wait for somebody to be added.
+    /// Whether the follower's current boot has acknowledged, in this epoch, the commit index and
+    /// the `Start` entry, and thus every entry ever committed. `Start` need not be committed yet,
+    /// because the ISR may be waiting for a new member.
     pub(super) fn holds_committed(&self, progress: &Progress) -> bool {
         progress.stage == Stage::Streaming && progress.held_by_run >= self.commit.max(self.start)
     }
 
-    /// Proposes who is to count from now on, where that is not as it should be.
+    /// Proposes an ISR change if one is needed.
     pub(super) fn plan(&mut self, scene: &mut Scene<'_>) {
         let view = scene.view;
         let Some(partition) = view.partitions.get(&self.id) else { return };
@@ -66,7 +65,7 @@ impl Leader {
         }
         let added = self.ready(partition, scene);
         if self.is_stuck(scene) && partition.in_sync.len() > 1 && added.is_empty() {
-            // What is not on this disk is not committed: another one is to lead.
+            // Nothing commits without the leader's disk, so ask for another leader.
             let (partition, epoch) = (self.id, self.epoch);
             scene.duties.push(Duty::Complain(Complaint::Slow { partition, epoch }));
             self.propose_at = scene.now + PROPOSE_AGAIN;
@@ -113,16 +112,15 @@ impl Leader {
         }
     }
 
-    /// Those of them that can be made whole by nothing but a newer state, which they are not given
-    /// while they count.
+    /// The members that need a newer snapshot, which they cannot get while in the ISR.
     fn outdated(&self, members: &[DiskId]) -> Vec<DiskId> {
         let is_outdated =
             |disk: &&DiskId| self.followers.get(disk).is_some_and(|progress| progress.is_outdated);
         members.iter().filter(is_outdated).copied().collect()
     }
 
-    /// Has decided what was proposed and is not wanted any more: what is agreed on by the same
-    /// version, and changes nothing, settles all of it.
+    /// Resolves proposals that are no longer wanted: committing an empty change at the same version
+    /// invalidates all of them.
     fn settle(&mut self, scene: &mut Scene<'_>) {
         if !self.proposed.is_empty() {
             self.propose_at = scene.now + PROPOSE_AGAIN;
@@ -133,7 +131,7 @@ impl Leader {
         }
     }
 
-    /// Who holds enough to count, or more than before.
+    /// The followers that can join the ISR, or be promoted from backfilling to complete.
     fn ready(&self, partition: &Partition, scene: &Scene<'_>) -> Vec<Addition> {
         let followers = self.followers.iter();
         let ready = followers.filter(|(_, progress)| self.is_ready(partition, progress, scene));
@@ -158,7 +156,7 @@ impl Leader {
         if !known && self.proposed.len() < PROPOSALS_MAX {
             self.proposed.push((set, adjustment.clone()));
         }
-        // With no room for another set to count with, one of the known ones has to be decided.
+        // At the proposal limit, repeat a known proposal until one is decided.
         let known = known || self.proposed.last().is_some_and(|(_, last)| *last == adjustment);
         let last = self.proposed.last().map(|(_, last)| last.clone());
         let proposal = last.filter(|_| !known).unwrap_or(adjustment);
@@ -167,14 +165,14 @@ impl Leader {
     }
 }
 
-/// What a follower that holds enough would count as, where it does not yet.
+/// The ISR state that a caught-up follower would get; `None` if it has it already or is ineligible.
 fn comes_as(
     partition: &Partition,
     (disk, progress): (DiskId, &Progress),
     view: &View,
 ) -> Option<Standing> {
-    // Without what is older than its state it counts, and does not lead. Where one may have to be
-    // taken on trust, that has to be one that could lead.
+    // A backfilling replica joins, but cannot lead. Topics that acknowledge before syncing exclude
+    // it, because any member may have to be elected on trust.
     let standing = match progress.first_lacked() {
         None => Standing::Whole,
         Some(_) if partition.early => return None,
@@ -186,7 +184,7 @@ fn comes_as(
     (!counts && is_known && !progress.is_outdated).then_some(standing)
 }
 
-/// The set that follows when a proposal is granted.
+/// The ISR that results if a proposal is committed.
 fn set_after(partition: &Partition, added: &[Addition], removed: &[DiskId]) -> Vec<Member> {
     let comes = |disk: &DiskId| added.iter().any(|addition| addition.disk == *disk);
     let stays = |member: &&Member| !removed.contains(&member.disk) && !comes(&member.disk);

@@ -1,8 +1,8 @@
-//! A leader's part in replication: who holds what, what is committed, who is to count.
+//! The leader side of replication: sends entries, tracks followers and advances the commit index.
 //!
-//! An entry is committed when every member of the set that counts holds it durably: the union of
-//! the newest agreed in-sync set that the leader knows and every set that it has proposed and whose
-//! fate it does not know. Sets only: no follower counts twice, and none in the place of another.
+//! An entry is committed when it is durable on every member of the latest committed ISR and of
+//! every proposed ISR whose outcome is unknown. Members are tracked by identity, so no follower
+//! counts twice or in place of another.
 
 mod isr;
 mod snapshot;
@@ -25,61 +25,58 @@ use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::time::Time;
 use crate::zoo::{Bug, Tally, jumble, planted};
 
-/// For how long a follower may hold up the others.
+/// Time without progress after which a replica counts as lagging.
 pub const SLOW_AFTER: Duration = Duration::from_secs(1);
-/// After what time what was proposed, and shows in no view, is proposed again.
+/// Time after which a proposal that no view reflects yet is repeated.
 pub const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
-/// How many sets are proposed by one version of a partition at most.
+/// Maximum number of ISRs proposed per partition version.
 const PROPOSALS_MAX: usize = 4;
 
 /// The leader of a partition in one epoch.
 ///
-/// Invariants, checked by [`Leader::check`]: (1) nothing is committed before the entry that the
-/// reign begins with; (2) there are no more followers and proposals than may be; (3) each follower
-/// keeps its own invariants.
+/// Invariants, checked by [`Leader::check`]: (1) `start` and `commit` lie within the log; (2)
+/// followers and proposals are within their limits; (3) each follower's own invariants hold.
 #[derive(Debug)]
 pub(crate) struct Leader {
     id: PartitionId,
     me: (DiskId, Boot),
     epoch: Epoch,
-    /// The entry that the reign begins with.
+    /// The epoch's `Start` entry.
     start: EntryIndex,
-    /// The last committed entry; at first, the last that this replica knew to be committed.
+    /// The commit index; initially the last one that this replica knew.
     commit: EntryIndex,
-    /// Whether a publish is answered when everybody has received it.
+    /// Whether publishes are acknowledged once the whole ISR has received them.
     answers_received: bool,
-    /// The last entry that everybody has received who may count, or is about to, durably or not;
-    /// nothing before the reign's first entry is committed, or where nobody is answered by it.
+    /// The last entry received, durably or not, by all current and prospective ISR members. It
+    /// advances only with `acks_on_receipt`, and after `start` is committed.
     received: EntryIndex,
-    /// The version of the newest agreed set that is known here, and who is in it.
+    /// The partition version of the latest committed ISR known here.
     version: u64,
     agreed: BTreeSet<DiskId>,
-    /// Those of them that hold all that was ever committed, as far as the metadata know.
+    /// The ISR members that have every committed entry, according to the metadata.
     whole: BTreeSet<DiskId>,
-    /// Those of them that hold of it what nobody else may: all but those that are marked as lost.
+    /// The ISR members not marked as lost. They may hold the only copy of an entry.
     relied: BTreeSet<DiskId>,
-    /// The sets that were proposed by that version, and how; which is agreed on, nobody knows.
+    /// The ISRs proposed at `version`, with their changes. Any of them may be committed.
     proposed: Vec<(BTreeSet<DiskId>, Adjustment)>,
     followers: BTreeMap<DiskId, Progress>,
     tally: Tally,
-    /// The number of the newest round with any of them.
+    /// The last round number allocated to any follower.
     rounds: u64,
-    /// The last entry that this node's disk was seen to hold, and since when: or, where it held
-    /// all, when that was last so.
+    /// The last entry durable on this node, and when its disk last progressed or was caught up.
     own: (EntryIndex, Time),
-    /// Members that know more to be committed than this log has: while there are some this replica
-    /// decides nothing about the set.
+    /// Members with committed entries that this log lacks. While there are any, the leader proposes
+    /// no ISR changes.
     ahead: BTreeSet<DiskId>,
-    /// When to propose again, or to complain again, at the earliest.
+    /// The earliest time for the next proposal or report to the controller.
     propose_at: Time,
-    /// From how many retained bytes on a new copy is given the state first.
+    /// Log size above which a new replica gets a snapshot first.
     newest_first_bytes: u64,
 }
 
 impl Leader {
-    /// A reign begins, with the entry `start`. A new copy is given the state first from so many
-    /// retained bytes on.
+    /// Starts an epoch whose first entry is `start`.
     pub(super) fn begin(
         me: (DiskId, Boot),
         partition: &Partition,
@@ -126,14 +123,14 @@ impl Leader {
         self.received
     }
 
-    /// A newer view shows the partition in the same epoch.
+    /// Applies a new view of the partition in the same epoch.
     pub(super) fn adopt(&mut self, partition: &Partition, scene: &mut Scene<'_>) {
         if partition.version > self.version + 1 {
-            // Between the two views a copy may have been dropped and placed again.
+            // A replica may have been removed and assigned again between the two views.
             self.followers.retain(|disk, _| partition.member(*disk).is_some());
         }
         if partition.version > self.version {
-            // Whatever was proposed by an older version is in this set, or will never be agreed on.
+            // Proposals for older versions are either in this ISR or can never be committed.
             self.version = partition.version;
             self.agreed = partition.members().collect();
             self.ahead.retain(|disk| self.agreed.contains(disk));
@@ -143,12 +140,12 @@ impl Leader {
             self.relied = relied.map(|member| member.disk).collect();
             self.proposed.clear();
             self.propose_at = scene.now;
-            // Who does not count any more may be given the state, and who was begun anew answers.
+            // Retry now: an ex-member may get a snapshot, and a recreated replica will respond.
             let waits = |one: &&mut Progress| matches!(one.stage, Stage::Apart | Stage::Matching);
             let waiting = self.followers.values_mut().filter(waits);
             waiting.for_each(|progress| progress.rematch(scene.now));
         }
-        // Where somebody may not lead, one that crashes could be all that has a message.
+        // If a member cannot lead, one that crashes could hold a message's only usable copy.
         self.answers_received = partition.config.durability == Durability::Replicated
             && partition.in_sync.iter().all(Member::is_electable);
         self.followers.retain(|disk, _| partition.replicas.contains(disk));
@@ -157,16 +154,16 @@ impl Leader {
             let node = scene.view.nodes.get(&disk);
             progress.is_up = node.is_some_and(|node| node.down.is_none());
             if !progress.is_up && progress.stage == Stage::Installing {
-                // Others may get theirs meanwhile.
+                // Free the transfer slot for other followers.
                 progress.rematch(scene.now);
             }
-            // A new run has forgotten that it follows, and does not say so before it is spoken to.
+            // A restarted follower has forgotten its leader, and waits to be contacted.
             node.map(|node| progress.hear(node.boot, scene.now));
         }
         self.work(scene);
     }
 
-    /// Entries were appended to the log here.
+    /// Replicates entries that were appended after entry `before`.
     pub(super) fn appended(&mut self, before: EntryIndex, scene: &mut Scene<'_>) {
         for progress in self.followers.values_mut().filter(|progress| progress.held == before) {
             progress.moved = scene.now;
@@ -178,7 +175,7 @@ impl Leader {
         self.pump_all(scene);
     }
 
-    /// Something was found out: who held what, what this node's disk has, what time it is.
+    /// Runs all pending work after a response, a completed write, a new view or a timer.
     pub(super) fn work(&mut self, scene: &mut Scene<'_>) {
         let (persisted, last) = (scene.replica.persisted(), scene.replica.last());
         if persisted > self.own.0 || persisted == last {
@@ -193,9 +190,9 @@ impl Leader {
         scene.replica.want(wants.min());
     }
 
-    /// Commits what everybody holds who may count, once the reign's first entry is among that.
-    /// Whoever is about to count is waited for too: one that is farther away than the others would
-    /// never hold what these have just committed (Kafka's leader does the same).
+    /// Commits the entries that are durable on the whole ISR, once they include `start`. Also waits
+    /// for followers about to join, as Kafka does: a distant one would otherwise never catch up
+    /// with the commit index.
     fn advance(&mut self, scene: &Scene<'_>) {
         let held = |disk: &DiskId| match self.followers.get(disk) {
             _ if *disk == self.me.0 => scene.replica.persisted(),
@@ -219,7 +216,7 @@ impl Leader {
         }
     }
 
-    /// Finds what everybody has received, where that is answered, who is about to count included.
+    /// Advances `received`, if publishes are acknowledged on receipt.
     fn note_received(&mut self, scene: &Scene<'_>) {
         if !self.answers_received {
             return;
@@ -250,7 +247,7 @@ impl Leader {
             return;
         }
         let falls_short = match matched {
-            // It would have to have all of it before it counts.
+            // Copying the whole log would keep it out of the ISR for too long.
             Matched::At(EntryIndex(0)) if !counts && is_large && !progress.is_oldest_first => {
                 progress.loses_all(Stage::Lacking, now);
                 false
@@ -260,12 +257,12 @@ impl Leader {
                 self.ahead.remove(&from);
                 at < commit || lacks.is_some() && is_whole
             }
-            // What somebody has who counts is not replaced: it may be all that there is of it.
+            // Never replace the log of an ISR member: it may hold the only copy of an entry.
             Matched::Forgotten if !counts => {
                 progress.loses_all(Stage::Lacking, now);
                 false
             }
-            // It has the controller told.
+            // The follower reports this to the controller.
             Matched::Ahead { .. } => {
                 progress.loses_all(Stage::Apart, now);
                 self.ahead.extend(counts.then_some(from));
@@ -276,7 +273,7 @@ impl Leader {
                 true
             }
         };
-        // It must not lead before it has everything again.
+        // It must not become leader before it has all committed entries again.
         if falls_short && self.relied.contains(&from) {
             let (partition, epoch) = (self.id, self.epoch);
             let complaint = Complaint::Damaged { partition, epoch, member: from };
@@ -285,13 +282,13 @@ impl Leader {
         self.work(scene);
     }
 
-    /// Whether somebody is relied on for what is committed, now or by what was proposed.
+    /// Whether committed entries rely on this replica, by the current ISR or a proposed one.
     fn counts(&self, disk: DiskId) -> bool {
         let adds = |(_, one): &(_, Adjustment)| one.added.iter().any(|one| one.disk == disk);
         self.relied.contains(&disk) || self.proposed.iter().any(adds)
     }
 
-    /// A follower says what it holds.
+    /// Handles a follower's progress report.
     pub(super) fn append_answered(
         &mut self,
         (from, boot): (DiskId, Boot),
@@ -317,7 +314,7 @@ impl Leader {
         self.work(scene);
     }
 
-    /// A follower does not know in this epoch where its log parts from the leader's.
+    /// Handles `Unmatched`: the follower must be reconciled again.
     pub(super) fn unmatched(
         &mut self,
         (from, boot): (DiskId, Boot),
@@ -333,7 +330,7 @@ impl Leader {
         }
     }
 
-    /// How far a follower is that says something in this round, if that counts.
+    /// Records a response and returns the sender's progress, unless the boot or round is stale.
     fn heard(&mut self, from: DiskId, boot: Boot, round: u64, now: Time) -> Option<&mut Progress> {
         let progress = self.followers.get_mut(&from)?;
         let is_of_now = progress.hear(boot, now) && progress.round() == round;
@@ -343,7 +340,7 @@ impl Leader {
         is_of_now.then_some(progress)
     }
 
-    /// Entries that were read for a follower.
+    /// Handles a completed disk read for a follower.
     pub(super) fn read_done(
         &mut self,
         (to, from): (DiskId, EntryIndex),
@@ -355,7 +352,7 @@ impl Leader {
             return;
         };
         progress.reading = None;
-        // What the disk had when it was read may have been cut from the log since.
+        // The entries may have been truncated since they were read.
         let replica = &*scene.replica;
         let is_own = |record: &Record| {
             let Header { index, epoch, .. } = *record.header();
@@ -376,8 +373,8 @@ impl Leader {
                 self.pump(to, scene);
             }
             Err(damage) if damage.index > EntryIndex(0) => {
-                // Where nobody else has the entry, a copy without it is better than none: whoever
-                // does not count is given the state, and counts as a tail.
+                // If no other replica has the entry, a replica without it is better than none. A
+                // follower outside the ISR gets a snapshot, and joins while backfilling.
                 if !self.counts(to)
                     && let Some(progress) = self.followers.get_mut(&to)
                 {
@@ -385,18 +382,18 @@ impl Leader {
                 }
                 self.finds_damage(damage, scene);
             }
-            // The disk did not read this time: it is asked again with whatever comes next.
+            // A transient read error: the read is retried on the next input.
             Err(_) => {}
         }
     }
 
-    /// Whether a follower is known to lack what is from there on below the state it was given.
+    /// Whether a follower's backfill is known to continue at `from`.
     pub(super) fn knows_lack(&self, of: DiskId, from: EntryIndex) -> bool {
         self.followers.get(&of).is_some_and(|progress| progress.first_lacked() == Some(from))
     }
 
-    /// What comes next in a follower's log was removed here. One that counts may be all that there
-    /// is of what it has.
+    /// Handles a follower whose next entry was removed here. It gets a snapshot unless it is in the
+    /// ISR, where it may hold the only copy of an entry.
     fn gone(&mut self, to: DiskId, scene: &mut Scene<'_>) {
         let counts = self.counts(to);
         let Some(progress) = self.followers.get_mut(&to) else { return };
@@ -407,7 +404,7 @@ impl Leader {
         self.work(scene);
     }
 
-    /// An entry of this log cannot be read: another one is to lead.
+    /// Handles an unreadable entry by asking the controller for another leader.
     pub(super) fn finds_damage(&mut self, damage: Unreadable, scene: &mut Scene<'_>) {
         scene.replica.finds_damage(damage);
         self.pump_all(scene);
@@ -422,13 +419,13 @@ impl Leader {
         followers.into_iter().for_each(|to| self.pump(to, scene));
     }
 
-    /// Sends what a follower does not have, as much as may be on the way; and where it has all,
-    /// how far that is committed.
+    /// Sends a follower entries up to the flow-control limit, or the commit index if it has all.
     fn pump(&mut self, to: DiskId, scene: &mut Scene<'_>) {
         while let Some(progress) = self.followers.get_mut(&to).filter(|one| one.has_room()) {
             let next = progress.next;
             if next > scene.replica.last() {
-                // Who is given the state by the next leader must not know more than that one.
+                // The next leader will send this replica a snapshot, which must cover its commit
+                // index.
                 let is_damaged = scene.replica.damage().is_some();
                 let after = if is_damaged { Duration::ZERO } else { TELL_AFTER };
                 if progress.is_to_hear(self.commit, after, scene.now) {
@@ -468,7 +465,7 @@ impl Leader {
         scene.duties.push(Duty::Send { partition: self.id, to, message });
     }
 
-    /// Says again what nobody answered.
+    /// Sends the requests that are due, including retries.
     fn repeat(&mut self, scene: &mut Scene<'_>) {
         let due = |progress: &Progress| progress.again().is_some_and(|at| at <= scene.now);
         let due = self.followers.iter().filter(|(_, progress)| due(progress));
@@ -491,7 +488,7 @@ impl Leader {
                         progress.sent(scene.now);
                         self.send_append(to, Vec::new(), scene);
                     } else {
-                        // It may have become whole, and what it said of that was lost.
+                        // Its report of a finished backfill may have been lost.
                         progress.rematch(scene.now);
                     }
                 }
@@ -500,7 +497,7 @@ impl Leader {
                     progress.go_back(held);
                     self.pump(to, scene);
                     let progress = self.followers.get_mut(&to).expect("it is due");
-                    // What goes out again is no sign that anything arrived.
+                    // Resending is not progress, so keep the backoff.
                     progress.wait = wait;
                     progress.sent(scene.now);
                 }
@@ -509,7 +506,7 @@ impl Leader {
         }
     }
 
-    /// How far each follower is.
+    /// The status of each follower.
     pub(super) fn followers(&self) -> Vec<FollowerStatus> {
         let status = |(&disk, progress): (&DiskId, &Progress)| {
             let is_streaming = progress.stage == Stage::Streaming;
@@ -518,7 +515,7 @@ impl Leader {
         self.followers.iter().map(status).collect()
     }
 
-    /// When it wants to be woken.
+    /// The time of the next timer.
     pub(super) fn wakeup(&self, now: Time, last: EntryIndex) -> Option<Time> {
         let waits_for_own = self.own.0 < last && self.agreed.len() > 1;
         let stuck = waits_for_own.then_some((self.own.1 + SLOW_AFTER).max(self.propose_at));
@@ -526,7 +523,7 @@ impl Leader {
         let followers = self.followers.iter().flat_map(|(disk, progress)| {
             let holds_up = self.agreed.contains(disk) && progress.held < last;
             let slow = holds_up.then_some(progress.moved + SLOW_AFTER);
-            // What was due has been looked at: a view or an answer changes it.
+            // Past deadlines were already handled; only a view or a response changes them.
             let slow = slow.map(|at| at.max(self.propose_at)).filter(|at| *at > now);
             [progress.again(), progress.returns(now), progress.hears(), slow]
         });

@@ -1,5 +1,5 @@
-//! Who is given the state in place of the log: whoever lacks what was removed here, and whoever has
-//! no room for the entry by which it would remove that too.
+//! Sends snapshots to followers that need entries the leader has removed, or whose disk is too full
+//! to store the control record that would free space.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::broker::replication::{Duty, Scene};
 use crate::ids::{Boot, DiskId};
 use crate::level::SETTINGS_LEVEL;
 
-/// After what time without a step forward a follower with a full disk is taken to be stuck.
+/// Time without progress after which a follower with a full disk counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 impl Leader {
-    /// So much of the state has arrived.
+    /// Handles a follower's acknowledgement of snapshot chunks.
     pub(in super::super) fn install_answered(
         &mut self,
         (from, boot): (DiskId, Boot),
@@ -30,8 +30,8 @@ impl Leader {
         }
     }
 
-    /// What a follower lacks of what is older was removed here: it needs a newer state, and is
-    /// given one when it does not count; before, what it has may be all that there is.
+    /// Handles a follower whose backfill needs entries that were removed here. It gets a newer
+    /// snapshot only after leaving the ISR, because it may hold the only copy of an entry.
     pub(in super::super) fn older_gone(&mut self, to: DiskId, scene: &mut Scene<'_>) {
         if let Some(progress) = self.followers.get_mut(&to) {
             progress.is_outdated = true;
@@ -39,7 +39,7 @@ impl Leader {
         self.work(scene);
     }
 
-    /// Gives a new state to those who need one and do not count, or not any more.
+    /// Schedules a new snapshot for followers outside the ISR that need one.
     pub(super) fn renew(&mut self, scene: &Scene<'_>) {
         let needs = |(disk, one): &(&DiskId, &Progress)| {
             (one.is_outdated || Self::finds_no_room(**disk, one, scene)) && !self.counts(**disk)
@@ -52,13 +52,13 @@ impl Leader {
         }
     }
 
-    /// Whether a follower's disk is full of what was removed here since it was given a state, if it
-    /// ever was: the entry that says so finds no room there.
+    /// Whether a follower's disk is full of entries that the leader has deleted since the
+    /// follower's last snapshot, so that it cannot store the control record that removes them.
     fn finds_no_room(disk: DiskId, progress: &Progress, scene: &Scene<'_>) -> bool {
         let is_longer = progress.begins < scene.replica.cut && !progress.is_oldest_first;
         let waits = match progress.stage {
             Stage::Streaming => progress.held < scene.replica.last(),
-            // Who led before cannot even store that another one does.
+            // A former leader cannot even store the new epoch.
             Stage::Matching => true,
             Stage::Lacking | Stage::Installing | Stage::Apart => false,
         };
@@ -69,14 +69,14 @@ impl Leader {
             && scene.view.is_full(disk)
     }
 
-    /// Begins to give the state to a follower, if it is its turn.
+    /// Starts sending a snapshot to a follower, if a transfer slot is free.
     pub(super) fn begin_install(&mut self, to: DiskId, scene: &mut Scene<'_>) {
         let now = scene.now;
         let progress = self.followers.get_mut(&to).expect("it is due");
         let Some(place) = scene.images.to_send() else { return progress.waits(now) };
         let image = scene.replica.image();
         if image.bytes.len() > BASE_IMAGE_BYTES_MAX && scene.view.level < SETTINGS_LEVEL {
-            // It may have all of the log, if all of it is there.
+            // Too large for older nodes: send the whole log instead, if it is still there.
             let stage = if progress.is_oldest_first { Stage::Apart } else { Stage::Matching };
             progress.is_oldest_first = true;
             return progress.begin(stage, now);
@@ -85,11 +85,11 @@ impl Leader {
         self.send_piece(to, scene);
     }
 
-    /// Sends a piece of the state, unless that has led to nothing for too long.
+    /// Sends the next snapshot chunk, or abandons a stalled transfer.
     pub(super) fn send_piece(&mut self, to: DiskId, scene: &mut Scene<'_>) {
         let progress = self.followers.get_mut(&to).expect("it is due");
         let Some(sending) = progress.sending.as_ref().filter(|one| !one.is_stuck(scene.now)) else {
-            // Others may get theirs meanwhile.
+            // Free the transfer slot for other followers.
             progress.rematch(scene.now);
             return progress.sent(scene.now);
         };

@@ -1,4 +1,4 @@
-//! The feature levels of requests and responses between nodes, judged by their wire forms.
+//! The feature level that each request and response between nodes requires, based on its wire form.
 
 use super::{Answer, Ask, No, Outcome, RequestHead, ResponseHead, split_answer, split_ask};
 use crate::level::{BASE_LEVEL, Versioned};

@@ -1,9 +1,9 @@
-//! What is moved though nothing has failed: copies to nodes that hold fewer, and then the lead to
-//! nodes that lead fewer.
+//! Rebalancing: moves replicas to nodes that have fewer, and then leadership to nodes that lead
+//! fewer partitions.
 //!
-//! A copy is moved by placing another one: when that counts, whoever holds the most for its size,
-//! of those who have one, gives up its own ([`Judge::kept`]). So a move needs no state of its own,
-//! and whoever leads the metadata next goes on with it.
+//! A move starts by adding a replica. Once that is in sync, the replica on the most loaded node is
+//! dropped (`Elector::replicas_to_keep`). A move therefore has no state of its own, and the next
+//! controller continues it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,57 +18,57 @@ use crate::cluster::placement::{Candidate, Candidates, moves};
 use crate::ids::{ChangeIndex, DiskId, PartitionId};
 use crate::time::{Time, WallTime};
 
-/// For how long nodes neither come nor go before anything is moved.
+/// The time for which the set of nodes must be stable before rebalancing starts.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
-/// How long it is from one look to the next.
+/// The interval between rebalancing steps.
 pub const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// How many copies are on their way at a time, and how often the lead changes in one step, at most.
+/// The maximum number of concurrent replica moves, and of leadership transfers in one step.
 pub const MOVES_MAX: usize = 16;
-/// For how long a node is not given the lead of a partition that complained while it led, or that
-/// was asked whether it could lead and was silent.
+/// The time for which a node gets no more leaderships after it reported a slow ISR as leader, or
+/// did not respond as a candidate.
 pub const SLOW_REST: Duration = Duration::from_secs(300);
 
-/// For how long a node whose disk was full is given no copies for the sake of balance: it would be
-/// full again, and give them up again.
+/// The time for which rebalancing adds no replicas to a node whose disk was full. The disk would
+/// fill up again and shed them.
 const FULL_REST: Duration = Duration::from_secs(3_600);
 
-/// What is known of the balance.
+/// The state of rebalancing.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
-    /// Nothing is moved before then.
+    /// The earliest time for the next move.
     at: Time,
-    /// When it was last looked at.
+    /// The time of the last step.
     looked: Option<Time>,
-    /// The metadata by which there was nothing to move.
+    /// The metadata version at which there was nothing to move.
     even: Option<ChangeIndex>,
-    /// How many copies the nodes had when all was as even as it can be.
+    /// The replica count of each node when no further improvement was possible.
     stuck: Vec<(DiskId, u64)>,
-    /// Nodes that are not given the lead of more partitions before then.
+    /// Slow nodes, each with the time until which it gets no more leaderships.
     slow: BTreeMap<DiskId, Time>,
-    /// Nodes whose disks are or were full, and are not given more copies before then.
+    /// Nodes whose disks are or were full, each with the time until which it gets no more replicas.
     full: BTreeMap<DiskId, Time>,
 }
 
 impl Balance {
-    /// Nodes come or go: what that leads to comes first.
+    /// Postpones rebalancing after the set of nodes has changed, so that failover goes first.
     pub(super) fn wait(&mut self, now: Time) {
         self.at = now + BALANCE_AFTER;
         self.stuck.clear();
     }
 
-    /// Looks at the next occasion.
+    /// Skips the settling delay and the full-disk cooldowns.
     pub(super) fn hurry(&mut self) {
         (self.at, self.even) = (Time(0), None);
         self.stuck.clear();
         self.full.clear();
     }
 
-    /// A node is slow, or silent: others lead better for a while.
+    /// Excludes a slow or unresponsive node from new leaderships for `SLOW_NODE_COOLDOWN`.
     pub(super) fn is_slow(&mut self, disk: DiskId, now: Time) {
         self.slow.insert(disk, now + SLOW_REST);
     }
 
-    /// What is to be moved now.
+    /// Returns the moves to start now.
     pub(super) fn plan(
         &mut self,
         judge: &Judge<'_>,
@@ -108,13 +108,13 @@ impl Balance {
         wishes
     }
 
-    /// Whether a node is given the lead of more partitions.
+    /// Returns whether a node may get more leaderships.
     fn may_lead(&self, disk: DiskId, view: &View) -> bool {
         !self.slow.contains_key(&disk) && !view.is_full(disk)
     }
 
-    /// The lead of all that full nodes lead, who refuse what is published there, where members with
-    /// room are enough to go on.
+    /// Moves leadership off nodes with full disks, which reject publishes, wherever the members
+    /// with free space meet the minimum ISR.
     fn relieve(&self, judge: &Judge<'_>) -> BTreeMap<PartitionId, Wish> {
         let view = judge.view;
         if !view.nodes.values().any(|node| node.is_full) {
@@ -140,15 +140,15 @@ impl Balance {
         wishes.collect()
     }
 
-    /// Copies for zones that lack one, and for nodes that hold fewer than others, as many as may be
-    /// under way.
+    /// Plans replicas for zones that lack one and for underloaded nodes, up to the limit on
+    /// concurrent moves.
     fn copies(&mut self, judge: &Judge<'_>, places: &Candidates) -> BTreeMap<PartitionId, Wish> {
         let view = judge.view;
         let comes = |partition: &&Arc<Partition>| {
             let is_whole = |disk| partition.member(disk).is_some_and(|one| one.is_electable());
             let comes =
                 |disk: &DiskId| judge.stays(*disk) && !is_whole(*disk) && !view.is_full(*disk);
-            // Of what nobody leads no copy is made.
+            // A leaderless partition cannot fill a new replica.
             judge.is_led(partition) && partition.replicas.iter().any(comes)
         };
         let moving = view.partitions.values().filter(comes).take(MOVES_MAX).count();
@@ -166,14 +166,14 @@ impl Balance {
         if is_even && !places.have_zones() || held.clone().eq(self.stuck.iter().copied()) {
             return BTreeMap::new();
         }
-        // What stands on disks that were full is not evened out.
+        // Replicas on disks that were full are left out of the balance.
         let owners = view.partitions.values().map(|partition| {
             let mut kept = judge.kept(partition, &places);
             kept.retain(|disk| !self.full.contains_key(disk));
             (partition.id, Judge::key(partition), kept)
         });
         let owners: Vec<_> = owners.collect();
-        // A zone that seems to lack a copy may have one there.
+        // A zone that appears to lack a replica may have one on such a disk.
         let rests = |one: &Partition| one.replicas.iter().any(|disk| self.full.contains_key(disk));
         let is_well =
             |id| view.partitions.get(&id).is_some_and(|one| !judge.is_unwell(one) && !rests(one));
@@ -185,21 +185,22 @@ impl Balance {
         moves.into_iter().map(|step| (step.partition, wish(step.to))).collect()
     }
 
-    /// How many nodes are remembered for one reason or the other.
+    /// Returns the size of the larger of the two cooldown maps.
     pub(super) fn resting(&self) -> usize {
         self.slow.len().max(self.full.len())
     }
 }
 
-/// Who is to hold what a full disk keeps a replica from taking: it gives its copy up when the other
-/// one counts. So many at most.
+/// Plans up to `limit` replacements for replicas that cannot catch up because their disk is full.
+/// The old replica is dropped once the new one is in sync.
 fn replace(judge: &Judge<'_>, mut places: Candidates, most: usize) -> BTreeMap<PartitionId, Wish> {
     let view = judge.view;
     if !view.nodes.values().any(|node| node.is_full) {
         return BTreeMap::new();
     }
     let is_stuck = |partition: &&Arc<Partition>| {
-        // Who leaves waits for the others, and whoever is down has been for long.
+        // Leaving nodes wait for the other replicas, and any node that is down here has been down
+        // for long.
         let staying = || partition.replicas.iter().filter(|disk| judge.stays(**disk));
         let counts = |disk: &DiskId| judge.counts(partition, *disk);
         let mut lacking = staying().filter(|disk| !counts(disk)).peekable();
@@ -216,7 +217,7 @@ fn replace(judge: &Judge<'_>, mut places: Candidates, most: usize) -> BTreeMap<P
     wishes.take(most).collect()
 }
 
-/// Whether nobody is down who may be back soon.
+/// Returns whether no node is down that may return soon.
 fn is_calm(view: &View, time: WallTime) -> bool {
     view.nodes.values().filter_map(|node| node.down).all(|since| is_away(since, time))
 }

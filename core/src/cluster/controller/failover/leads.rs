@@ -1,8 +1,8 @@
-//! The lead for nodes that lead fewer than others, of partitions that they hold.
+//! Leader balancing: transfers leadership to replicas on nodes that lead fewer partitions.
 //!
-//! Whoever leads most may hold nothing together with whoever leads least: then the lead of one
-//! partition goes from the first to a second node, that of another one from there to a third, and
-//! those in between lead as many as before. The shortest such way is found by a search by breadth.
+//! The most and the least loaded node may have no partition in common. Leadership then moves along
+//! a chain: one partition from the first node to a second, another from the second to a third, so
+//! that the nodes in between keep their count. A breadth-first search finds the shortest chain.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::cluster::metadata::Partition;
 use crate::cluster::placement::{Candidates, Fill};
 use crate::ids::{DiskId, PartitionId};
 
-/// The lead of a partition goes from one node to another.
+/// The transfer of one partition's leadership.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     partition: PartitionId,
@@ -20,12 +20,12 @@ struct Step {
     to: DiskId,
 }
 
-/// Who leads what, and is to lead it.
+/// Plans the leadership transfers of one rebalancing step.
 pub(super) struct Leads<'a> {
     judge: &'a Judge<'a>,
-    /// Whether a node may lead more.
+    /// Whether a node may get more leaderships.
     may_take: &'a dyn Fn(DiskId) -> bool,
-    /// How many partitions each node leads, with the wishes.
+    /// The number of partitions that each node leads, including the planned transfers.
     fills: BTreeMap<DiskId, Fill>,
     led: BTreeMap<DiskId, Vec<&'a Partition>>,
     wishes: BTreeMap<PartitionId, Wish>,
@@ -45,7 +45,7 @@ impl<'a> Leads<'a> {
         Self { judge, may_take, fills, led, wishes: BTreeMap::new() }
     }
 
-    /// Who is to lead what, [`MOVES_MAX`] at most; nothing where nobody can lead less.
+    /// Returns at most [`MOVES_MAX`] transfers; none if the balance cannot improve.
     pub(super) fn plan(mut self) -> BTreeMap<PartitionId, Wish> {
         while let Some(steps) = self.next()
             && self.wishes.len() + steps.len() <= MOVES_MAX
@@ -59,7 +59,7 @@ impl<'a> Leads<'a> {
         self.wishes
     }
 
-    /// How one of those who lead most, the first who can, leads one less.
+    /// Returns a chain that takes one leadership from the most loaded node that has such a chain.
     fn next(&self) -> Option<Vec<Step>> {
         let least = self.fills.iter().filter(|(disk, _)| (self.may_take)(**disk));
         let least = *least.map(|(_, fill)| fill).min_by(|a, b| a.compare(b))?;
@@ -69,7 +69,8 @@ impl<'a> Leads<'a> {
         givers.into_iter().find_map(|(from, given)| self.way(from, given))
     }
 
-    /// The shortest way from a node to one who leads less, and of those the one to who leads least.
+    /// Returns the shortest chain from `first` to a less loaded node. Ties go to the least loaded
+    /// one.
     fn way(&self, first: DiskId, given: Fill) -> Option<Vec<Step>> {
         let (mut came, mut reached) = (BTreeMap::new(), vec![first]);
         while !reached.is_empty() {
@@ -93,7 +94,7 @@ impl<'a> Leads<'a> {
         None
     }
 
-    /// To whom a node may hand the lead of what it leads.
+    /// Returns all possible transfers away from a node.
     fn steps(&self, from: DiskId) -> impl Iterator<Item = Step> {
         let free = self.led.get(&from).into_iter().flatten();
         let free = free.filter(|partition| !self.wishes.contains_key(&partition.id));

@@ -1,7 +1,8 @@
-//! Who leads, and who is to hold a copy, when nodes fail: decided from what their logs end with.
+//! Partition failover: elects leaders by comparing log ends, and reassigns replicas when nodes
+//! fail.
 //!
-//! All that failed together is one question to those who are left and one change. A partition that
-//! needs nothing costs nothing: what has to be looked at is found when nodes come or go.
+//! Nodes that fail together cost one round of log end requests and one metadata change. Healthy
+//! partitions cost nothing, because partitions are checked only when they or the nodes change.
 
 mod balance;
 mod leads;
@@ -23,123 +24,125 @@ use crate::cluster::placement::Candidates;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::time::{Time, WallTime};
 
-/// How long the answers to a question are waited for: twice as long after each that was not
-/// answered by all, so that who is far away is heard too.
+/// The initial timeout for log end responses. It doubles after each round with missing responses,
+/// so that distant nodes are included.
 pub const LOG_ENDS_WAIT: Duration = Duration::from_millis(100);
-/// How long they are waited for at most.
+/// The maximum timeout for log end responses.
 pub const LOG_ENDS_WAIT_MAX: Duration = Duration::from_millis(400);
-/// How many partitions one message asks about at most.
+/// The maximum number of partitions in one log end request.
 pub const ASKED_MAX: usize = 1_000;
-/// How often a partition gets another leader, at most, because a member is slow.
+/// The minimum interval between elections that a slow ISR member causes in one partition.
 pub const SLOW_ELECTION_INTERVAL: Duration = Duration::from_secs(5);
-/// How many complaints about slow or damaged members are kept at most.
+/// The maximum number of stored reports about slow or corrupt ISR members.
 pub const COMPLAINTS_MAX: usize = 10_000;
-/// After what time what was decided, and does not show, is decided again.
+/// The retry interval for a decision that does not appear in the metadata.
 const AGAIN: Duration = Duration::from_secs(1);
-/// For how long a node is down before its copies are made elsewhere, where enough others count.
+/// The time for which a node may be down before its replicas are re-created elsewhere, if the ISR
+/// is large enough without it.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(60);
 
-/// What is to be done about a failure.
+/// An action that failover asks the controller to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// Ask a node what its logs end with.
+    /// Request a node's log ends.
     Ask {
         /// The node.
         to: DiskId,
-        /// The question.
+        /// The request.
         ask: AskLogEnds,
     },
-    /// Have this agreed on.
+    /// Propose this metadata change.
     Decide(Change),
 }
 
-/// Whether a node that is down since then is not waited for any more.
+/// Returns whether a node that has been down since `since` should be replaced.
 fn is_away(since: WallTime, time: WallTime) -> bool {
     Duration::from_millis(time.0.saturating_sub(since.0)) >= REPLACE_AFTER
 }
 
-/// What is known of a partition's logs.
+/// The log end of each replica of a partition.
 type Ends = BTreeMap<DiskId, LogEnd>;
 
-/// A question that waits for its answers.
+/// A round of log end requests that is waiting for responses.
 #[derive(Debug, Default)]
 struct Round {
     number: u64,
     pub(crate) until: Time,
-    /// The partitions that it is about because they need a leader.
+    /// The queried partitions that need an election.
     about: BTreeSet<PartitionId>,
-    /// The versions that all its partitions had: what was said of an earlier one, before a node
-    /// began a new run or another one led, says nothing of what is.
+    /// The version of each partition when it was queried. Responses are void if the version
+    /// changes, for example after a restart or a leader change.
     versions: BTreeMap<PartitionId, u64>,
-    /// Who was asked about what and has not answered.
+    /// The node and partition pairs that have not responded yet.
     awaited: BTreeSet<(DiskId, PartitionId)>,
     ends: BTreeMap<PartitionId, Ends>,
-    /// What the members of a partition knew to be committed, before those who ended below it were
-    /// asked again; empty in the first round.
+    /// The highest commit index reported for each partition, before the replicas that ended below
+    /// it were queried again. Empty in the first round.
     known: BTreeMap<PartitionId, EntryIndex>,
 }
 
-/// A member that is said to be slow, and by whom.
+/// A leader's report of a slow ISR member.
 #[derive(Clone, Copy, Debug)]
 struct Complaint {
     epoch: Epoch,
     by: DiskId,
 }
 
-/// The controller's care for partitions.
+/// The controller's state for partition failover and rebalancing.
 ///
-/// Invariants, checked by [`Failover::check`]: (1) no more nodes are failing than there may be;
-/// (2) no more complaints are kept than [`COMPLAINTS_MAX`].
+/// Invariants, checked by [`Failover::check`]: (1) at most `NODES_MAX` nodes are failing; (2) the
+/// stored reports are bounded by [`REPLICA_REPORTS_MAX`].
 #[derive(Debug, Default)]
 pub struct Failover {
     /// Nodes that are to be declared failed.
     failing: BTreeSet<(DiskId, Boot)>,
-    /// Partitions to look at.
+    /// Partitions to check.
     scope: BTreeSet<PartitionId>,
-    /// Partitions that want something that there is not, and when to look at them again.
+    /// Unhealthy partitions, which are checked again at `recheck_at`.
     unwell: BTreeSet<PartitionId>,
     look_again: Time,
-    /// The nodes, as they were when all partitions were looked at.
+    /// The state of the nodes at the last check of all partitions.
     nodes: Vec<(DiskId, Boot, Option<WallTime>, Option<Leaving>)>,
-    /// What all nodes understood then: how many copies there are to be depends on it.
+    /// The feature level at that check. The replication factor depends on it.
     level: u32,
-    /// The partitions, as they were when it was last found out which of them have changed.
+    /// The partitions at the last scan for changes.
     seen: OrdMap<PartitionId, Arc<Partition>>,
     complaints: BTreeMap<PartitionId, Complaint>,
-    /// Members that do not hold what they acknowledged.
+    /// ISR members that have lost acknowledged entries.
     damaged: BTreeSet<(PartitionId, DiskId)>,
-    /// When partitions got another leader because of a slow member.
+    /// The time of each partition's last election caused by a slow member.
     elected: BTreeMap<PartitionId, Time>,
-    /// What was decided, by which version, and when to decide it again.
+    /// The pending decision of each partition: the version that it was based on, and its retry
+    /// time.
     decided: BTreeMap<PartitionId, (u64, Time)>,
     round: Option<Round>,
     asked: u64,
-    /// How often in a row somebody has not answered in time.
+    /// The number of consecutive rounds that timed out.
     unanswered: u32,
-    /// Evens out what nodes have to do.
+    /// Plans replica and leadership moves.
     balance: Balance,
-    /// What that wants, until it is decided.
+    /// The planned moves, until they are decided.
     wishes: BTreeMap<PartitionId, Wish>,
 }
 
 impl Failover {
-    /// What was known is not: another node leads the metadata, or this one leads them anew.
+    /// Discards all state after a change of the Raft leader or term.
     pub fn clear(&mut self) {
         *self = Self { asked: self.asked, ..Self::default() };
     }
 
-    /// These runs are silent; they are declared failed with what follows from it.
+    /// Queues unresponsive boots to be declared failed, together with the resulting partition
+    /// changes.
     pub fn fail(&mut self, nodes: impl IntoIterator<Item = (DiskId, Boot)>) {
         self.failing.extend(nodes);
     }
 
-    /// What nodes have to do is to be evened out now.
+    /// Requests an immediate rebalance.
     pub fn rebalance(&mut self) {
         self.balance.hurry();
     }
 
-    /// The leader of a partition says that a member holds up the others, and that the set cannot do
-    /// without it.
+    /// Records a leader's report that an ISR member delays commits and cannot be removed.
     pub fn complain(&mut self, by: DiskId, partition: PartitionId, epoch: Epoch) {
         if self.complaints.len() < COMPLAINTS_MAX {
             self.complaints.insert(partition, Complaint { epoch, by });
@@ -147,7 +150,7 @@ impl Failover {
         }
     }
 
-    /// A member does not hold what it acknowledged.
+    /// Records that an ISR member has lost acknowledged entries.
     pub fn damaged(&mut self, partition: PartitionId, member: DiskId) {
         if self.damaged.len() < COMPLAINTS_MAX {
             self.damaged.insert((partition, member));
@@ -155,7 +158,7 @@ impl Failover {
         }
     }
 
-    /// A node says what its logs end with.
+    /// Records a node's response to a log end request.
     pub fn heard(&mut self, from: DiskId, answer: LogEnds) {
         let Some(round) = self.round.as_mut().filter(|round| round.number == answer.number) else {
             return;
@@ -167,7 +170,8 @@ impl Failover {
         }
     }
 
-    /// Looks at what there is to do. `time` is cluster time.
+    /// Advances failover and rebalancing, and appends the resulting actions to `out`. `time` is
+    /// cluster time.
     pub fn decide(&mut self, view: &View, now: Time, time: WallTime, out: &mut Vec<Remedy>) {
         self.look_around(view, now);
         if self.look_again <= now {
@@ -199,7 +203,7 @@ impl Failover {
         }
     }
 
-    /// Finds out what to move, where nothing else is to be done.
+    /// Plans rebalancing moves if no other work is pending.
     fn even_out(&mut self, view: &View, (now, time): (Time, WallTime)) {
         if self.scope.is_empty() && self.failing.is_empty() {
             let judge = Judge { view, damaged: &self.damaged };
@@ -208,21 +212,21 @@ impl Failover {
         }
     }
 
-    /// Whether something is to be found out, or asked again, even if nothing happens any more.
+    /// Returns whether work is pending even if no further input arrives.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        // Who did not answer in time is asked again.
+        // Nodes that timed out are queried again.
         self.round.is_some() || !self.scope.is_empty() || self.unanswered > 0
     }
 
-    /// When to look again, if nothing happens before.
+    /// Returns the deadline of the current round of requests, if any.
     #[must_use]
     pub fn wakeup(&self) -> Option<Time> {
         self.round.as_ref().map(|round| round.until)
     }
 
-    /// Partitions that have changed may need something; when nodes came, went, are to go, began a
-    /// new run, or understand more, all may.
+    /// Marks changed partitions for checking. All partitions are marked when a node joins, fails,
+    /// leaves or restarts, or when the feature level rises.
     fn look_around(&mut self, view: &View, now: Time) {
         let nodes = view.nodes.iter();
         let nodes: Vec<_> =
@@ -247,7 +251,7 @@ impl Failover {
         }
     }
 
-    /// The metadata as they will be when the failing nodes are declared failed.
+    /// Returns the metadata as it will be once the failing nodes are declared failed.
     fn after(&self, view: &View, at: WallTime) -> View {
         let mut after = view.clone();
         if !self.failing.is_empty() {
@@ -261,8 +265,8 @@ impl Failover {
         Judge { view, damaged: &self.damaged }
     }
 
-    /// What is wanted of a partition, by its leader, if that complains and may be heard, and for
-    /// the sake of balance.
+    /// Combines a partition's rebalancing move with its leader's report of a slow member, if that
+    /// report is current and not rate-limited.
     fn wish(&self, partition: &Partition) -> Wish {
         let wish = self.wishes.get(&partition.id).copied().unwrap_or_default();
         let complaint = self.complaints.get(&partition.id);
@@ -272,8 +276,9 @@ impl Failover {
         Wish { complainer, ..wish }
     }
 
-    /// Asks whoever may lead a partition that needs a leader, and the leaders of those of which
-    /// somebody is to leave the set; `false` where nobody is to be asked.
+    /// Requests log ends from the candidates of partitions that need an election, and from the
+    /// leaders of partitions that will lose a replica or ISR member. Returns `false` if nothing
+    /// needs to be requested.
     fn ask(&mut self, view: &View, now: Time, out: &mut Vec<Remedy>) -> bool {
         if self.scope.is_empty() {
             return false;
@@ -328,8 +333,8 @@ impl Failover {
         true
     }
 
-    /// Who ended below what another knows to be committed is asked again: it may have received that
-    /// since it answered. Who ends below it even so is damaged.
+    /// Queries replicas again whose log ended below another replica's commit index, because they
+    /// may have received the entries since. A replica that still ends below it is corrupt.
     fn ask_again(&mut self, round: &Round, now: Time, out: &mut Vec<Remedy>) -> Option<Round> {
         let mut suspects = BTreeSet::new();
         let mut known = BTreeMap::new();
@@ -368,13 +373,13 @@ impl Failover {
         Some(again)
     }
 
-    /// Whether a partition has changed since it was asked about.
+    /// Returns whether a partition has changed since it was queried.
     fn is_old(&self, round: &Round, id: PartitionId) -> bool {
         let now = self.seen.get(&id).map(|partition| partition.version);
         round.versions.get(&id).is_some_and(|asked| Some(*asked) != now)
     }
 
-    /// Decides what follows for every partition that is to be looked at.
+    /// Decides the change for every partition that is marked for checking.
     fn rule(
         &mut self,
         view: &View,
@@ -404,7 +409,7 @@ impl Failover {
                 self.unwell.insert(id);
                 continue;
             }
-            // It lost its leader while others were asked about: it is asked about next.
+            // The partition lost its leader during this round, so it is queried in the next one.
             let unasked = elects && !round.about.contains(&id);
             if unasked && judge.candidates(partition).next().is_some() {
                 again.insert(id);
@@ -440,8 +445,7 @@ impl Failover {
         self.put(rulings, time, out);
     }
 
-    /// What was said about partitions and members that are not there any more, or about leaders
-    /// that lead no more, is over.
+    /// Drops reports about deleted partitions, former ISR members and past leader epochs.
     fn forget(&mut self, view: &View) {
         let is_member = |&(partition, disk): &(PartitionId, DiskId)| {
             let partition = view.partitions.get(&partition);
@@ -467,7 +471,7 @@ impl Failover {
     ///
     /// # Errors
     ///
-    /// Says what breaks which.
+    /// Describes the violated invariant.
     pub fn check(&self) -> Result<(), String> {
         let bounds = [
             ("(1) nodes failing", self.failing.len(), NODES_MAX),

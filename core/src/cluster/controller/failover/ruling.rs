@@ -1,4 +1,4 @@
-//! What becomes of one partition: who leads, who is removed, where copies are to be.
+//! The failover decision for one partition: its leader, ISR removals and replica assignment.
 
 use std::collections::BTreeSet;
 
@@ -9,26 +9,27 @@ use crate::ids::{DiskId, PartitionId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// What is wanted of a partition beyond what its state asks for.
+/// Requests for a partition beyond what its state requires.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Wish {
-    /// It leads, and waits for a member that the set cannot do without: somebody else is to try.
+    /// The leader, if it reported a slow ISR member that cannot be removed. Another replica should
+    /// try to lead.
     pub(super) complainer: Option<DiskId>,
-    /// Who is to lead, though whoever does may go on.
+    /// The preferred leader, although the current one could continue.
     pub(super) leader: Option<DiskId>,
-    /// Who is to hold a copy, in the place of whoever has most.
+    /// The node for a new replica, which will replace the one on the most loaded node.
     pub(super) holder: Option<DiskId>,
 }
 
-/// What is decided by: the metadata with those who failed, and who does not hold what it
-/// acknowledged.
+/// The inputs of the decision: the metadata with failed nodes marked down, and the ISR members that
+/// have lost acknowledged entries.
 pub(super) struct Judge<'a> {
     pub(super) view: &'a View,
     pub(super) damaged: &'a BTreeSet<(PartitionId, DiskId)>,
 }
 
 impl Judge<'_> {
-    /// Whether a node lives and is to stay.
+    /// Returns whether a node is up and not being decommissioned.
     pub(super) fn stays(&self, disk: DiskId) -> bool {
         self.view.nodes.get(&disk).is_some_and(|node| node.takes_partitions())
     }
@@ -37,27 +38,27 @@ impl Judge<'_> {
         member.is_electable() && !self.damaged.contains(&(partition.id, member.disk))
     }
 
-    /// Whether this node runs and counts, with all that was ever acknowledged.
+    /// Returns whether a node is a live ISR member with every acknowledged entry.
     pub(super) fn counts(&self, partition: &Partition, disk: DiskId) -> bool {
         let member = partition.member(disk);
         member.is_some_and(|one| self.view.is_live(&one) && self.is_whole(partition, &one))
     }
 
-    /// Whether somebody leads who may go on to.
+    /// Returns whether the partition has a leader that can continue.
     pub(super) fn is_led(&self, partition: &Partition) -> bool {
         partition.led_by().is_some_and(|leader| self.counts(partition, leader))
     }
 
-    /// Whether this node runs and counts, though not with all that was ever acknowledged, as far as
-    /// is known.
+    /// Returns whether a node is a live ISR member that is still backfilling, according to the
+    /// metadata.
     fn is_tail(&self, partition: &Partition, disk: DiskId) -> bool {
         let member = partition.member(disk);
         member.is_some_and(|one| one.standing == Standing::Tail && self.view.is_live(&one))
     }
 
-    /// Whoever may lead, and is asked what it holds; where nobody is left who certainly holds
-    /// everything, and that may happen, whoever has a copy and runs; and where nobody who holds
-    /// everything runs, those who may by now.
+    /// Returns the candidates for leadership, whose log ends are requested. Normally these are the
+    /// live, complete ISR members. In an unclean election they are all live replicas. If no
+    /// complete member is live, they are the backfilling members, which may have finished by now.
     pub(super) fn candidates(&self, partition: &Partition) -> impl Iterator<Item = DiskId> {
         let is_forsaken = self.view.is_forsaken(partition);
         let is_held = self.is_held(partition);
@@ -68,14 +69,15 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether somebody runs and counts with all that was ever acknowledged.
+    /// Returns whether any live ISR member has every acknowledged entry.
     fn is_held(&self, partition: &Partition) -> bool {
         partition.members().any(|disk| self.counts(partition, disk))
     }
 
-    /// Who may be taken on trust, when every member of the set that is not gone for ever has said
-    /// what it holds, and the log verifies of one that has synced all that is committed, which then
-    /// is in every greater log too. The choice is the greatest, if its node runs.
+    /// Chooses the leader in an unclean election: the replica with the greatest intact log, if its
+    /// node is up. Every ISR member that is not retired must have responded. One member that has
+    /// synced all committed entries must have an intact log, so that any greater log has those
+    /// entries too.
     fn most_trusted(&self, partition: &Partition, ends: &Ends) -> Option<DiskId> {
         let mut there = partition.members().filter(|disk| self.view.nodes.contains_key(disk));
         let is_whole = |one: &Member| ends.get(&one.disk).is_some_and(|end| !end.damaged);
@@ -90,7 +92,8 @@ impl Judge<'_> {
         most.filter(|disk| partition.replicas.contains(disk) && self.view.is_up(*disk))
     }
 
-    /// Whether a partition is to be looked at again, though nothing can be done for it now.
+    /// Returns whether a partition must be checked again later, even if nothing can be done for it
+    /// now.
     pub(super) fn is_unwell(&self, partition: &Partition) -> bool {
         let wanted = self.view.replicas_wanted(&partition.config);
         let staying = partition.replicas.iter().filter(|disk| self.stays(**disk)).count();
@@ -101,23 +104,23 @@ impl Judge<'_> {
             || !partition.replicas.iter().all(counts)
     }
 
-    /// By which a partition is placed.
+    /// Returns the partition's placement key.
     pub(super) fn key(partition: &Partition) -> u64 {
         crate::cluster::topic::key(&partition.topic, partition.number).slot()
     }
 
-    /// Who is to hold a partition in the end, of those who have, or are to have, a copy, run and
-    /// stay.
+    /// Returns the replicas that the partition should end up with, chosen from those on nodes that
+    /// are up and staying.
     pub(super) fn kept(&self, partition: &Partition, places: &Candidates) -> Vec<DiskId> {
         let wanted = self.view.replicas_wanted(&partition.config);
         let staying = partition.replicas.iter().copied().filter(|disk| self.stays(*disk));
         let mut kept: Vec<DiskId> = staying.collect();
         if kept.len() > wanted {
-            // Of those who are equally good, whoever leads stays before whoever counts.
+            // Ties favour the leader, and then in-sync replicas.
             let leads = |disk: &DiskId| Some(*disk) == partition.led_by();
             kept.sort_by_key(|disk| (!leads(disk), !self.counts(partition, *disk)));
         }
-        // Whose disk is full has room when it gives something up.
+        // Drop replicas on full disks first, which frees space there.
         let full = |kept: &[DiskId]| kept.iter().rposition(|disk| self.view.is_full(*disk));
         while kept.len() > wanted
             && let Some(at) = full(&kept).or_else(|| places.surplus(&kept))
@@ -127,24 +130,25 @@ impl Judge<'_> {
         kept
     }
 
-    /// Whether these are enough, and hold everything: nobody else is needed.
+    /// Returns whether `kept` meets the replication factor and is fully in sync, so that no other
+    /// replica is needed.
     fn suffices(&self, partition: &Partition, kept: &[DiskId]) -> bool {
         kept.len() >= self.view.replicas_wanted(&partition.config)
             && kept.iter().all(|disk| self.counts(partition, *disk))
     }
 
-    /// Whether there has to be another leader.
+    /// Returns whether the partition needs a new leader.
     pub(super) fn must_elect(&self, partition: &Partition, wish: &Wish) -> bool {
         !self.is_led(partition) || wish.complainer.is_some()
     }
 
-    /// Whether another one is to lead, or has to.
+    /// Returns whether a new leader is needed or preferred.
     pub(super) fn elects(&self, partition: &Partition, wish: &Wish, kept: &[DiskId]) -> bool {
         let gives_way = || !kept.contains(&partition.leader) && self.suffices(partition, kept);
         self.must_elect(partition, wish) || wish.leader.is_some() || gives_way()
     }
 
-    /// Whether somebody is to leave the set, or to give a copy up, under the leader that there is.
+    /// Returns whether an ISR member or a replica should be removed under the current leader.
     pub(super) fn thins(&self, partition: &Partition, kept: &[DiskId]) -> bool {
         let drops = || partition.replicas.iter().any(|disk| !kept.contains(disk));
         self.is_led(partition)
@@ -152,8 +156,8 @@ impl Judge<'_> {
                 || !self.rid(partition, partition.leader).0.is_empty())
     }
 
-    /// What is decided now, where these are to keep their copies; `None` where everything may stay
-    /// as it is.
+    /// Decides the partition's change, given the replicas to keep. Returns `None` if nothing needs
+    /// to change.
     pub(super) fn rule(
         &self,
         partition: &Partition,
@@ -176,11 +180,12 @@ impl Judge<'_> {
         let (mut removed, lost) = self.rid(partition, leads);
         let mut dropped = Vec::new();
         if !ends.contains_key(&leads) {
-            // It may be gone too, and whoever would leave may be the last to hold everything.
+            // The leader did not respond and may be down too. A removed member could be the last
+            // complete replica.
             removed.clear();
         } else if self.suffices(partition, kept) && kept.contains(&leads) {
-            // Whoever gives the lead up keeps its copy a moment longer: what it has under way is
-            // answered when it hears from the next leader what became of it.
+            // The outgoing leader keeps its replica for now. It responds to its in-flight requests
+            // once it learns their outcome from the new leader.
             let gives_way = leader.map(|_| partition.leader).filter(|disk| self.view.is_up(*disk));
             let goes = |disk: &&DiskId| {
                 !kept.contains(disk) && !lost.contains(disk) && Some(**disk) != gives_way
@@ -192,11 +197,11 @@ impl Judge<'_> {
             removed.sort_unstable();
             removed.dedup();
         }
-        // Nobody gets a copy while there is nobody to get it from.
+        // A new replica needs a leader to copy from.
         let mut placed = Vec::new();
         if leader.is_some() || !self.view.is_leaderless(partition) {
             let room = REPLICAS_MAX - (partition.replicas.len() - dropped.len());
-            // Where nobody takes partitions, those who are to leave are not given more.
+            // If no node accepts partitions, do not fall back on nodes that are leaving.
             let anybody = places.nodes().iter().any(|node| self.stays(node.disk));
             let missing = if anybody { self.missing(partition, &removed, time) } else { 0 };
             let count = missing.min(room);
@@ -229,8 +234,8 @@ impl Judge<'_> {
         (says || freezes).then_some(ruling)
     }
 
-    /// Who holds the most of those who may lead; who has not said is behind those who have, and who
-    /// complains is nobody better than.
+    /// Returns the candidate with the greatest log. Candidates that did not respond rank below
+    /// those that did, and the leader that reported a slow member is never chosen.
     fn best(
         &self,
         partition: &Partition,
@@ -240,7 +245,7 @@ impl Judge<'_> {
         if self.view.is_forsaken(partition) {
             return self.most_trusted(partition, ends);
         }
-        // A tail leads when it has said that it is none any more.
+        // A backfilling replica may lead once it reports that it is complete.
         let is_whole = |disk: &DiskId| ends.get(disk).is_some_and(|end| !end.damaged);
         let may = |disk: &DiskId| !self.is_tail(partition, *disk) || is_whole(disk);
         let best = self.candidates(partition).filter(may).max_by_key(|disk| {
@@ -250,7 +255,7 @@ impl Judge<'_> {
         best.filter(|best| Some(*best) != complainer)
     }
 
-    /// Who takes the lead over from one that could go on: somebody who has said what it holds.
+    /// Chooses the successor of a healthy leader from the candidates that reported their log end.
     fn successor(
         &self,
         partition: &Partition,
@@ -268,7 +273,8 @@ impl Judge<'_> {
         best.map(|(_, disk)| disk)
     }
 
-    /// Who is taken out of the set, and who is marked because that cannot be.
+    /// Returns the members to remove from the ISR, and those to mark as lost because they cannot be
+    /// removed.
     fn rid(&self, partition: &Partition, leader: DiskId) -> (Vec<DiskId>, Vec<DiskId>) {
         let is_damaged = |one: &Member| {
             one.holds_committed() && self.damaged.contains(&(partition.id, one.disk))
@@ -286,7 +292,8 @@ impl Judge<'_> {
         let damaged = those(&is_damaged);
         let all = those(&|one| is_damaged(one) || is_dead(one));
         let leads_on = partition.member(leader).filter(|one| is_damaged(one)).map(|one| one.disk);
-        // Who is damaged and alone leads on: nobody holds more, and what is whole is still read.
+        // A corrupt leader without an alternative keeps leading: no replica has more, and its
+        // intact entries stay readable.
         let is_other = self.view.is_forsaken(partition) || self.is_held(partition);
         let leads_on: Vec<DiskId> = leads_on.filter(|_| is_other).into_iter().collect();
         if leads_on.is_empty() && may_go(&all) {
@@ -298,8 +305,9 @@ impl Judge<'_> {
         }
     }
 
-    /// How many copies are to be made. Where nothing commits, all that are missing; where enough
-    /// members count, whoever is down may come back first, and whoever is to leave may not.
+    /// Returns the number of replicas to add. If the partition cannot commit, all missing replicas
+    /// count. Otherwise a node that is down gets time to return, but a leaving node is replaced at
+    /// once.
     fn missing(&self, partition: &Partition, removed: &[DiskId], time: WallTime) -> usize {
         let wanted = self.view.replicas_wanted(&partition.config);
         let staying = partition.replicas.iter().filter(|disk| self.stays(**disk)).count();

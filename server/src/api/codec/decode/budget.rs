@@ -5,9 +5,9 @@ use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visito
 use super::explain::explain;
 use crate::problem::{Kind, Problem};
 
-/// The most values in a document: twice the longest list that an endpoint accepts.
+/// Maximum number of values in a document: twice the longest list that an endpoint accepts.
 const VALUES_MAX: usize = 20_000;
-/// The longest string or field name, in bytes.
+/// Maximum length of a string or field name in bytes.
 const STRING_BYTES_MAX: usize = 1 << 20;
 
 /// Walks a document without building it. The top-level `raw_fields` are not counted.

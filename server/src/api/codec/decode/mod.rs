@@ -1,5 +1,5 @@
-//! The only place that decodes JSON from clients, so that memory does not grow with a request's
-//! shape. A `tidy` test keeps it so.
+//! Decodes JSON from clients with bounded memory, whatever the shape of the request. A `tidy` test
+//! checks that no other module decodes client JSON.
 
 mod budget;
 mod explain;
@@ -17,7 +17,7 @@ use crate::text;
 
 pub(crate) use split::split_batch;
 
-/// The most fields of a WebSocket frame.
+/// Maximum number of fields in a WebSocket frame.
 const FRAME_FIELDS_MAX: usize = 64;
 
 /// Decodes a body that is one JSON object of a known form. A byte order mark is skipped.
@@ -37,7 +37,7 @@ pub(crate) fn parse_with_raw_fields<'de, T: Deserialize<'de>>(
     raw_fields: &[&str],
 ) -> Result<T, Problem> {
     let body = text::strip_bom(body);
-    // An array would be read as the fields in their order.
+    // Serde would accept an array as the struct's fields in order.
     if body.trim_ascii_start().starts_with(b"[") {
         let detail = "it is a JSON array; it must be a JSON object";
         return Err(Problem::new(Kind::Malformed, detail));
@@ -55,7 +55,7 @@ pub(crate) fn parse_with_raw_fields<'de, T: Deserialize<'de>>(
     })
 }
 
-/// Returns the content of a JSON string; none for other values and for invalid escapes.
+/// Returns the content of a JSON string, or `None` for other values and for invalid escapes.
 pub(crate) fn string(value: &RawValue) -> Option<String> {
     value.get().starts_with('"').then(|| serde_json::from_str(value.get()).ok()).flatten()
 }
@@ -90,7 +90,8 @@ pub(crate) fn frame_fields(frame: &str) -> Result<BTreeMap<String, &RawValue>, P
     })
 }
 
-/// Returns the `id` of an object, even if what follows it is broken, and whether it is an object.
+/// Returns the `id` of a message, even if the JSON after it is invalid, and whether the input is a
+/// valid object.
 pub(crate) fn message_id(json: &[u8]) -> (Option<String>, bool) {
     struct Found<'a>(&'a mut Option<TextOrInteger>);
     impl<'de> Visitor<'de> for Found<'_> {

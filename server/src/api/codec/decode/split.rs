@@ -120,14 +120,14 @@ fn objects(body: &[u8], mut at: usize, max: usize) -> Result<Vec<&[u8]>, Problem
 fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     let all = std::iter::from_fn(move || {
         let line = rest;
-        // Many bytes at a time, where a split would look at each.
+        // `skip_until` scans many bytes at a time, whereas `split` would test each byte.
         let length = rest.skip_until(b'\n').expect("memory can be read");
         (length > 0).then(|| line[skip_blanks(&line[..length], 0)..length].trim_ascii_end())
     });
     all.filter(|line| !line.is_empty())
 }
 
-/// A bracket on a line of its own shows indented JSON, whose lines are not messages.
+/// A bracket on its own line indicates indented JSON, whose lines are not separate messages.
 fn is_bracket(line: &[u8]) -> bool {
     matches!(line, b"{" | b"}" | b"[" | b"]")
 }

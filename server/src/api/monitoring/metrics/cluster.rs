@@ -1,4 +1,4 @@
-//! The figures of the cluster: the group that agrees, gossip, and the network between nodes.
+//! Cluster metrics: the metadata Raft group, gossip, and peer connections.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use super::Writer;
 use crate::api::cluster::nodes::state;
 use crate::service::{Caller, Service};
 
-/// The states of a member.
+/// All gossip member states.
 const STATES: [MemberState; 4] =
     [MemberState::Healthy, MemberState::Suspect, MemberState::Failed, MemberState::Left];
 

@@ -1,4 +1,4 @@
-//! GET /metrics: figures for Prometheus, or in JSON for people.
+//! GET /metrics: node metrics in OpenMetrics text for Prometheus, or in JSON.
 
 mod cluster;
 
@@ -31,163 +31,161 @@ use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::service::Caller;
 use crate::service::status::NodeStats;
 
-/// The media type of what the encoder writes.
+/// The media type of the text format.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The figures in JSON.
+/// The metrics of a node.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Metrics {
-    /// What people call the node.
+    /// Node name.
     node_id: String,
-    /// The cluster.
+    /// Cluster-wide counts.
     cluster: Cluster,
-    /// What the node has done for its clients since it started.
+    /// Request and message counters since the node started.
     router: Router,
-    /// The host; none where nobody reads it.
+    /// Host statistics, or `null` if they are not available.
     system: Option<Reading>,
-    /// What is stored.
+    /// Storage and load statistics.
     storage: Storage,
-    /// What was asked of the object store since the node started; none where there is none.
+    /// Object store usage since the node started, or `null` if there is no object store.
     object_store: Option<ObjectStore>,
-    /// How many messages each subscription has yet to acknowledge in the partitions that this node
-    /// serves.
+    /// Unacknowledged messages of each subscription, in the partitions that this node serves.
     pending: BTreeMap<String, u64>,
 }
 
-/// The cluster.
+/// Cluster-wide counts.
 #[derive(Debug, Serialize, ToSchema)]
 struct Cluster {
-    /// How many nodes it has.
+    /// Number of nodes.
     nodes: usize,
-    /// How many topics.
+    /// Number of topics.
     topics: usize,
-    /// How many partitions.
+    /// Number of partitions.
     partitions: usize,
-    /// How many subscriptions.
+    /// Number of subscriptions.
     subscriptions: usize,
-    /// The version of the metadata.
+    /// Metadata version that this node has applied.
     metadata_version: u64,
 }
 
-/// What the node has done since it started.
+/// Request and message counters since the node started.
 #[derive(Debug, Default, Serialize, ToSchema)]
 struct Router {
     /// Messages committed.
     published: u64,
-    /// Bytes of their payloads.
+    /// Payload bytes committed.
     published_bytes: u64,
-    /// Publishes that found their id in the window.
+    /// Publishes that were recognized as duplicates.
     duplicates: u64,
-    /// Messages given to readers without subscription.
+    /// Messages read without a subscription.
     fetched: u64,
-    /// Messages given to subscribers, repeats included.
+    /// Messages delivered to subscribers, including redeliveries.
     delivered: u64,
-    /// Deliveries beyond a message's first.
+    /// Deliveries after the first attempt.
     redelivered: u64,
-    /// Acknowledgements taken.
+    /// Messages acknowledged.
     acknowledged: u64,
-    /// Messages given back by their subscribers.
+    /// Messages nacked by subscribers.
     given_back: u64,
-    /// Deadlines moved.
+    /// Ack deadlines extended.
     extended: u64,
-    /// Messages not delivered because their time was over.
+    /// Messages skipped because their TTL had expired.
     expired: u64,
-    /// Messages not delivered because a filter did not want them.
+    /// Messages skipped because they did not match a subscription filter.
     filtered: u64,
-    /// Pulls after which a limit on unacknowledged messages held further ones back.
+    /// Pulls cut short by a limit on unacknowledged messages.
     pulls_throttled: u64,
-    /// Messages that became dead letters.
+    /// Messages moved to a dead-letter topic.
     dead_lettered: u64,
-    /// Attempts to store a dead letter that failed and will be repeated.
+    /// Failed attempts to store a dead letter. They are retried.
     dead_letter_failures: u64,
-    /// Messages that retention removed, or a client.
+    /// Messages deleted by retention or by a purge.
     trimmed: u64,
-    /// Retention passes that stopped at a delayed message which could not be carried.
+    /// Retention passes that stopped at a delayed message that could not be carried forward.
     retention_blocked: u64,
-    /// Reads that met an entry which is damaged.
+    /// Reads that hit a corrupt entry.
     unreadable: u64,
-    /// Publishes that waited for their turn.
+    /// Publishes that waited in the admission queue.
     queued: u64,
-    /// Publishes refused for the load.
+    /// Publishes rejected because of overload.
     shed: u64,
-    /// Requests refused.
+    /// Requests rejected.
     refused: u64,
-    /// Requests that ended unknown.
+    /// Requests that ended with an unknown outcome.
     unknown: u64,
-    /// Requests handed from shard to shard.
+    /// Requests forwarded between shards of this node.
     forwarded: u64,
-    /// Requests handed to other nodes, each try of them.
+    /// Attempts to forward a request to another node, including retries.
     calls: u64,
-    /// Of them, those after the first try.
+    /// Retries of requests forwarded to another node.
     call_retries: u64,
-    /// Requests taken from other nodes.
+    /// Requests received from other nodes.
     asked: u64,
-    /// Lookups of another node's partition that the cache answered.
+    /// Route cache hits for partitions on other nodes.
     route_hits: u64,
-    /// Those that the metadata answered, because the cache had nothing or something older.
+    /// Route lookups that used the metadata because the cache entry was missing or stale.
     route_misses: u64,
-    /// Answers of other nodes that named a later owner.
+    /// Responses from other nodes that redirected to a newer leader.
     redirects: u64,
-    /// How often other nodes were not asked for a while because they were not reached.
+    /// Times that a circuit breaker opened for an unreachable node.
     breakers_opened: u64,
-    /// HTTP answers by the first digit of their status.
+    /// HTTP responses by status class (the first digit of the status).
     #[schema(value_type = BTreeMap<String, u64>)]
     http_answers: BTreeMap<u16, u64>,
 }
 
-/// What is stored.
+/// Storage and load statistics of a node.
 #[derive(Debug, Default, Serialize, ToSchema)]
 struct Storage {
     #[serde(skip)]
     level: LoadLevel,
-    /// What was configured, as in `/store`.
+    /// Configured storage type, as in `/store`.
     storage_type: &'static str,
-    /// Whether publishes are refused because the disk takes no more.
+    /// Whether publishes are rejected because the disk is full.
     disk_full: bool,
-    /// Messages of the partitions that it serves which the object store has.
+    /// Messages in the object store, for the partitions that this node serves.
     archived: u64,
-    /// Bytes of theirs that are to go there yet.
+    /// Bytes waiting to be uploaded to the object store.
     archive_waiting_bytes: u64,
-    /// How many of them could not be archived when that was tried last.
+    /// Partitions whose last archive attempt failed.
     archive_failing: u64,
-    /// Partitions that the node holds.
+    /// Partitions with a replica on this node.
     partitions: u64,
-    /// Those that it serves.
+    /// Partitions that this node leads and serves.
     serving: u64,
-    /// Those whose log is damaged.
+    /// Partitions whose local log is corrupt.
     damaged: u64,
     /// Messages retained.
     messages: u64,
-    /// Bytes of entries that wait for the disk.
+    /// Bytes of entries waiting to be written to disk.
     in_flight_bytes: u64,
-    /// How much more is asked than is taken on, in the worst shard: `calm`, `elevated`, `high` or
-    /// `severe`.
+    /// Load level of the busiest shard: `calm`, `elevated`, `high` or `severe`.
     load: &'static str,
-    /// Bytes of publishes that wait for their turn.
+    /// Bytes of publishes in the admission queues.
     waiting_bytes: u64,
-    /// How many clients they are of, in the shard with the most.
+    /// Clients with queued publishes, on the shard that has the most.
     waiting_clients: u64,
-    /// How many bytes the disk may have before it.
+    /// Size of the admission window: the bytes that may be in flight to the disk.
     window_bytes: u64,
-    /// How long a commit takes in the slowest shard, smoothed, in seconds.
+    /// Smoothed commit latency of the slowest shard, in seconds.
     commit_seconds: f64,
-    /// Bytes of entries held in memory for reading.
+    /// Bytes of entries in the read cache.
     cached_bytes: u64,
-    /// Reads that memory answered.
+    /// Reads served from the cache.
     cache_hits: u64,
-    /// Reads that went to the disk.
+    /// Reads served from disk.
     cache_misses: u64,
 }
 
-/// What was asked of the object store.
+/// Object store usage.
 #[derive(Debug, Serialize, ToSchema)]
 struct ObjectStore {
-    /// Requests, by what was to be done: `put`, `get`, `list` or `remove`.
+    /// Requests by operation: `put`, `get`, `list` or `remove`.
     #[schema(value_type = BTreeMap<String, u64>)]
     requests: BTreeMap<&'static str, u64>,
-    /// Bytes of the objects that were sent.
+    /// Bytes uploaded.
     bytes_sent: u64,
-    /// Bytes of what was read.
+    /// Bytes downloaded.
     bytes_read: u64,
 }
 
@@ -199,7 +197,10 @@ impl From<Requests> for ObjectStore {
     }
 }
 
-/// Shows the figures: OpenMetrics text, or JSON with `Accept: application/json` or `format=json`.
+/// Returns the metrics of the node.
+///
+/// The format is OpenMetrics text by default, and JSON with `Accept: application/json` or
+/// `format=json`.
 #[utoipa::path(
     get, path = "/metrics", tag = "status",
     params(("format" = Option<String>, Query, pattern = "^(json|text|prometheus)$",
@@ -339,7 +340,7 @@ impl Storage {
     }
 }
 
-/// One scrape: the figures of the machines, and the counts of the face.
+/// The data of one scrape: core metrics, Raft status and the server's HTTP metrics.
 #[derive(Debug)]
 struct Sample {
     metrics: Metrics,
@@ -410,7 +411,7 @@ impl Writer<'_, '_> {
         self.put(name, help, &ConstCounter::new(value))
     }
 
-    /// One figure for each of several, which a label tells apart.
+    /// Writes a metric family with one sample per value of `label`.
     fn family<M: EncodeMetric>(
         &mut self,
         (name, help): (&str, &str),

@@ -1,4 +1,5 @@
-//! The other end: subscriptions that take every message, and when each was first received.
+//! The consumer side of `bench --subscribe`: receives every message and records the latency of its
+//! first delivery.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,11 +15,11 @@ use super::schedule::Schedule;
 use super::tally::Latencies;
 use crate::client::Patient;
 
-/// The most subscriptions that share the topics.
+/// The most subscriptions that the topics are divided among.
 const SUBSCRIPTIONS_MAX: usize = 8;
-/// How many messages one request takes.
+/// The most messages in one pull.
 const TAKEN_MAX: usize = 1_000;
-/// How long one request waits for messages.
+/// The long-poll wait of one pull.
 const WAIT: Duration = Duration::from_secs(5);
 
 /// The subscriptions of a run.
@@ -30,19 +31,19 @@ pub(super) struct Delivery {
     news: watch::Sender<()>,
 }
 
-/// What has arrived.
+/// Statistics of the received messages.
 #[derive(Debug)]
 pub(super) struct Received {
-    /// From when a message was due to be published to when it was first received.
+    /// Time from a message's scheduled send time to its first delivery.
     pub(super) latencies: Latencies,
-    /// Which messages.
+    /// The numbers of the received messages.
     pub(super) numbers: Numbers,
-    /// How many came more than once.
+    /// The number of redeliveries.
     pub(super) repeated: u64,
 }
 
 impl Delivery {
-    /// Subscribes to all topics of the run, from their beginning.
+    /// Subscribes to all topics of the run, from the earliest offset.
     pub(super) async fn subscribe(node: Patient, messages: Arc<Messages>) -> anyhow::Result<Self> {
         let received = Mutex::new(Received {
             latencies: Latencies::new(),
@@ -59,7 +60,7 @@ impl Delivery {
         Ok(delivery)
     }
 
-    /// The topics, divided over the subscriptions.
+    /// Divides the topics among the subscriptions.
     fn parts(&self) -> impl Iterator<Item = (usize, &[String])> {
         let topics = &self.messages.topics;
         topics.chunks(topics.len().div_ceil(SUBSCRIPTIONS_MAX)).enumerate()
@@ -70,7 +71,7 @@ impl Delivery {
         self.parts().map(|(part, _)| self.messages.subscription(part)).collect()
     }
 
-    /// Receives and acknowledges, until the tasks are dropped.
+    /// Spawns one task per subscription, which receives and acknowledges until the set is dropped.
     pub(super) fn follow(self: &Arc<Self>, schedule: Schedule) -> JoinSet<anyhow::Result<()>> {
         self.with_received(|received| received.numbers = Numbers::below(schedule.messages));
         let mut tasks = JoinSet::new();
@@ -92,7 +93,7 @@ impl Delivery {
                     false => self.node.ask(Method::POST, &ack, Some(&taken), Duration::ZERO).await,
                 }
             };
-            // The next messages are on their way while the last ones are acknowledged.
+            // Pull the next messages while the previous ones are being acknowledged.
             let pull = self.node.ask(Method::GET, &path, None, WAIT);
             let (pulled, acknowledged) = tokio::join!(pull, acknowledge);
             acknowledged?;
@@ -105,20 +106,20 @@ impl Delivery {
         }
     }
 
-    /// Waits until all of `stored` has arrived, for as long as there is patience.
+    /// Waits until every message in `stored` has arrived, or the retry timeout expires.
     pub(super) async fn complete(&self, stored: &Numbers) {
         let mut news = self.news.subscribe();
         let all = news.wait_for(|()| self.missing(stored) == 0);
-        // What is missing when the patience is over is told in the report.
+        // The report lists any messages that are still missing after the timeout.
         let _ = tokio::time::timeout(self.node.patience, all).await;
     }
 
-    /// How many messages of `stored` have not arrived.
+    /// Counts the messages in `stored` that have not arrived.
     pub(super) fn missing(&self, stored: &Numbers) -> u64 {
         self.with_received(|received| stored.lacking_in(&received.numbers))
     }
 
-    /// Looks at what has arrived.
+    /// Calls `access` with the statistics locked.
     pub(super) fn with_received<T>(&self, look: impl FnOnce(&mut Received) -> T) -> T {
         look(&mut self.received.lock().unwrap_or_else(PoisonError::into_inner))
     }

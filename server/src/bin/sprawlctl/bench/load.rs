@@ -1,4 +1,5 @@
-//! The load: connections that take turn after turn as they become due, and each try's fate.
+//! The publisher side of `bench`: one worker per connection sends batches as they become due,
+//! retries them, and records the outcomes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,30 +18,30 @@ use super::schedule::Schedule;
 use super::tally::Tally;
 use crate::client::{Answer, Client, Failure};
 
-/// The pause before a further try where the node names none.
+/// Minimum backoff before a retry. A longer `Retry-After` takes precedence.
 const PAUSE: Duration = Duration::from_millis(100);
-/// What became of messages for which there was no time any more.
+/// Failure kind of messages that were not sent before the deadline.
 const UNSENT: &str = "not sent before the end";
-/// What became of messages whose answer did not come before the end.
+/// Failure kind of messages that got no response before the deadline.
 const UNANSWERED: &str = "no answer before the end";
 
-/// Everything that the connections have in common.
+/// State shared by all workers.
 #[derive(Debug)]
 pub(super) struct Load {
     client: Client,
     schedule: Schedule,
     messages: Arc<Messages>,
     by_batch: bool,
-    /// A permit for each turn that is due and not taken.
+    /// Holds one permit for each batch that is due and not yet taken by a worker.
     due: Arc<Semaphore>,
     next: AtomicU64,
-    /// When what is not stored has failed.
+    /// The time at which messages that are not yet stored count as failed.
     deadline: Instant,
     tally: Mutex<Tally>,
     bar: ProgressBar,
 }
 
-/// What became of one message in one try.
+/// The outcome of one publish attempt for one message.
 #[derive(Debug, PartialEq, Eq)]
 enum Fate {
     Stored { duplicate: bool },
@@ -66,11 +67,12 @@ impl Load {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes all of the schedule, or as much as there is time for, and gives what came of it.
+    /// Publishes the schedule until it is complete or the deadline passes, and returns the
+    /// statistics.
     ///
     /// # Errors
     ///
-    /// When a node does not have the endpoint; what was published until then is stored.
+    /// Fails if a node lacks the batch endpoint. Messages published until then stay stored.
     pub(super) async fn run(self: &Arc<Self>, connections: usize) -> anyhow::Result<Tally> {
         let mut workers = JoinSet::new();
         for connection in 0..connections {
@@ -92,7 +94,7 @@ impl Load {
         loop {
             match timeout_at(self.deadline.into(), self.due.acquire()).await {
                 Ok(Ok(permit)) => permit.forget(),
-                // The last turn is taken, or the time is over.
+                // The last batch has been taken, or the deadline has passed.
                 Ok(Err(_)) | Err(_) => return Ok(()),
             }
             if Instant::now() >= self.deadline {
@@ -106,7 +108,7 @@ impl Load {
         }
     }
 
-    /// Publishes a turn's messages, again and again those that may pass later.
+    /// Publishes one batch, and retries the messages that fail with a retryable error.
     async fn publish(&self, turn: u64, connection: usize) -> anyhow::Result<()> {
         self.tally().sent(self.schedule.due(turn).elapsed());
         let mut left: Vec<u64> = self.schedule.of_turn(turn).collect();
@@ -154,15 +156,15 @@ impl Load {
         }
     }
 
-    /// What is not stored counts as if it had taken until the end, or else a node would look the
-    /// faster the more it refuses.
+    /// Records failed messages with a latency that lasts until the deadline. Otherwise a node would
+    /// look faster the more it rejects.
     fn fail(&self, turn: u64, kind: &str, messages: u64) {
         let waited = self.deadline.saturating_duration_since(self.schedule.due(turn));
         self.tally().failed(kind, waited, messages);
         self.bar.inc(messages);
     }
 
-    /// Tries once; gives a fate for each message.
+    /// Makes one attempt, and returns the outcome of each message.
     async fn send(&self, node: &str, numbers: &[u64]) -> anyhow::Result<Vec<Fate>> {
         let (path, media_type, body) = match numbers {
             [number] if !self.by_batch => {
@@ -182,7 +184,7 @@ impl Load {
     }
 }
 
-/// What an answer says about the one message, or about all of a batch alike.
+/// Classifies the response to a single publish, or an error that applies to a whole batch.
 fn of_one(asked: &Result<Answer, Failure>) -> Fate {
     match asked {
         Ok(answer) if answer.status.is_success() => of_item(&answer.body),
@@ -207,7 +209,7 @@ fn of_batch(asked: &Result<Answer, Failure>, messages: usize) -> Vec<Fate> {
     }
 }
 
-/// What the answer to one message says, by itself or as an item of a batch's.
+/// Classifies the result for one message: a whole response body, or one item of a batch response.
 fn of_item(item: &Value) -> Fate {
     match (&item["status"], item["status"].as_u64()) {
         (Value::String(word), _) if word == "published" => {
@@ -224,7 +226,7 @@ fn of_item(item: &Value) -> Fate {
     }
 }
 
-/// The kind of a refusal: its status and the last word of its problem type.
+/// Names a rejection by its status and the last segment of its problem type.
 fn kind(status: u16, problem: &Value) -> String {
     let word = problem["type"].as_str().and_then(|name| name.rsplit(':').next());
     word.map_or_else(|| status.to_string(), |word| format!("{status} {word}"))

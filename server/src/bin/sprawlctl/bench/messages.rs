@@ -1,4 +1,4 @@
-//! What is published: messages whose ids say which turn of the schedule they belong to.
+//! Generates benchmark messages. Each id contains the message's number in the schedule.
 
 use std::ops::Range;
 
@@ -6,16 +6,16 @@ use serde_json::json;
 
 use crate::random;
 
-/// How many different beginnings payloads have, so that they do not compress as repeats.
+/// The number of distinct payload start offsets, which keeps payloads from compressing as repeats.
 const VARIETY: usize = 64 << 10;
-/// The digits of base64: text that JSON writes as it is.
+/// The payload alphabet: 64 characters that JSON does not escape.
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+-";
 
 /// The messages of one run.
 #[derive(Debug)]
 pub(super) struct Messages {
     run: String,
-    /// The topics, all of this run alone.
+    /// The temporary topics of this run.
     pub(super) topics: Vec<String>,
     text: String,
     size: usize,
@@ -30,38 +30,38 @@ impl Messages {
         Ok(Self { run, topics, text, size })
     }
 
-    /// One message as JSON.
+    /// Returns one message as JSON.
     pub(super) fn body(&self, number: u64) -> String {
         let topics = u64::try_from(self.topics.len()).unwrap_or(u64::MAX);
         let topic = usize::try_from(number % topics).unwrap_or(0);
-        // An odd step reaches every beginning before one comes again.
+        // An odd stride visits every start offset before it repeats one.
         let at = usize::try_from(number.wrapping_mul(40_503) % VARIETY as u64).unwrap_or(0);
         let (topic, payload) = (&self.topics[topic], &self.text[at..at + self.size]);
         format!(r#"{{"topic":"{topic}","id":"{}-{number}","payload":"{payload}"}}"#, self.run)
     }
 
-    /// Several messages, one JSON object a line.
+    /// Returns several messages as newline-delimited JSON.
     pub(super) fn lines(&self, numbers: &[u64]) -> String {
         numbers.iter().map(|number| self.body(*number) + "\n").collect()
     }
 
-    /// A message that makes a topic exist, before anything is measured.
+    /// Returns an unmeasured message that creates `topic`.
     pub(super) fn first(&self, topic: &str) -> serde_json::Value {
         json!({ "topic": topic, "id": format!("{}-first-{topic}", self.run), "payload": "" })
     }
 
-    /// The number of a message of this run, by its id.
+    /// Parses the number from the id of a message of this run.
     pub(super) fn number(&self, id: &str) -> Option<u64> {
         id.strip_prefix(self.run.as_str())?.strip_prefix('-')?.parse().ok()
     }
 
-    /// The name of the subscription that follows a part of the topics.
+    /// Returns the name of the subscription for one group of topics.
     pub(super) fn subscription(&self, part: usize) -> String {
         format!("sprawlctl-bench.{}.{part}", self.run)
     }
 }
 
-/// A set of messages by their numbers.
+/// A bit set of message numbers.
 #[derive(Debug)]
 pub(super) struct Numbers {
     words: Vec<u64>,
@@ -69,13 +69,13 @@ pub(super) struct Numbers {
 }
 
 impl Numbers {
-    /// The empty set, of numbers below `end`.
+    /// Creates an empty set for numbers below `end`.
     pub(super) fn below(end: u64) -> Self {
         let words = usize::try_from(end.div_ceil(64)).unwrap_or(usize::MAX);
         Self { words: vec![0; words], range: 0..end }
     }
 
-    /// Adds a number; gives whether it is new. One beyond the end is not.
+    /// Adds a number. Returns `false` if it is already present or out of range.
     pub(super) fn insert(&mut self, number: u64) -> bool {
         if !self.range.contains(&number) {
             return false;
@@ -87,12 +87,12 @@ impl Numbers {
         before & bit == 0
     }
 
-    /// How many there are.
+    /// Returns the size of the set.
     pub(super) fn count(&self) -> u64 {
         self.words.iter().map(|word| u64::from(word.count_ones())).sum()
     }
 
-    /// How many of these the other set lacks.
+    /// Counts the numbers that are in this set but not in `other`.
     pub(super) fn lacking_in(&self, other: &Self) -> u64 {
         let pairs = self.words.iter().zip(&other.words);
         pairs.map(|(mine, its)| u64::from((mine & !its).count_ones())).sum()

@@ -1,8 +1,8 @@
-//! `sprawlctl bench`: publishes at a steady rate and says how long that took, from when each
-//! message was due.
+//! `sprawlctl bench`: publishes at a fixed rate, and measures latency from each message's scheduled
+//! send time.
 //!
-//! The load is open: a slow answer does not delay what is due after it, so that a node which
-//! stands still for a second has a second in its percentiles, and not one slow request.
+//! The load is open-loop, which avoids coordinated omission: a slow response does not delay the
+//! schedule, so a one-second stall shows in the percentiles instead of as one slow request.
 
 mod delivery;
 mod load;
@@ -28,20 +28,18 @@ use crate::client::{Client, Patient};
 use crate::output::Format;
 use crate::progress;
 
-/// The highest rate.
+/// Maximum rate, in messages per second.
 const RATE_MAX: u64 = 10_000_000;
-/// The most messages of a run.
+/// Maximum number of messages in a run.
 const MESSAGES_MAX: u64 = 1_000_000_000;
-/// The largest payload, in bytes.
+/// Maximum payload size, in bytes.
 const SIZE_MAX: u64 = 64 << 20;
-/// The most topics.
 const TOPICS_MAX: u64 = 8_000;
-/// The most connections.
 const CONNECTIONS_MAX: u64 = 10_000;
-/// The most messages of one request.
+/// Maximum number of messages in a request.
 const BATCH_MAX: u64 = 100_000;
 
-/// What load to put on.
+/// The arguments of `bench`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// Messages per second
@@ -50,31 +48,31 @@ pub(crate) struct Arguments {
         value_parser = clap::value_parser!(u64).range(1..=RATE_MAX)
     )]
     rate: u64,
-    /// For how long
+    /// The length of the run
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
     duration: Duration,
-    /// The payload of each message, in bytes
+    /// The payload size of each message, in bytes
     #[arg(
         long, default_value_t = 1_024,
         value_parser = payload_size
     )]
     size: u64,
-    /// Over how many topics the messages go; they are made for the run
+    /// The number of temporary topics to spread the messages over
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=TOPICS_MAX))]
     topics: u64,
-    /// How many requests may be under way at once, each on a connection of its own
+    /// The number of requests in flight at once, each on its own connection
     #[arg(
         long, default_value_t = 64,
         value_parser = clap::value_parser!(u64).range(1..=CONNECTIONS_MAX)
     )]
     connections: u64,
-    /// How many messages go in one request; all of them are due together
+    /// The number of messages per request
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=BATCH_MAX))]
     batch: u64,
-    /// Receive the messages too, and say how long that took from when each was due to be sent
+    /// Also consume the messages, and report the latency from scheduled send time to delivery
     #[arg(long)]
     subscribe: bool,
-    /// How long after the end to try again what may yet pass, and to wait for messages
+    /// Keep retrying publishes and waiting for deliveries for this long after the run ends
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
     patience: Duration,
 }
@@ -84,7 +82,8 @@ fn payload_size(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| format!("it is at most {}", size::render(SIZE_MAX)))
 }
 
-/// Puts the load on and reports; gives whether every message was stored, and received.
+/// Runs the benchmark and prints the report. Returns whether every message was stored and, with
+/// `--subscribe`, received.
 pub(crate) async fn bench(
     client: Client,
     arguments: Arguments,
@@ -108,7 +107,7 @@ pub(crate) async fn bench(
     ran
 }
 
-/// Makes the topics, so that making them is not measured, and finds a node that does not answer.
+/// Creates the topics before the measurement starts. Also fails early if no node is reachable.
 async fn prepare(node: &Patient, messages: &Messages) -> anyhow::Result<()> {
     for topic in &messages.topics {
         let first = messages.first(topic);
@@ -138,7 +137,7 @@ async fn run(
         tokio::select! {
             biased;
             () = delivery.complete(&tally.stored) => {}
-            // They end by an error only.
+            // A subscriber task ends only on an error.
             Some(ended) = followers.join_next() => ended.context("a subscriber's task")??,
         }
     }
@@ -148,7 +147,7 @@ async fn run(
     Ok(report.good())
 }
 
-/// Deletes what the run made: first who reads the topics, then the topics.
+/// Deletes the subscriptions of the run, and then its topics.
 async fn clean(client: &Client, messages: &Messages, delivery: Option<&Delivery>) {
     let subscriptions = delivery.map(Delivery::ids).unwrap_or_default();
     let subscriptions = subscriptions.iter().map(|id| format!("/subscriptions/{id}"));

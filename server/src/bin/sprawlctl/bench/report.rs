@@ -1,4 +1,4 @@
-//! What a run is told as: a few lines, or one JSON object.
+//! Prints the results of a benchmark run, as text or as one JSON object.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use super::tally::{Kinds, Latencies, Tally};
 use crate::output;
 use crate::output::Format;
 
-/// From which delay of the last turn on the node, or the connections, did not keep up: this part
-/// of the run's length,
+/// A run has kept up if its last batch was late by at most the run's length divided by this number,
+/// or by at most `BEHIND_MIN`.
 const BEHIND_SHARE: u32 = 100;
-/// and at least this much.
+/// Lateness that is tolerated however short the run is.
 const BEHIND_MIN: Duration = Duration::from_millis(100);
 
-/// The figures of a run.
+/// The results of a run.
 pub(super) struct Report<'a> {
     pub(super) arguments: &'a Arguments,
     pub(super) schedule: &'a Schedule,
@@ -26,7 +26,7 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// Whether every message was stored and, if somebody subscribed, received.
+    /// Whether every message was stored and, with `--subscribe`, received.
     pub(super) fn good(&self) -> bool {
         self.tally.failed.is_empty() && self.missing() == 0
     }
@@ -42,8 +42,8 @@ impl Report<'_> {
         self.delivery.map_or(0, |delivery| delivery.missing(&self.tally.stored))
     }
 
-    /// From the beginning to the last acknowledgement, but not less than the schedule's length: a
-    /// rate above the one that was asked for would be an artefact of the end.
+    /// Time from the start to the last acknowledgement, but at least the length of the schedule. A
+    /// shorter time would overstate the rate.
     fn span(&self) -> Duration {
         let last = self.tally.last.unwrap_or(self.schedule.began());
         last.max(self.schedule.end()) - self.schedule.began()
@@ -131,7 +131,7 @@ impl Report<'_> {
     }
 }
 
-/// A row of the table: of each figure its name, or its value.
+/// Builds a table row. `cell` selects the name or the value of each statistic.
 fn row(title: &str, latencies: &Latencies, cell: fn(String, String) -> String) -> Vec<String> {
     let figures = latencies.figures();
     let cells = figures.iter().map(|(name, value)| cell((*name).to_owned(), format!("{value:.2}")));

@@ -1,5 +1,5 @@
-//! When each publish is due. The schedule never waits for the node: what the node does not take
-//! in time is sent late, and its latency counts from when it was due.
+//! The send schedule of a benchmark. It never waits for the node: if the node is slow, messages are
+//! sent late and their latency still counts from the scheduled time.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,74 +7,75 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 
-/// Nanoseconds of a second.
+/// Nanoseconds per second.
 const SECOND: u128 = 1_000_000_000;
 
-/// A steady rate of messages, in turns of one batch each; turn 0 is due at the beginning.
+/// A fixed message rate, divided into batches. Batch 0 is due at the start.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
     began: Instant,
     /// Messages per second.
     rate: u64,
-    /// Messages per turn.
+    /// Messages per batch.
     batch: u64,
-    /// Messages in all.
+    /// Total number of messages.
     pub(super) messages: u64,
 }
 
 impl Schedule {
-    /// A schedule that begins now.
+    /// Creates a schedule that starts now.
     pub(super) fn start(rate: u64, batch: u64, span: Duration) -> Self {
         let messages = u128::from(rate) * span.as_nanos() / SECOND;
         let messages = u64::try_from(messages).unwrap_or(u64::MAX).max(1);
         Self { began: Instant::now(), rate, batch, messages }
     }
 
-    /// How many turns there are.
+    /// Returns the number of batches.
     pub(super) fn turns(&self) -> u64 {
         self.messages.div_ceil(self.batch)
     }
 
-    /// The numbers of the messages of a turn.
+    /// Returns the message numbers of a batch.
     pub(super) fn of_turn(&self, turn: u64) -> Range<u64> {
         turn * self.batch..self.messages.min((turn + 1) * self.batch)
     }
 
-    /// When a turn is due.
+    /// Returns the time at which a batch is due.
     pub(super) fn due(&self, turn: u64) -> Instant {
         self.after(u128::from(turn) * u128::from(self.batch))
     }
 
-    /// When the turn of a message is due.
+    /// Returns the time at which a message's batch is due.
     pub(super) fn due_of(&self, message: u64) -> Instant {
         self.due(message / self.batch)
     }
 
-    /// When the next message would be due, were there one more.
+    /// Returns the time at which one more message would be due.
     pub(super) fn end(&self) -> Instant {
         self.after(u128::from(self.messages))
     }
 
-    /// The moment at which so many messages take their time at the rate.
+    /// Returns the time needed for `messages` at the rate, added to the start time.
     fn after(&self, messages: u128) -> Instant {
         let nanos = messages * SECOND / u128::from(self.rate);
         self.began + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// When it began.
+    /// Returns the start time.
     pub(super) fn began(&self) -> Instant {
         self.began
     }
 
-    /// How many turns are due at a moment.
+    /// Counts the batches that are due at or before `moment`.
     fn due_by(&self, moment: Instant) -> u64 {
         let nanos = moment.saturating_duration_since(self.began).as_nanos() + 1;
         let turns = (nanos * u128::from(self.rate)).div_ceil(u128::from(self.batch) * SECOND);
         u64::try_from(turns).unwrap_or(u64::MAX).min(self.turns())
     }
 
-    /// A permit for each turn, given when it is due by a thread of its own: the runtime's timers
-    /// round up to the millisecond, which would be counted as the node's latency.
+    /// Returns a semaphore that gains a permit whenever a batch becomes due. A dedicated thread
+    /// adds them, because Tokio's timers round up to the millisecond, which would count as node
+    /// latency.
     pub(super) fn pace(self) -> Arc<Semaphore> {
         let due = Arc::new(Semaphore::new(0));
         let permits = due.clone();

@@ -1,4 +1,4 @@
-//! What came of a run: counts, and latencies as a log-linear histogram.
+//! Benchmark statistics: counters, and latencies in a log-linear histogram.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 
 use super::messages::Numbers;
 
-/// The longest latency that is told apart from longer ones, in microseconds: two hours.
+/// The highest latency that the histogram tracks, in microseconds: two hours.
 const LATENCY_MICROS_MAX: u64 = 7_200_000_000;
-/// To how many decimal digits latencies are told apart.
+/// Significant decimal digits of the histogram.
 const DIGITS: u8 = 3;
-/// How many kinds of errors are counted apart.
+/// The most error kinds that are counted separately.
 const KINDS_MAX: usize = 50;
 
-/// Latencies, to three digits.
+/// A latency histogram with three significant digits.
 #[derive(Debug)]
 pub(super) struct Latencies(Histogram<u64>);
 
@@ -30,7 +30,8 @@ impl Latencies {
         self.0.saturating_record_n(micros.max(1), times);
     }
 
-    /// The names of the figures and their values, in milliseconds; all zero when nothing was added.
+    /// Returns the percentiles, maximum and mean by name, in milliseconds. All are zero for an
+    /// empty histogram.
     pub(super) fn figures(&self) -> [(&'static str, f64); 6] {
         let millis = |micros: u64| micros as f64 / 1_000.0;
         let at = |share: f64| millis(self.0.value_at_quantile(share));
@@ -44,32 +45,32 @@ impl Latencies {
         ]
     }
 
-    /// The figures as a JSON object.
+    /// Returns the summary as a JSON object.
     pub(super) fn json(&self) -> Value {
         let named = |(name, millis): &(&str, f64)| (name.replace('.', "_"), json!(millis));
         self.figures().iter().map(named).collect()
     }
 }
 
-/// How often each kind of thing happened.
+/// Counts by error kind.
 pub(super) type Kinds = BTreeMap<String, u64>;
 
-/// What came of the publishes.
+/// The statistics of all publishes in a run.
 #[derive(Debug)]
 pub(super) struct Tally {
-    /// From when a message was due to when its answer had come.
+    /// Time from a message's scheduled send time to its response.
     pub(super) latencies: Latencies,
-    /// Which messages are acknowledged.
+    /// The acknowledged messages.
     pub(super) stored: Numbers,
-    /// How many of those the node knew from an earlier try.
+    /// The number of acknowledgements that reported a duplicate of an earlier attempt.
     pub(super) duplicates: u64,
-    /// Tries whose refusal may pass, by kind.
+    /// Attempts that failed with a retryable error, by kind.
     pub(super) retried: Kinds,
-    /// Messages that are not acknowledged, by kind.
+    /// Messages that were never acknowledged, by kind.
     pub(super) failed: Kinds,
-    /// How much later than due the newest turn was first sent.
+    /// The lateness of the latest batch's first attempt.
     pub(super) behind: Duration,
-    /// When the newest acknowledgement came.
+    /// The time of the latest acknowledgement.
     pub(super) last: Option<Instant>,
 }
 
@@ -86,12 +87,12 @@ impl Tally {
         }
     }
 
-    /// A turn is sent for the first time, so much later than due.
+    /// Records the lateness of a batch's first attempt.
     pub(super) fn sent(&mut self, behind: Duration) {
         self.behind = behind;
     }
 
-    /// A message is acknowledged.
+    /// Records an acknowledgement.
     pub(super) fn stored(&mut self, number: u64, due: Instant, duplicate: bool) {
         let now = Instant::now();
         self.latencies.add(now.saturating_duration_since(due), 1);
@@ -100,17 +101,17 @@ impl Tally {
         self.last = Some(now);
     }
 
-    /// A try was refused, and the refusal may pass.
+    /// Records an attempt that failed with a retryable error.
     pub(super) fn retried(&mut self, kind: String) {
         count(&mut self.retried, kind, 1);
     }
 
-    /// A turn was not sent at all; it waited so long.
+    /// Records the wait of a batch that was never sent.
     pub(super) fn unsent(&mut self, waited: Duration) {
         self.behind = self.behind.max(waited);
     }
 
-    /// Messages are not acknowledged, and will not be.
+    /// Records messages that failed permanently.
     pub(super) fn failed(&mut self, kind: &str, waited: Duration, messages: u64) {
         self.latencies.add(waited, messages);
         count(&mut self.failed, kind.to_owned(), messages);

@@ -1,4 +1,4 @@
-//! What is wrong with a cluster, by what its nodes say of it.
+//! Finds cluster problems in the `/cluster/status` responses of the nodes.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::output::plain;
 
-/// What a node says that is wrong with its cluster, each with what to do.
+/// Returns the problems in one node's view of the cluster, each with advice.
 pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
     let mut wrongs = Vec::new();
     let is_led = !status["leader"].is_null();
@@ -25,7 +25,7 @@ pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
                 Value::Null => String::new(),
                 since => format!(" since {}", plain(since)),
             };
-            // Without a leader nothing is agreed on, not even who leaves.
+            // Without a leader, a decommission cannot be committed.
             let advice = match is_led {
                 true if node["leaving"] == "draining" || node["leaving"] == "at_once" => {
                     "start it, so that others get what it holds; if it never comes back: sprawlctl \
@@ -58,7 +58,7 @@ pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
     wrongs
 }
 
-/// What is wrong between the nodes that were asked.
+/// Returns the disagreements between the nodes' views, each with advice.
 pub(super) fn differences(all: &[Value]) -> Vec<(String, &'static str)> {
     let values = |field: &str| {
         let said = all.iter().map(|status| &status[field]).filter(|said| !said.is_null());

@@ -1,4 +1,5 @@
-//! The first half of a check: what is published stands in the log, once, as it was sent.
+//! The first half of `sprawlctl test`: checks that every published message is in the log exactly
+//! once, unaltered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,14 +12,14 @@ use serde_json::Value;
 
 use super::Check;
 
-/// How many publishes are under way at once.
+/// The most publishes in flight.
 const PARALLEL_MAX: usize = 32;
-/// Each so manieth message is published a second time.
+/// One in this many messages is published a second time.
 const AGAIN_EVERY: usize = 10;
-/// How many messages one request takes.
+/// The most messages in one read.
 const TAKEN_MAX: usize = 1_000;
 
-/// Where a message stands.
+/// The position at which a published message was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     partition: u64,
@@ -32,7 +33,7 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// The place that an answer or a message names.
+    /// Reads the position from a publish response or a message.
     pub(super) fn of(value: &Value) -> anyhow::Result<Self> {
         match (value["partition"].as_u64(), value["offset"].as_u64()) {
             (Some(partition), Some(offset)) => Ok(Self { partition, offset }),
@@ -42,14 +43,15 @@ impl Place {
 }
 
 impl Check {
-    /// Publishes every message; gives where each stands.
+    /// Publishes every message, and returns their positions.
     pub(super) async fn publish(&self) -> anyhow::Result<Vec<Place>> {
         let publishes = (0..self.samples.len()).map(|number| self.publish_one(number));
         let answers = futures_util::stream::iter(publishes).buffered(PARALLEL_MAX);
         answers.map(|answer| Place::of(&answer?)).try_collect().await
     }
 
-    /// Publishes some messages a second time, each of which must be known; gives how many.
+    /// Republishes some messages and checks that each is reported as a duplicate. Returns their
+    /// number.
     pub(super) async fn publish_again(&self, places: &[Place]) -> anyhow::Result<usize> {
         let numbers: Vec<usize> = (0..self.samples.len()).step_by(AGAIN_EVERY).collect();
         let publishes = numbers.iter().map(|number| self.publish_one(*number));
@@ -73,7 +75,8 @@ impl Check {
         asked.await.with_context(|| format!("message {} is not acknowledged", sample.id))
     }
 
-    /// Reads all partitions and compares; gives how many messages were read.
+    /// Reads all partitions and compares them with the published messages. Returns the number of
+    /// messages read.
     pub(super) async fn read_back(&self, places: &[Place]) -> anyhow::Result<usize> {
         let mut found = BTreeMap::new();
         for partition in self.partitions(places).await? {
@@ -104,7 +107,7 @@ impl Check {
         Ok(found.len())
     }
 
-    /// Fails when a message is not what was published.
+    /// Fails if `message` differs from the published sample.
     pub(super) fn compare(
         &self,
         how: &str,
@@ -121,7 +124,7 @@ impl Check {
         }
     }
 
-    /// The partitions that the topic has, and those that answers named.
+    /// Returns the topic's partitions, plus any that a publish response named.
     async fn partitions(&self, places: &[Place]) -> anyhow::Result<BTreeSet<u64>> {
         let topic = format!("/topics/{}", self.name);
         let described = self.node.ask(Method::GET, &topic, None, Duration::ZERO).await?;

@@ -1,5 +1,5 @@
-//! `sprawlctl test`: publishes messages and follows each to the end: stored once, read back and
-//! delivered byte for byte, and not again after its acknowledgement.
+//! `sprawlctl test`: an end-to-end check that each message is stored once, is read and delivered
+//! unaltered, and is not redelivered after its acknowledgement.
 
 mod log;
 mod sample;
@@ -17,27 +17,27 @@ use crate::client::{Client, Patient};
 use crate::output::Format;
 use crate::{output, random};
 
-/// The most messages of one check.
+/// The most messages in one check.
 const COUNT_MAX: u64 = 100_000;
 
-/// How large a check to make.
+/// The arguments of `test`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// How many messages to publish
+    /// The number of messages to publish
     #[arg(
         short, long, default_value_t = 1_000,
         value_parser = clap::value_parser!(u64).range(1..=COUNT_MAX)
     )]
     count: u64,
-    /// For how long to try again after a refusal that may pass, and to wait for a message
+    /// Retry a failed request, and wait for a missing message, for this long
     #[arg(long, default_value = "30s", value_parser = duration::parse)]
     patience: Duration,
-    /// For how long nothing may come at the end; a slow node needs longer to show that it repeats
+    /// Watch for redeliveries for this long at the end; use a longer time for a slow node
     #[arg(long, default_value = "3s", value_parser = duration::parse)]
     silence: Duration,
 }
 
-/// One check: a node, a topic of its own, and the messages that go through it.
+/// The state of one end-to-end check, which runs on a temporary topic.
 struct Check {
     node: Patient,
     /// The topic; the subscription has the same name.
@@ -48,7 +48,7 @@ struct Check {
     steps: Vec<Value>,
 }
 
-/// Checks; gives true when nothing was lost, doubled or altered, and says which message was.
+/// Runs the check. Fails with an error that names the first lost, duplicated or altered message.
 pub(crate) async fn test(
     client: Client,
     arguments: Arguments,
@@ -68,7 +68,7 @@ pub(crate) async fn test(
         output::line(&report.to_string())?;
     }
     checked?;
-    // After a failure all stays as it is, for whoever looks into it.
+    // Only reached on success: after a failure, the topic and subscription stay for inspection.
     let name = &check.name;
     let made = [format!("/subscriptions/{name}"), format!("/topics/{name}")];
     client.clean(made.into_iter()).await;
@@ -111,7 +111,7 @@ impl Check {
         Ok(())
     }
 
-    /// Fails with one line when any message went wrong.
+    /// Fails with a one-line error that names the first of `messages`, unless the list is empty.
     fn none_went(&self, wrong: &str, messages: &[(usize, Option<Place>)]) -> anyhow::Result<()> {
         let Some((number, place)) = messages.first() else { return Ok(()) };
         let id = &self.samples[*number].id;

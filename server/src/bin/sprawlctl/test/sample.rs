@@ -1,4 +1,4 @@
-//! The messages of a check: everything that a payload, a key and headers may be.
+//! Generates the messages of `sprawlctl test`, which cover all kinds of payloads, keys and headers.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,16 +6,16 @@ use serde_json::{Map, Value, json};
 
 use crate::random;
 
-/// The longest payload of the common kinds, in bytes.
+/// The maximum size of an ordinary payload, in bytes.
 const PAYLOAD_BYTES_MAX: usize = 2_048;
-/// The payload of every so manieth message is large.
+/// One in this many messages is given large payload data.
 const LARGE_EVERY: usize = 100;
-/// What a large payload has, in bytes.
+/// The size of a large payload, in bytes.
 const LARGE_BYTES: usize = 100_000;
-/// Text that a careless reader of JSON alters.
+/// Text that a faulty JSON encoder or decoder would alter.
 const AWKWARD: &str = "\"\\/\u{8}\u{c}\n\r\t\0\u{7f} é ß 漢字 🦀 \u{2028} \u{fffd} end";
 
-/// A message, as it is published and as it must come back.
+/// A message to publish and to compare with what the node returns.
 #[derive(Debug)]
 pub(super) struct Sample {
     pub(super) id: String,
@@ -29,11 +29,11 @@ pub(super) struct Sample {
 enum Payload {
     Text(String),
     Bytes(Vec<u8>),
-    /// Any other JSON value; it comes back as its text.
+    /// Any other JSON value, which the node returns as its serialized text.
     Json(Value),
 }
 
-/// Makes messages whose ids bear the run's name and their number.
+/// Generates `count` messages whose ids consist of the run id and a sequence number.
 pub(super) fn make(run: &str, count: usize) -> anyhow::Result<Vec<Sample>> {
     let noise = random::bytes(LARGE_BYTES)?;
     let sample = |number: usize| Sample {
@@ -80,7 +80,7 @@ impl Payload {
 }
 
 impl Sample {
-    /// The message as the body of a publish.
+    /// Returns the body of a publish request for this message.
     pub(super) fn body(&self, topic: &str) -> Value {
         let mut body = json!({
             "topic": topic, "id": self.id, "key": self.key, "headers": self.headers,
@@ -94,7 +94,7 @@ impl Sample {
         body
     }
 
-    /// What is altered in the message that came back; nothing when it is the same.
+    /// Returns the first field in which `message` differs from this sample, if any.
     pub(super) fn altered(&self, message: &Value) -> Option<&'static str> {
         let payload = match (&message["payload"], &message["payload_base64"]) {
             (Value::String(text), Value::Null) => Some(text.clone().into_bytes()),
@@ -117,7 +117,7 @@ impl Sample {
 mod tests {
     use super::*;
 
-    /// A message as a good node gives it back.
+    /// Returns the message as a correct node would.
     fn given(sample: &Sample) -> Value {
         let mut message = sample.body("t");
         let bytes = sample.payload.bytes();

@@ -1,5 +1,5 @@
-//! The second half of a check: a subscription receives every message, and none again after it was
-//! acknowledged.
+//! The second half of `sprawlctl test`: checks that a subscription receives every message, and that
+//! none is redelivered after its acknowledgement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 use super::Check;
 use super::log::Place;
 
-/// After which time a message that is not acknowledged comes again.
+/// The time after which an unacknowledged message is redelivered.
 const ACK_WAIT: Duration = Duration::from_millis(500);
-/// How long one request waits for messages.
+/// The long-poll wait of one pull.
 const WAIT: Duration = Duration::from_secs(1);
-/// How many messages one request takes.
+/// The most messages in one pull.
 const TAKEN_MAX: usize = 200;
 
 impl Check {
-    /// Subscribes from the earliest message, receives all and acknowledges each; gives how many.
-    /// What comes again before its acknowledgement was taken is in order.
+    /// Subscribes from the earliest offset, then receives and acknowledges every message. Returns
+    /// their number. Redelivery before an acknowledgement is accepted is allowed.
     pub(super) async fn receive(&self, places: &[Place]) -> anyhow::Result<usize> {
         let wanted = json!({
             "topics": [self.name], "id": self.name, "from": "earliest",
@@ -55,7 +55,7 @@ impl Check {
         Ok(places.len())
     }
 
-    /// Fails when a message comes although all are acknowledged.
+    /// Fails if a message is delivered after all have been acknowledged.
     pub(super) async fn silence(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         let silence = self.silence.max(2 * ACK_WAIT);
@@ -87,7 +87,7 @@ impl Check {
         }
     }
 
-    /// Acknowledges; gives the numbers of the messages whose tokens were taken.
+    /// Acknowledges the tokens, and returns the numbers of the messages whose tokens were accepted.
     async fn acknowledge(
         &self,
         mut taken: BTreeMap<String, usize>,

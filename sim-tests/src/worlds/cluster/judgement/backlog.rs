@@ -1,5 +1,5 @@
-//! Much is published while a follower is dead: what is on its way to it keeps its bound, which
-//! BoundsHold judges.
+//! Publishes many messages while a follower is dead, so that BoundsHold checks the limit on data in
+//! flight to it.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use super::goodput_returns::{is_mail, publish};
 use super::live;
 use crate::worlds::cluster::world::World;
 
-/// How many messages, one after the other: more than are ever on their way to one follower.
+/// Number of sequential publishes. More than may be in flight to one follower.
 const MESSAGES: u32 = 80;
 
-/// Publishes to a partition of which one of the dead holds a copy; until a message is not taken.
+/// Publishes to a partition with a follower in `dead`. Stops at the first message that is not
+/// acknowledged.
 pub(super) async fn grow(world: &World, dead: &[DiskId]) {
     let all = live(world);
     let Some((door, node)) = all.first() else { return };
@@ -30,7 +31,7 @@ pub(super) async fn grow(world: &World, dead: &[DiskId]) {
     }
 }
 
-/// The topic of a partition that is published to, where one of these follows.
+/// Returns the partition's topic, if clients publish to it and one of the disks is a follower.
 fn followed_by(partition: &Partition, some: &[DiskId]) -> Option<TopicName> {
     let leads = |disk: &DiskId| partition.led_by() == Some(*disk);
     let mut replicas = partition.replicas.iter();

@@ -1,4 +1,5 @@
-//! Converges: all nodes run, are registered as they are, and have one view.
+//! Converges: all nodes are running, are registered with their current boot, and have the same
+//! view.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use super::{live, until};
 use crate::worlds::cluster::machine::Standing;
 use crate::worlds::cluster::world::World;
 
-/// Waits until the nodes are of one mind after something; says whether they came to be.
+/// Waits for the nodes to converge, and returns whether they did. `after` names the preceding event
+/// in the violation.
 pub(super) async fn within(world: &mut World, span: Duration, after: &str) -> bool {
     let limit = world.began.elapsed() + span;
     until(world, limit, |world| differs(world).is_none().then_some(())).await;
@@ -17,7 +19,7 @@ pub(super) async fn within(world: &mut World, span: Duration, after: &str) -> bo
     false
 }
 
-/// Why the nodes are not of one mind, if they are not.
+/// Returns the reason why the nodes have not converged, if any.
 pub(crate) fn differs(world: &World) -> Option<String> {
     let staying: Vec<_> =
         world.machines.iter().filter(|machine| machine.standing() != Standing::Gone).collect();
@@ -53,7 +55,7 @@ pub(crate) fn differs(world: &World) -> Option<String> {
     None
 }
 
-/// Whether every partition has a leader that holds what was acknowledged.
+/// Whether every partition has a leader.
 fn is_led(node: &NodeHandle) -> bool {
     node.view().partitions.values().all(|partition| partition.led_by().is_some())
 }

@@ -1,6 +1,7 @@
-//! CopiesAreMade and CopiesAreSpread: each partition has as many copies as it wants and no more, no
-//! zone has two of them where another one could have one more, and no node holds two more than
-//! another one. Where zones do not allow the last nothing is said of it.
+//! CopiesAreMade: each partition has exactly its configured number of replicas.
+//!
+//! CopiesAreSpread: no zone has two more replicas of a partition than a zone that could take
+//! another. With a single zone, the replica counts of any two nodes differ by at most one.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::{SETTLE_LIMIT, live, until};
 use crate::worlds::cluster::mail;
 use crate::worlds::cluster::world::World;
 
-/// Waits until both hold; says whether the copies are there.
+/// Waits until both invariants hold. Returns whether all partitions are fully replicated.
 pub(super) async fn has_copies(world: &mut World) -> bool {
     let limit = world.began.elapsed() + SETTLE_LIMIT;
     let off = |world: &World| lacks(world).or_else(|| moves(world));
@@ -28,7 +29,7 @@ pub(super) async fn has_copies(world: &mut World) -> bool {
     true
 }
 
-/// How many copies the nodes hold, where that is uneven.
+/// Describes the imbalance in replica placement, if there is one.
 fn is_uneven(world: &World) -> Option<String> {
     let all = live(world);
     let view = all.first()?.1.view();
@@ -45,20 +46,19 @@ fn is_uneven(world: &World) -> Option<String> {
     uneven.then(|| format!("nodes hold {held:?} copies"))
 }
 
-/// A partition of which fewer copies count than it wants.
 pub(super) fn lacks(world: &World) -> Option<Partition> {
     let view = live(world).first()?.1.view();
     lacking(&view).next().map(|one| Partition::clone(one))
 }
 
-/// A partition that is being moved: it has a copy more than it wants, until one is given up.
+/// Returns a partition that is being moved, and so still has an extra replica.
 fn moves(world: &World) -> Option<Partition> {
     let view = live(world).first()?.1.view();
     let moves = |one: &&Arc<Partition>| one.replicas.len() > view.replicas_wanted(&one.config);
     view.partitions.values().find(moves).map(|one| Partition::clone(one))
 }
 
-/// The partitions of which fewer copies count than they want.
+/// Returns the partitions that are under-replicated or below their minimum ISR.
 pub(crate) fn lacking(view: &View) -> impl Iterator<Item = &Arc<Partition>> {
     view.partitions.values().filter(|one| one.frozen || view.is_under_replicated(one))
 }

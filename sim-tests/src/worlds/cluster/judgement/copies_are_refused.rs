@@ -1,12 +1,12 @@
-//! CopiesAreRefused: a copy of the directory of a node that runs ends with a line that says so,
-//! and the node goes on.
+//! CopiesAreRefused: a node started from a clone of a running node's directory exits with an error
+//! that says so, and the original keeps running.
 
 use std::time::Duration;
 
 use super::{live, until};
 use crate::worlds::cluster::world::World;
 
-/// How long it may take until a copy of a directory ends.
+/// Time limit for the clone to exit.
 const COPY_LIMIT: Duration = Duration::from_secs(15);
 
 pub(super) async fn copy_one(world: &mut World) {

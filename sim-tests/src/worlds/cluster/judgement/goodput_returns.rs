@@ -1,5 +1,5 @@
-//! GoodputReturns: when all has healed and links are good, many who publish at one node are served
-//! together, and not one after the other.
+//! GoodputReturns: after healing, concurrent publishes through one node are served in parallel, not
+//! sequentially.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,27 +13,26 @@ use crate::worlds::cluster::machine::{Machine, ip};
 use crate::worlds::cluster::mail::Mail;
 use crate::worlds::cluster::world::World;
 
-/// At how many nodes is published.
+/// Number of nodes to publish through.
 const DOORS: usize = 3;
-/// How many messages one client sends one after the other, to find out how long one takes.
+/// Number of sequential publishes that measure the latency of one message.
 const ALONE: u32 = 4;
-/// How many clients send one each at once.
+/// Number of concurrent publishes.
 const TOGETHER: u32 = 16;
-/// How many times longer than one message those may take: one after the other they take more than
-/// twice that.
+/// Limit on the duration of the concurrent publishes, as a multiple of the latency of one. Serving
+/// them sequentially takes twice as long.
 const TIMES_MAX: u32 = TOGETHER / 2;
-/// How often it is looked at: the lead may move, or a copy be made meanwhile.
+/// Number of measurements, because a leadership move or a new replica may disturb one.
 const LOOKS: u32 = 3;
-/// After what time a client that was refused tries again.
 const AGAIN_AFTER: Duration = Duration::from_millis(5);
-/// Who publishes.
+/// The publisher's `Source`.
 const CLIENT: u64 = 43_000;
-/// For how long one does not reach another before, with one of so many seeds.
+/// Duration of the link cut before the measurement, which happens in one of every few seeds.
 const PARTED: Duration = Duration::from_secs(7);
 const PARTED_EACH: u64 = 4;
 
-/// Publishes at some nodes to every other one that leads a partition, and compares. One of these
-/// the first could not reach a moment ago.
+/// Compares sequential with concurrent publishes from some nodes to every other node that leads a
+/// partition. In some seeds the first node was just cut off from one of those leaders.
 pub(super) async fn publish_together(world: &mut World) {
     let first = world.plan.seed as usize;
     if world.plan.seed.is_multiple_of(PARTED_EACH) {
@@ -70,8 +69,8 @@ pub(super) async fn publish_together(world: &mut World) {
     }
 }
 
-/// Cuts the link between a node and one that leads until whoever publishes there has given up to
-/// reach it again and again.
+/// Cuts the link between a node and a partition leader for long enough that forwarded publishes
+/// fail repeatedly.
 async fn part(world: &mut World, first: usize) {
     let mut all = live(world);
     let Some(door) = first.checked_rem(all.len()).map(|at| all.remove(at).0) else { return };
@@ -81,7 +80,7 @@ async fn part(world: &mut World, first: usize) {
         let mut led = view.partitions.values().filter(|one| one.led_by() == Some(disk));
         led.find(|one| is_mail(one) && !one.frozen).map(|one| one.topic.clone())
     };
-    // Without the metadata's leader one of the two would be taken for dead.
+    // Cutting a link to the metadata leader would get the other node marked down.
     all.retain(|(_, node)| !node.group().is_leader_ready);
     let other = all.into_iter().find_map(|(other, node)| Some((other, led_by(&node)?)));
     let Some((leader, topic)) = other else { return };
@@ -97,13 +96,14 @@ async fn part(world: &mut World, first: usize) {
     converges::within(world, SETTLE_LIMIT, "a link's return").await;
 }
 
-/// Whether clients publish to it.
+/// Whether the workload publishes to the partition.
 pub(super) fn is_mail(partition: &Partition) -> bool {
     partition.topic.as_str().starts_with("mail.")
 }
 
-/// How long one takes, how long many do, and how many of them are taken, where that is too long or
-/// are too few; nothing where not even one alone is taken, of which others judge.
+/// Returns the latency of one publish, the duration of the concurrent ones and the number
+/// acknowledged, if they were too slow or some failed. Returns `None` if even a single publish
+/// fails, which other checks report.
 async fn too_slow(
     mail: &Mail,
     door: &Machine,
@@ -129,13 +129,13 @@ async fn too_slow(
     (taken < TOGETHER || is_too_long(one, many)).then_some((one, many, taken))
 }
 
-/// Whether many took as long as if they had come one after the other.
+/// Whether the concurrent publishes took about as long as sequential ones would.
 fn is_too_long(one: Duration, many: Duration) -> bool {
     many > one * TIMES_MAX
 }
 
-/// Publishes a message through a node, and tries again for so long where that is refused; nothing
-/// where it is not taken.
+/// Publishes a message through a node, retrying for the given duration. Returns `None` if it is not
+/// acknowledged.
 pub(super) async fn publish(
     mail: Mail,
     door: Machine,

@@ -1,4 +1,5 @@
-//! LeaderWithin: somebody leads the metadata soon after healing, and after its leader's death.
+//! LeaderWithin: the metadata Raft group has a leader soon after healing, and soon after its leader
+//! crashes.
 
 use std::time::Duration;
 
@@ -6,10 +7,11 @@ use super::{SETTLE_LIMIT, converges, live, until};
 use crate::worlds::cluster::machine::Standing;
 use crate::worlds::cluster::world::World;
 
-/// How long it may take until somebody leads.
+/// Time limit for electing a leader.
 pub(super) const LEADER_LIMIT: Duration = Duration::from_secs(10);
 
-/// Waits until somebody leads after something; gives how long it waited.
+/// Waits for a metadata leader, and returns how long that took. `after` names the preceding event
+/// in the violation.
 pub(super) async fn wait(world: &mut World, after: &str) -> Duration {
     let since = world.began.elapsed();
     let leads = |world: &World| live(world).iter().any(|(_, node)| node.group().is_leader_ready);
@@ -20,7 +22,7 @@ pub(super) async fn wait(world: &mut World, after: &str) -> Duration {
     world.began.elapsed() - since
 }
 
-/// Where links are good and the leader's process is killed, the others have another.
+/// Kills the metadata leader of a healthy cluster, and waits for the others to elect a new one.
 pub(super) async fn lose_the_leader(world: &mut World) {
     let all = live(world);
     let leader = all.into_iter().find(|(_, node)| node.group().is_leader_ready);

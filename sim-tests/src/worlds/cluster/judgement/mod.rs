@@ -1,5 +1,5 @@
-//! When all has healed, a cluster is put through one trial after the other. Each has a file, named
-//! by the claim that it tries; its test is the planted bug that it must catch.
+//! Post-recovery checks, run one after another once all faults are healed. Each has a file named
+//! after the invariant that it checks, and is tested by the planted bug that it must catch.
 
 mod backlog;
 mod converges;
@@ -26,11 +26,11 @@ pub(super) use copies_are_made::lacking;
 use super::machine::Machine;
 use super::world::World;
 
-/// How long it may take until all nodes are registered and have one view.
+/// Time limit for all nodes to register and reach the same view.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// How long it may take until all is published again when machines have ended or died.
+/// Time limit for all topics to accept publishes again after machines stop or crash.
 const SERVES_LIMIT: Duration = Duration::from_secs(10);
-/// How long it may take until subscriptions have had all that stands in their topics.
+/// Time limit for subscriptions to receive all messages of their topics.
 const DRAIN_LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) async fn judge(world: &mut World) {
@@ -61,8 +61,8 @@ pub(super) async fn judge(world: &mut World) {
     restoring::lose_everything(world).await;
 }
 
-/// AtLeastOnce, SubscribedMeansFromHere: what was read back has come to whoever subscribed to it,
-/// or does within the limit.
+/// Checks AtLeastOnce and SubscribedMeansFromHere: every message that was read back reaches its
+/// subscriptions within the limit.
 async fn drain(world: &mut World) {
     let limit = world.began.elapsed() + DRAIN_LIMIT;
     let began = world.began.elapsed();
@@ -77,7 +77,7 @@ async fn drain(world: &mut World) {
     }
 }
 
-/// Lets time pass until something is so.
+/// Advances time until the closure returns a value, or the run's clock reaches `limit`.
 pub(super) async fn until<T>(
     world: &mut World,
     limit: Duration,
@@ -94,7 +94,7 @@ pub(super) async fn until<T>(
     }
 }
 
-/// The machines on which a node runs.
+/// Returns the machines that run a node, with their handles.
 pub(super) fn live(world: &World) -> Vec<(Machine, NodeHandle)> {
     let handle = |machine: &Machine| Some((machine.clone(), machine.handle()?));
     world.machines.iter().filter_map(handle).collect()

@@ -1,17 +1,16 @@
-//! NoOscillation: where links are good and nothing happens nobody is declared down or back,
-//! whatever the clock on the leader's wall shows.
+//! NoOscillation: in an idle cluster with reliable links, no node is marked down or up, even if the
+//! metadata leader's wall clock jumps.
 
 use std::time::Duration;
 
 use super::live;
 use crate::worlds::cluster::world::World;
 
-/// For how long nothing happens then.
 const CALM: Duration = Duration::from_secs(8);
 
 pub(super) async fn stay_calm(world: &mut World) {
     world.calm_links();
-    // What is still on its way arrives, and what it led to passes.
+    // Let delayed packets arrive and their effects pass.
     world.pass_until(world.began.elapsed() + CALM).await;
     let before = world.watch.verdicts();
     let jumps: Vec<i64> = world.plan.faults.iter().filter_map(|fault| fault.what.jump()).collect();

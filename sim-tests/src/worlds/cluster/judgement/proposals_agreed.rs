@@ -1,4 +1,4 @@
-//! ProposalsAgreed: a change is agreed on through every node, and all come to know it.
+//! ProposalsAgreed: a metadata change commits through every node, and reaches all nodes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::worlds::cluster::clients::Fate;
 use crate::worlds::cluster::machine::Standing;
 use crate::worlds::cluster::world::World;
 
-/// How often a change is tried through a node, of which the first may meet an election.
+/// Attempts per node. The first may coincide with an election.
 const TRIES: u32 = 3;
 
 pub(super) async fn propose_everywhere(world: &mut World) {

@@ -1,5 +1,5 @@
-//! RestoreIsAPrefix: when all nodes are lost with their disks, another cluster goes on with every
-//! topic as far as it was archived: the same messages at the same offsets, and who subscribes.
+//! RestoreIsAPrefix: after all nodes and disks are lost, a new cluster restores the archived part
+//! of every topic, with the same messages at the same offsets and the same subscriptions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,16 +18,16 @@ use crate::worlds::cluster::machine::{Machine, Standing};
 use crate::worlds::cluster::watch::Watch;
 use crate::worlds::cluster::world::World;
 
-/// How long it may take until the object store has the states of what it has, where it answers:
-/// after a failure it is asked again within a minute.
+/// Time limit for a healthy object store to hold a restore point for all archived data. A failed
+/// upload is retried within a minute.
 const LEFT_LIMIT: Duration = Duration::from_secs(120);
-/// How long it may take until a founder, or a topic that was restored, serves.
+/// Time limit for the new cluster, or a restored topic, to serve requests.
 const BACK_LIMIT: Duration = Duration::from_secs(30);
 
-/// How a partition read before everything was lost, and the end of what was archived of it.
+/// For each partition, its messages before the loss and the end offset of its archived part.
 type Archived = BTreeMap<PartitionId, (Found, Offset)>;
 
-/// Everything is lost but the object store.
+/// Destroys all nodes, and restores the topics from the object store into a new cluster.
 pub(super) async fn lose_everything(world: &mut World) {
     let Some((_, node)) = live(world).into_iter().next() else { return };
     let Some(archivist) = node.archive().cloned() else { return };
@@ -56,8 +56,7 @@ pub(super) async fn lose_everything(world: &mut World) {
     }
 }
 
-/// The partitions of which anything is archived, as they read; waits until the object store has
-/// states that say so.
+/// Reads the partitions that have archived data, after waiting for restore points that cover it.
 async fn archived(world: &World, node: &NodeHandle, archivist: &Archivist) -> Option<Archived> {
     let (view, mut archived) = (node.view(), Archived::new());
     let mut ends: BTreeMap<PartitionId, Offset> = BTreeMap::new();
@@ -104,8 +103,8 @@ async fn archived(world: &World, node: &NodeHandle, archivist: &Archivist) -> Op
     Some(archived)
 }
 
-/// Whether all segments are there that a partition is to begin with: what somebody removed is put
-/// there anew before the disks give it up.
+/// Whether all segments of a restore point exist. A segment deleted by a fault is uploaded again
+/// before it is evicted locally.
 async fn are_there(archivist: &Archivist, left: &Inheritance) -> bool {
     for (home, segment) in &left.segments {
         if archivist.find(*home, *segment).await.is_err() {
@@ -115,7 +114,7 @@ async fn are_there(archivist: &Archivist, left: &Inheritance) -> bool {
     true
 }
 
-/// Has each topic restored; gives what is not there as it was.
+/// Restores each topic, and describes the first difference from the original.
 async fn compare(
     world: &World,
     archivist: &Archivist,
@@ -168,10 +167,10 @@ async fn compare(
 }
 
 impl World {
-    /// A machine on which a cluster of its own begins, with the same object store.
+    /// Returns a machine that bootstraps a new cluster on the same object store.
     fn founder(&self, watch: &Watch) -> Machine {
         let around = (&self.net, &self.bucket, watch);
-        // One number further on was a copy of a machine.
+        // The next free number was used by the clone in CopiesAreRefused.
         Machine::new(self.machines.len() + 1, &self.plan, around, self.began).founds()
     }
 }

@@ -1,5 +1,5 @@
-//! RoomReturns: a disk is full, and the object store has what it holds; it gets room by itself, and
-//! every copy is whole again.
+//! RoomReturns: a full disk whose data is archived frees space on its own, and every replica
+//! becomes complete again.
 
 use std::time::Duration;
 
@@ -7,23 +7,24 @@ use super::copies_are_made::{has_copies, lacks};
 use super::{live, until};
 use crate::worlds::cluster::world::World;
 
-/// From when on the disks keep what is archived for longer than all of this takes.
+/// Shortest local retention for which the check runs. Longer than the check, so that nothing is
+/// evicted by age.
 const KEPT: Duration = Duration::from_secs(600);
-/// How long it may take until the disk has room, and all copies are whole: what the window of known
-/// ids is read back from stays for two minutes.
+/// Time limit for freeing space and completing all replicas. The entries needed to rebuild the
+/// dedup window stay for two minutes.
 const ROOM_LIMIT: Duration = Duration::from_secs(400);
-/// Of a hundred bytes that a disk has room for as many are taken, where it is full and has room for
-/// some entries more; and where it has room again.
+/// Disk usage in percent: of a full disk that still takes a few entries, and of one that has
+/// recovered.
 const NEARLY_FULL: usize = 92;
 const ROOMY: usize = 80;
-/// From here on a disk is full for its node. One that gave something up before its node looked was
-/// not, and may keep the rest.
+/// Usage in percent at which a node considers its disk full. A disk that dropped below this before
+/// the node measured it need not free any more.
 const FULL: usize = 90;
-/// A disk that holds fewer bytes than these has room for nothing at all.
+/// Fewest stored bytes for which the check runs. A smaller disk could hold nothing at all.
 const HELD_MIN: usize = 4_000;
 
-/// One disk takes nothing more, or only a little, as long as it holds what it does. The others go
-/// on without it, keep less, and give it what follows.
+/// Limits one disk to its current size, or slightly more. The other replicas must continue without
+/// it, evict archived data, and bring it up to date.
 pub(super) async fn fill_a_disk(world: &mut World) {
     let keeps = world.plan.bucket.as_ref().map(|plan| Duration::from_millis(plan.keep_ms));
     let all = live(world);

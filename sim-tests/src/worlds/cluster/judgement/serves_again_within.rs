@@ -1,5 +1,5 @@
-//! ServesAgainWithin: where a third of the machines is killed at once, every partition of which one
-//! that counts is left takes messages again through the others.
+//! ServesAgainWithin: after a third of the machines is killed at once, every partition with a
+//! surviving ISR member accepts publishes again through the other machines.
 
 use std::collections::BTreeSet;
 
@@ -36,9 +36,9 @@ pub(super) async fn lose_a_third(world: &mut World) {
     converges::within(world, SETTLE_LIMIT, "a third's return").await;
 }
 
-/// A third of the machines, with each seed from another one on, but so that each partition keeps
-/// one of those that count, on a disk that has it as it was written; and as many as its set is to
-/// keep, where it acknowledges early: there no copy counts before it has everything.
+/// Picks up to a third of the machines, starting at one chosen by the seed, so that each partition
+/// keeps an uncorrupted ISR member. A partition that acknowledges early keeps its minimum ISR,
+/// because its new replicas join the ISR only after their backfill.
 fn a_third(all: &[(Machine, NodeHandle)], world: &World) -> Vec<Machine> {
     let (view, seed) = (all[0].1.view(), world.plan.seed);
     let (mut struck, mut disks) = (Vec::new(), BTreeSet::new());

@@ -1,5 +1,5 @@
-//! ServesOnWithin: where one process is told to end, it does, and every partition takes messages
-//! through the others at once.
+//! ServesOnWithin: a controlled shutdown completes, and every partition accepts publishes through
+//! the other nodes right away.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{SERVES_LIMIT, SETTLE_LIMIT, converges, live, until};
 use crate::worlds::cluster::machine::Standing;
 use crate::worlds::cluster::world::World;
 
-/// How long it may take from when one is told to end: nobody has to notice its silence.
+/// Time limit from the shutdown request. It is short because no failure detection is needed.
 const SERVES_ON_LIMIT: Duration = Duration::from_millis(1_200);
 
 pub(super) async fn end_one(world: &mut World) {
@@ -19,7 +19,7 @@ pub(super) async fn end_one(world: &mut World) {
     if all.len() < 2 || !has_copies(world).await {
         return;
     }
-    // Who has just come serves by now.
+    // Wait until recently started nodes are ready.
     for (_, node) in &all {
         node.settled(SERVES_LIMIT).await;
     }

@@ -1,4 +1,4 @@
-//! WritableWithin: every partition takes messages soon after healing.
+//! WritableWithin: every partition accepts publishes soon after healing.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::worlds::cluster::mail;
 use crate::worlds::cluster::mail::Probe;
 use crate::worlds::cluster::world::World;
 
-/// How long it may take until every topic takes a message.
+/// Time limit for every topic to accept a message.
 const WRITABLE_LIMIT: Duration = Duration::from_secs(15);
 
-/// Whether the messages that were published at the healing are taken at all.
+/// Waits for the probe that started at healing. Returns whether it completed, even if late.
 pub(super) async fn takes_messages(world: &mut World, probe: &Probe) -> bool {
     let limit = world.began.elapsed() + SETTLE_LIMIT;
     let took = until(world, limit, |_| probe.took()).await;

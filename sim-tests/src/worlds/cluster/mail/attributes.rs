@@ -113,7 +113,7 @@ pub(super) fn now_ms() -> u64 {
     elapsed().as_millis() as u64
 }
 
-/// The inverse of [`super::topic`].
+/// Returns the number of a workload topic.
 pub(super) fn topic_number(topic: &TopicName) -> u32 {
     let number = topic.as_str().strip_prefix("mail.").and_then(|number| number.parse().ok());
     number.expect("clients use only the topics mail.N")

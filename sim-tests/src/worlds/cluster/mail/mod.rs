@@ -1,7 +1,7 @@
-//! Who publishes, through any node, whoever leads the partition; and what became of every message.
+//! The message workload: clients that publish through any node, and the history of every message.
 //!
-//! What was acknowledged is lost only where disks were destroyed, and all that counted: then nobody
-//! leads the partition, and nobody expects its messages.
+//! An acknowledged message may be lost only if the disks of its whole ISR were destroyed. The
+//! partition then has no leader, and its messages are not expected in the read-back.
 
 mod attributes;
 mod deliveries;
@@ -31,50 +31,50 @@ use crate::history::History;
 use crate::invariants::{Findings, Sent, check_batch};
 use crate::plan::Draw;
 
-/// Over how many topics the messages are spread.
+/// Number of topics that the workload uses.
 pub(super) const TOPICS: u64 = 6;
-/// How many of these keep little, in clusters that grow old.
+/// Number of topics with minimal retention, in runs with an aging phase.
 const AGED: u64 = 3;
-/// How long it goes between two messages to each of those while the cluster grows old.
+/// Interval between two messages to each of those topics during the aging phase.
 const AGING_PAUSE: Duration = Duration::from_secs(4);
-/// The dice of whoever publishes then.
+/// RNG stream and `Source` of the publisher in the aging phase.
 const AGING: u64 = 41_000;
-/// The dice of whoever says which topics acknowledge early, and how long he waits between two
-/// tries.
+/// RNG stream of the client that enables early acknowledgement.
 const EARLY: u64 = 42_000;
-/// The dice of whoever says which topics are compacted.
+/// RNG stream of the client that enables compaction.
 const COMPACTING: u64 = 44_000;
-/// The dice of whoever says which topics go on with one copy.
+/// RNG stream of the client that lowers the minimum ISR.
 const ALONE: u64 = 45_000;
 const EARLY_PAUSE: Duration = Duration::from_millis(200);
-/// How many messages a batch has at most.
+/// Maximum number of messages in a batch.
 const BATCH_MAX: u64 = 8;
-/// How often a message is tried at most, each time under its id.
+/// Maximum number of attempts per message, all with the same id.
 const TRIES_MAX: usize = 4;
-/// So many of a hundred messages or batches are tried once.
+/// Percentage of messages or batches that are not retried.
 const ONCE_PERCENT: u64 = 50;
-/// A request at a node that nothing happens to is answered in this time.
+/// Time within which a node that no fault affects must respond.
 const ANSWER_WAIT: Duration = Duration::from_secs(20);
-/// The dice of whoever publishes to find out whether that can be done.
+/// First RNG stream, and the `Source`, of the probe publishers.
 const PROBES: u64 = 40_000;
 
-/// What became of all messages. A clone is the same one.
+/// Runs the publishers and readers, and records the outcome of every message. Clones share the
+/// state.
 #[derive(Clone)]
 pub(super) struct Mail {
     crowd: Crowd,
     findings: Findings,
     watch: Watch,
-    /// Somebody was told that a message is stored which may not be synced.
+    /// Notified when a message that may be unsynced is acknowledged.
     early: Arc<Notify>,
     inner: Arc<Mutex<Sent>>,
     /// The attributes of messages and the filters of subscriptions. Locked after `inner`.
     history: Arc<Mutex<History>>,
 }
 
-/// One message to every topic, each tried until it is acknowledged.
+/// A writability probe: one message to every topic, each retried until it is acknowledged.
 pub(super) struct Probe {
     begun: Instant,
-    /// How long it took, for each that was.
+    /// The latency of each message acknowledged so far.
     took: Mutex<Vec<Duration>>,
 }
 
@@ -83,7 +83,7 @@ impl Probe {
         self.took.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long it took until all were acknowledged, if they are.
+    /// Returns the time until the last message was acknowledged, once all are.
     pub(super) fn took(&self) -> Option<Duration> {
         let took = self.lock();
         (took.len() as u64 == TOPICS).then(|| took.iter().copied().max().unwrap_or_default())
@@ -100,18 +100,18 @@ impl Mail {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many messages were read while all went on.
+    /// Returns the number of messages read while the workload was running.
     pub(super) fn observed(&self) -> u64 {
         self.lock().seen.len() as u64
     }
 
-    /// How many messages were acknowledged, read back, and lost with their disks.
+    /// Returns the numbers of messages acknowledged, read back, and lost with their disks.
     pub(super) fn counts(&self) -> (u64, u64, u64) {
         let sent = self.lock();
         (sent.stored.len() as u64, sent.fates.read, sent.fates.lost)
     }
 
-    /// How many acknowledged messages were removed, and lost before they were synced.
+    /// Returns the numbers of acknowledged messages removed by retention, and lost before a sync.
     pub(super) fn removed(&self) -> (u64, u64) {
         let sent = self.lock();
         (sent.fates.removed, sent.fates.forgotten)
@@ -126,7 +126,7 @@ impl Mail {
         stored.into_iter().chain(self.history().work.clone()).collect()
     }
 
-    /// Has some topics keep little, and publishes to them for a while.
+    /// Gives some topics minimal retention, and publishes to them for `age`.
     pub(super) async fn grow_old(self, age: Duration, seed: u64) {
         let mut dice = Draw::new(seed, AGING);
         let began = Instant::now();
@@ -148,17 +148,17 @@ impl Mail {
         }
     }
 
-    /// Whether a topic acknowledges what is not synced.
+    /// Whether a topic acknowledges messages before they are synced.
     pub(super) fn is_early(&self, topic: &TopicName) -> bool {
         self.lock().early.contains(topic)
     }
 
-    /// Comes to an end when the next message is acknowledged by a topic that does so early.
+    /// Resolves at the next acknowledgement from a topic that acknowledges before syncing.
     pub(super) fn answered_early(&self) -> impl Future<Output = ()> + Send + 'static {
         self.early.clone().notified_owned()
     }
 
-    /// Has so many topics acknowledge what their replicas have received, synced or not.
+    /// Configures `count` topics to acknowledge messages once replicated, before they are synced.
     pub(super) async fn acknowledge_early(self, count: u64, seed: u64) {
         let durability = Some(Durability::Replicated);
         let early = ConfigPatch { durability, ..ConfigPatch::default() };
@@ -167,20 +167,20 @@ impl Mail {
         self.keep(wanted, early, Draw::new(seed, EARLY)).await;
     }
 
-    /// Has so many topics go on with one copy where no other is in sync.
+    /// Configures `count` topics with a minimum ISR of one.
     pub(super) async fn go_on_alone(self, count: u64, seed: u64) {
         let alone = ConfigPatch { min_in_sync: Some(Some(1)), ..ConfigPatch::default() };
         self.keep((0..count).map(topic).collect(), alone, Draw::new(seed, ALONE)).await;
     }
 
-    /// Has half of the topics compacted: their messages have no key, so that all of them stay.
+    /// Enables compaction on half of the topics. Their messages have no key, so none is removed.
     pub(super) async fn compact(self, seed: u64) {
         let compacted = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
         let wanted = (0..TOPICS).step_by(2).map(topic).collect();
         self.keep(wanted, compacted, Draw::new(seed, COMPACTING)).await;
     }
 
-    /// Has topics kept in another way, before all heals.
+    /// Applies a configuration patch to topics, retrying until the workload stops.
     async fn keep(&self, mut wanted: BTreeSet<TopicName>, patch: ConfigPatch, mut dice: Draw) {
         while !wanted.is_empty() && !self.crowd.is_closed() {
             if let Some(machine) = self.crowd.pick(&mut dice) {
@@ -190,7 +190,7 @@ impl Mail {
         }
     }
 
-    /// Publishes until all is closed.
+    /// Publishes until the workload stops.
     pub(super) async fn publish(
         self,
         client: u64,
@@ -212,7 +212,7 @@ impl Mail {
                 self.register(id, topic, self.sample_terms(&plan, topic, &mut attributes));
             }
             self.begins(&open);
-            // What is refused at the only try was refused for good.
+            // A message that is rejected on its only attempt must never appear in the log.
             let tries = if dice.percent(ONCE_PERCENT) { 1 } else { TRIES_MAX };
             let mut doubtful = BTreeSet::new();
             for _ in 0..tries {
@@ -227,14 +227,15 @@ impl Mail {
         }
     }
 
-    /// Somebody begins to try these.
+    /// Records that a publisher starts on these messages.
     pub(super) fn begins(&self, open: &[(String, TopicName)]) {
         let mut sent = self.lock();
         sent.busy += 1;
         sent.tried.extend(open.iter().map(|(id, _)| id.clone()));
     }
 
-    /// He tries no more; what is still open was refused each time, or is doubtful.
+    /// Records that a publisher has finished. Each pending message was either rejected on every
+    /// attempt or has an unknown outcome.
     pub(super) fn gives_up(&self, open: Vec<(String, TopicName)>, doubtful: &BTreeSet<String>) {
         let mut sent = self.lock();
         sent.busy -= 1;
@@ -246,7 +247,7 @@ impl Mail {
         }
     }
 
-    /// Tries what is open once more; what is acknowledged is not open any more.
+    /// Sends the pending messages once, and removes the acknowledged ones from the list.
     pub(super) async fn attempt(
         &self,
         machine: &Machine,
@@ -259,7 +260,8 @@ impl Mail {
         self.record_responses(machine, node.publish_batch(items), open, doubtful).await;
     }
 
-    /// Awaits one response for each open message, and removes the acknowledged ones from `open`.
+    /// Awaits one response for each pending message, and removes the acknowledged ones from the
+    /// list.
     async fn record_responses(
         &self,
         machine: &Machine,
@@ -309,7 +311,8 @@ impl Mail {
         }
     }
 
-    /// Publishes to every topic until that is acknowledged, through whichever machine is picked.
+    /// Starts publishing one message to every topic, through random machines, until it is
+    /// acknowledged.
     pub(super) fn probe(&self, name: &'static str, seed: u64) -> Arc<Probe> {
         let probe = Arc::new(Probe { begun: Instant::now(), took: Mutex::default() });
         for number in 0..TOPICS {
@@ -332,7 +335,7 @@ impl Mail {
     }
 }
 
-/// Has topics kept in another way; those that are, are not wanted any more.
+/// Applies a configuration patch to the topics in `wanted`, and removes those that succeed.
 async fn configure(machine: &Machine, wanted: &mut BTreeSet<TopicName>, patch: &ConfigPatch) {
     let Some(node) = machine.handle() else { return };
     for name in wanted.clone() {
@@ -345,7 +348,7 @@ async fn configure(machine: &Machine, wanted: &mut BTreeSet<TopicName>, patch: &
     }
 }
 
-/// One of the topics that are published to.
+/// Returns the name of a workload topic.
 pub(super) fn topic(number: u64) -> TopicName {
     format!("mail.{number}").parse().expect("a good name")
 }

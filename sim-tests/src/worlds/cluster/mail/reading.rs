@@ -1,5 +1,5 @@
-//! Who reads: while all goes on, and everything at the end. What was once read stays where it was
-//! read, and what was acknowledged is read back, through any node.
+//! Readers that fetch during the workload, and the final read-back. A message that was read must
+//! keep its offset, and an acknowledged message must be readable through any node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,14 +18,15 @@ use crate::invariants::{Found, Place, check_pipeline};
 use crate::plan::Draw;
 use crate::worlds::cluster::machine::Machine;
 
-/// How many messages are read at once while all goes on, and how long is waited for the first.
+/// Size of a fetch during the workload, and its longest wait for the first message.
 const GLANCE: usize = 20;
 const LISTENS_MS: u64 = 500;
-/// How many messages are read at once at the end.
+/// Size of a fetch in the final read-back.
 const PAGE: usize = 500;
 
 impl Mail {
-    /// Reads while all goes on, each topic from where it was, or from before that.
+    /// Reads until the workload stops. Each fetch continues at the topic's last position, or
+    /// rereads from an earlier one.
     pub(crate) async fn observe(self, pause_ms: u64, mut dice: Draw) {
         let mut next: BTreeMap<TopicName, Offset> = BTreeMap::new();
         loop {
@@ -53,8 +54,8 @@ impl Mail {
         }
     }
 
-    /// Reads everything back, each partition through two nodes, and judges it; but for topics of
-    /// which every copy was destroyed.
+    /// Reads every partition through two nodes, and checks it against the history. Skips the topics
+    /// in `gone`, whose replicas were all destroyed.
     pub(crate) async fn judge(
         &self,
         live: &[(Machine, NodeHandle)],
@@ -95,19 +96,19 @@ impl Mail {
         check_pipeline(&sent.pipelined, &sent, &self.findings);
     }
 
-    /// Whether a topic removes what is not among its newest.
+    /// Whether retention may remove a topic's older messages.
     pub(crate) fn may_remove(&self, topic: &TopicName) -> bool {
         self.lock().trimmed.contains(topic)
     }
 
-    /// Whether a message was acknowledged at a place, or nobody was told what became of it.
+    /// Whether a message was acknowledged at this position, or has an unknown outcome.
     pub(crate) fn may_have_stood(&self, id: &str, place: &Place) -> bool {
         let sent = self.lock();
         sent.stored.get(id).map_or(sent.unknown.contains(id), |(stored, _)| stored == place)
     }
 
-    /// A partition's messages, read through a node; nothing when that brings none for so long.
-    /// Messages whose TTL ends during the run are checked and left out.
+    /// Reads a whole partition through a node. Returns `None` on a permanent error, or after
+    /// `limit` without progress. Messages whose TTL ends during the run are checked and left out.
     pub(crate) async fn read(
         &self,
         node: &NodeHandle,
@@ -126,7 +127,7 @@ impl Mail {
                         self.check_record((topic, partition), &record, asked_ms, &mut all);
                     }
                     if self.may_remove(topic) {
-                        // Since the page before.
+                        // Retention may have advanced since the previous page.
                         all.retain(|_, at| *at >= start);
                     }
                     if next > from {
@@ -137,7 +138,7 @@ impl Mail {
                         return Some(all);
                     }
                 }
-                // It becomes ready, or the limit speaks.
+                // Retry until the partition is ready or the limit is reached.
                 Ok(
                     Response::Refused(
                         Refused::NotReady | Refused::NoTopic(_) | Refused::Damaged(_),
@@ -163,7 +164,7 @@ impl Mail {
     }
 }
 
-/// A question for messages of a partition, from this one on.
+/// Builds a fetch request for a partition, starting at `from`.
 pub(crate) fn fetch(
     topic: &TopicName,
     partition: u32,
@@ -175,7 +176,7 @@ pub(crate) fn fetch(
     Request::Fetch { topic, partition, from, count_max, wait }
 }
 
-/// How a partition stands, in the metadata and at its replicas.
+/// Describes a partition's state in the metadata and on its replicas, for violation reports.
 pub(crate) async fn standing(live: &[(Machine, NodeHandle)], partition: &Partition) -> String {
     let Partition { id, epoch, version, leader, replicas, in_sync, frozen, .. } = partition;
     let mut text = format!(

@@ -1,5 +1,5 @@
-//! Who subscribes, pulls through any node, and acknowledges, gives back or forgets; and at the end,
-//! whether each subscription has had all that stands in its topics.
+//! Subscribers that pull through any node and then ack, nack or drop their messages, and the final
+//! check that each subscription has received all messages of its topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,27 +23,27 @@ use crate::plan::Draw;
 use crate::worlds::cluster::machine::{Machine, Standing};
 use crate::worlds::cluster::subscribers::ClusterSubscriber;
 
-/// How long a pull waits for a message at most.
+/// Longest time that a pull waits for a message.
 const WAIT_MS: u64 = 1_000;
-/// How long a client waits after an answer that brings nothing.
+/// Backoff after a failed request or an empty pull.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How many messages a client takes at once when it catches up.
+/// Size of a pull after healing, when the client catches up.
 const CATCH_UP: usize = 500;
-/// How often a message is delivered where nobody says otherwise.
+/// Delivery limit for plans that do not set one.
 const MAX_DELIVER: u32 = 5;
-/// How many dead letters are read at once.
+/// Size of a fetch of dead letters.
 const PAGE: usize = 500;
-/// A run whose subscriptions were given less says nothing of them.
+/// Fewest deliveries for which a run says anything about subscriptions.
 const DELIVERED_MIN: u64 = 10;
 /// After about this long a node abandons a pull that it has forwarded.
 const FORWARDED_PULL_MS: u64 = 4_900;
 /// For how long a leader may go on working on an abandoned pull.
 const ABANDONED_PULL_MS: u64 = 45_000;
 
-/// A message that stands in a dead-letter topic: of which subscription, and where it stood.
+/// Dead-lettered messages, each as its subscription and its original position.
 type Buried = BTreeSet<(String, Place)>;
 
-/// All subscriptions of a run. A clone is the same ones.
+/// All subscriptions of a run. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct Subscribers {
     mail: Mail,
@@ -56,27 +56,28 @@ pub(crate) struct Subscribers {
 struct Inner {
     all: BTreeMap<String, Delivered>,
     topics: BTreeMap<String, BTreeSet<TopicName>>,
-    /// The epoch of each partition, and when it was last seen to change.
+    /// The leader epoch of each partition, and when it was last seen to change.
     led: BTreeMap<PartitionId, (Epoch, Option<u64>)>,
     counts: Counts,
     over: bool,
 }
 
-/// What subscriptions came to.
+/// Delivery statistics of all subscriptions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
-    /// Subscriptions whose making was acknowledged.
+    /// Subscriptions whose creation was acknowledged.
     pub(crate) made: u64,
-    /// Messages that came, those that came again, and acknowledgements that were taken.
+    /// Deliveries, redeliveries, and successful acknowledgements.
     pub(crate) delivered: u64,
     pub(crate) repeated: u64,
     pub(crate) acked: u64,
-    /// Messages given back, and dead letters.
+    /// Nacked messages, and dead letters.
     pub(crate) given_back: u64,
     pub(crate) buried: u64,
-    /// Messages not received that need not be: a copy of their partition was taken on trust.
+    /// Undelivered messages that are exempt because a possibly incomplete replica of their
+    /// partition was trusted.
     pub(crate) excused: u64,
-    /// Whether so little came that this says nothing.
+    /// 1 if the run had too few deliveries to prove anything, otherwise 0.
     pub(crate) meagre: u64,
 }
 
@@ -93,7 +94,7 @@ impl Subscribers {
         self.began.elapsed().as_millis() as u64
     }
 
-    /// What subscriptions came to; nothing where there are none.
+    /// Returns the delivery statistics; all zero if there are no subscriptions.
     pub(crate) fn counts(&self) -> Counts {
         let inner = self.lock();
         let sum = |of: fn(&Delivered) -> u64| inner.all.values().map(of).sum();
@@ -133,7 +134,7 @@ impl Subscribers {
         }
     }
 
-    /// How a partition is led, as of now.
+    /// Returns a partition's current leader epoch, as the context of a pull sent at `asked_ms`.
     fn led(&self, partition: PartitionId, asked_ms: u64) -> Pulled {
         let (view, now_ms) = (self.mail.watch.newest(), self.now_ms());
         let epoch = view.partitions.get(&partition).map_or(Epoch(1), |known| known.epoch);
@@ -146,9 +147,9 @@ impl Subscribers {
         Pulled { asked_ms, epoch: epoch.0, led_since_ms: known.1 }
     }
 
-    /// What is still owed to subscriptions of what was read back, each with its invariant. What
-    /// depends on an entry that was acknowledged before it was synced is not, where a copy was
-    /// taken on trust.
+    /// Returns the read-back messages that subscriptions have not settled, each with the invariant
+    /// that this violates. Undelivered messages of an early-acknowledging topic are exempt if a
+    /// possibly incomplete replica was trusted.
     fn owed(&self, buried: &Buried) -> Vec<(&'static str, String)> {
         let sent = self.mail.lock();
         let mut inner = self.lock();
@@ -169,7 +170,7 @@ impl Subscribers {
                     if buried.contains(&(name.clone(), place)) {
                         continue;
                     }
-                    // Where the subscription begins was not synced.
+                    // The subscription's start position may have been lost before it was synced.
                     if count == 0 && trusted {
                         excused += 1;
                         continue;
@@ -189,7 +190,7 @@ impl Subscribers {
         owed
     }
 
-    /// Reads the dead letters, as far as they can be read now.
+    /// Reads the dead letters that are currently readable.
     async fn buried(&self, node: &NodeHandle) -> Buried {
         let topics: BTreeSet<_> = self.lock().topics.values().flatten().cloned().collect();
         let graves: BTreeSet<TopicName> = topics.iter().filter_map(dead_letters).collect();
@@ -211,8 +212,9 @@ impl Subscribers {
         buried
     }
 
-    /// Whether each subscription has had all; then, or where it is the last look, they end, and
-    /// what is missing is a violation. One look decides: what is excused in it may come later.
+    /// Returns whether all subscriptions are drained. If so, or if `is_last`, stops the clients;
+    /// with `is_last`, outstanding messages are violations. A single check decides, because a
+    /// message that it exempts may still arrive later.
     pub(crate) async fn are_served(&self, node: &NodeHandle, is_last: bool) -> bool {
         let buried = self.buried(node).await;
         let owed = self.owed(&buried);
@@ -226,7 +228,7 @@ impl Subscribers {
     }
 }
 
-/// A client at work.
+/// The client of one subscription.
 struct Client {
     all: Subscribers,
     name: String,
@@ -238,12 +240,12 @@ struct Client {
 }
 
 impl Client {
-    /// Whether all has healed: it catches up.
+    /// Whether the faults are healed, after which the client catches up.
     fn is_calm(&self) -> bool {
         self.all.mail.crowd.is_closed()
     }
 
-    /// Any machine that has not left.
+    /// Picks a random machine. Returns `None` if it is not running or has left.
     fn machine(&mut self) -> Option<(Machine, NodeHandle)> {
         let all = self.all.mail.crowd.all();
         let machine = all[self.dice.range(0, all.len() as u64 - 1) as usize].clone();
@@ -251,7 +253,7 @@ impl Client {
         (machine.standing() != Standing::Gone).then_some((machine, node))
     }
 
-    /// Subscribes, as often as it takes.
+    /// Creates the subscription, retrying until that succeeds.
     async fn begin(&mut self) {
         while !self.all.lock().over {
             let Some((_, node)) = self.machine() else {
@@ -281,7 +283,7 @@ impl Client {
         }
     }
 
-    /// Asks a node; one that nothing happens to answers.
+    /// Sends a request to a random node, which must respond unless a fault affects it.
     async fn ask(&mut self, request: Request) -> Option<Response> {
         let (machine, node) = self.machine()?;
         let touched = machine.touched();
@@ -293,7 +295,7 @@ impl Client {
         answer.ok()
     }
 
-    /// Takes what there is.
+    /// Pulls a batch of messages, and checks each delivery.
     async fn pull(&mut self) -> Vec<Delivery> {
         let count_max = if self.is_calm() { CATCH_UP } else { self.plan.max as usize };
         let wait = Duration::from_millis(self.dice.range(0, WAIT_MS));
@@ -316,7 +318,8 @@ impl Client {
         held
     }
 
-    /// NoPhantom, NoCorruptByteServed, CommittedIsImmutable, and what a subscription may be given.
+    /// Checks a delivery: NoPhantom, NoCorruptByteServed, CommittedIsImmutable, and the rules of
+    /// the subscription.
     fn received(&self, one: &Delivery, asked_ms: u64, pull: &Pull) {
         let mail = &self.all.mail;
         let mut found = BTreeMap::new();
@@ -342,7 +345,7 @@ impl Client {
         mail.lock().sees((&one.topic, one.partition), found, &mail.findings);
     }
 
-    /// Does what it does with messages.
+    /// Processes a batch as the plan says: acks, nacks, dead-letters or drops its messages.
     async fn work(&mut self, held: Vec<Delivery>) {
         let (poison, held): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|one| self.all.mail.is_poison(&one.record));
@@ -400,7 +403,7 @@ impl Client {
         } else if is_unclear {
             (None, Vec::new())
         } else {
-            // Nothing was taken.
+            // The request was rejected, so nothing was acknowledged.
             return;
         };
         let (taken, of) = (at_ms.is_some(), held.len());

@@ -1,9 +1,10 @@
-//! A third of a cluster dies while every partition is written to: when does each take messages
-//! again, is anything lost that was acknowledged, and when are there as many copies as before.
+//! The mass-failure world: a third of the cluster fails while every partition is being written to.
+//! The run measures the write outage and the time to re-replicate, and checks that no acknowledged
+//! message is lost.
 //!
-//! Partitions are told apart by how many of those that counted are left of them. One of which
-//! nobody is left is unavailable and says so; where no majority of voters is left, only those go on
-//! that have lost nobody.
+//! Partitions are classified by the number of surviving ISR members. A partition with none must
+//! report that it is unavailable. Without a metadata quorum, only partitions that lost no replica
+//! stay writable.
 
 mod plan;
 mod recovery;
@@ -27,50 +28,49 @@ use super::world::World;
 use super::{Outcome, mail};
 use crate::invariants::Findings;
 
-/// How long it may take until all nodes are one cluster, and until all are even.
+/// Time limit for the cluster to converge, and for all partitions to be fully replicated.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// Within what time each partition takes messages again of which enough is left.
+/// Longest write outage allowed for a partition with enough survivors.
 const WRITABLE_LIMIT: Duration = Duration::from_secs(5);
-/// How long is waited for one that takes longer.
+/// Longest wait for a partition that exceeds that limit.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How long it is written after the deaths at least.
+/// Minimum time for which writing continues after the failure.
 const AFTER: Duration = Duration::from_secs(9);
-/// Within what time each partition has its copies again where there are nodes for them: a node that
-/// is dead is waited for a minute first.
+/// Time limit for re-replicating all partitions, if enough nodes remain. Includes the minute for
+/// which the controller waits for a dead node.
 const RESTORE_LIMIT: Duration = Duration::from_secs(120);
-/// How many copies each partition has.
 const COPIES: usize = 3;
-/// How many messages are acknowledged in a run at least.
+/// Fewest acknowledged messages for which a run is meaningful.
 const ENOUGH: u64 = 10_000;
 
-/// What became of a partition when a third died.
+/// The state of a partition after the failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// So many of those that counted are left.
+    /// This many ISR members survive.
     Left(usize),
-    /// So many are, and no majority of those who vote on the metadata.
+    /// This many ISR members survive, but the metadata Raft group has lost its quorum.
     NoQuorum(usize),
 }
 
-/// What was seen of it.
+/// The measurements of a mass-failure run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Third {
     pub(crate) acknowledged: u64,
-    /// Of each partition how long after the deaths it took a message again, if it did.
+    /// For each partition, the time from the failure until it accepted a message again, if it did.
     pub(crate) gaps: Vec<(Class, Option<Duration>)>,
-    /// After how long all copies were there again, where those who died do not come back.
+    /// Time until all partitions were fully replicated again, if the failure was permanent.
     pub(crate) restored_after: Option<Duration>,
 }
 
 impl Third {
-    /// Whether too little was written for the run to say anything.
+    /// Whether too few messages were written for the run to prove anything.
     pub(crate) fn is_vacuous(&self) -> bool {
         let went_on = self.gaps.iter().all(|(class, _)| matches!(class, Class::Left(_)));
         went_on && self.acknowledged < ENOUGH
     }
 }
 
-/// A run, from the first start to its judgement.
+/// Runs a plan, from the start of the cluster to the final checks.
 pub(super) async fn live_through(
     plan: ThirdPlan,
     findings: Findings,
@@ -86,11 +86,11 @@ pub(super) async fn live_through(
     (world.end().await, seen)
 }
 
-/// The partitions by their numbers.
+/// The survivors of each partition, by topic number.
 type Classes = BTreeMap<u64, Class>;
 
-/// The cluster comes together, is written to, and loses a third; gives what is left of each
-/// partition.
+/// Waits for the cluster to form, starts the writers, and fails a third of the machines. Returns
+/// the survivors of each partition.
 async fn strike(world: &mut World, plan: &ThirdPlan, writers: &Writers) -> Option<Classes> {
     let settled = |world: &World| differs(world).is_none().then_some(());
     if until(world, SETTLE_LIMIT, settled).await.is_none() {
@@ -132,7 +132,7 @@ async fn strike(world: &mut World, plan: &ThirdPlan, writers: &Writers) -> Optio
     Some(classes)
 }
 
-/// What will be left of each partition.
+/// Classifies each partition by the ISR members that will survive.
 fn classes(world: &World, struck: &[(Machine, Duration)], partitions: u64) -> Classes {
     let view = world.watch.newest();
     let disk = |machine: &Machine| Some(machine.handle()?.identity().disk);
@@ -149,7 +149,7 @@ fn classes(world: &World, struck: &[(Machine, Duration)], partitions: u64) -> Cl
     (0..partitions).filter_map(class).collect()
 }
 
-/// Waits for what is to happen, and says what did not.
+/// Waits for the expected recovery, and reports what did not happen.
 async fn judge(
     world: &mut World,
     plan: &ThirdPlan,
@@ -158,7 +158,7 @@ async fn judge(
     seen: &mut Third,
 ) {
     let struck = world.began.elapsed();
-    // Those who come back are waited for.
+    // Machines that restart extend the limit by their downtime.
     let back = plan.struck.iter().map(|&(_, down_ms)| Duration::from_millis(down_ms)).max();
     let back = back.filter(|_| !plan.is_for_ever()).unwrap_or_default();
     let limit_of = |class: Class| match class {
@@ -172,7 +172,7 @@ async fn judge(
     };
     until(world, struck + PATIENCE, written).await;
     world.pass_until(struck + AFTER).await;
-    // On slow disks three nodes take less in that time.
+    // Three nodes with slow disks need longer to acknowledge enough messages.
     let enough = |_: &World| (writers.acknowledged() >= ENOUGH).then_some(());
     until(world, struck + PATIENCE, enough).await;
     seen.acknowledged = writers.acknowledged();
@@ -202,13 +202,14 @@ async fn judge(
         recovery::recover(world).await;
     } else if world.machines.len() - plan.struck.len() >= COPIES || !plan.is_for_ever() {
         let after = restore(world, &gone, struck).await;
-        // Where machines come back that is soon, and was not looked at.
+        // Restarted machines catch up long before this point, so the time would be meaningless.
         seen.restored_after = after.filter(|_| plan.is_for_ever());
     }
     read_back(world, &gone).await;
 }
 
-/// CopiesAreMade: there are as many copies as before of what is left; says after how long.
+/// Checks CopiesAreMade: all surviving partitions are fully replicated again. Returns the time
+/// since the failure.
 async fn restore(
     world: &mut World,
     gone: &BTreeSet<TopicName>,
@@ -228,15 +229,15 @@ async fn restore(
     None
 }
 
-/// The topics of which nothing is left.
+/// Returns the topics that have permanently lost their whole ISR.
 fn lost(plan: &ThirdPlan, classes: &Classes) -> BTreeSet<TopicName> {
     let is_gone = |class: &Class| matches!(class, Class::Left(0) | Class::NoQuorum(0));
     let gone = classes.iter().filter(|(_, class)| plan.is_for_ever() && is_gone(class));
     gone.map(|(&number, _)| topic(number)).collect()
 }
 
-/// NothingAckedIsLost: everything is read back but what was in partitions of which nothing is left;
-/// and these do not read as if they were empty.
+/// Checks NothingAckedIsLost: every surviving partition is read back, and a lost partition returns
+/// an error instead of appearing empty.
 async fn read_back(world: &mut World, gone: &BTreeSet<TopicName>) {
     let live = live(world);
     let Some((machine, node)) = live.first() else { return };

@@ -1,4 +1,5 @@
-//! Which third of a cluster dies, whether it comes back, and on what links: expanded from a seed.
+//! The plan of a mass-failure run, expanded from its seed: which machines fail, whether they
+//! restart, and the link quality.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -7,27 +8,27 @@ use crate::plan::{Draw, Parts};
 use crate::worlds::cluster::plan;
 use crate::worlds::cluster::plan::{ClusterPlan, LinkPlan};
 
-/// What befalls a third of the machines.
+/// The way in which a third of the machines fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Scenario {
-    /// One zone of three dies, and its disks are gone
+    /// One of three zones fails, and its disks are lost
     ByZone,
-    /// Any third dies, and its disks are gone
+    /// A random third fails, and its disks are lost
     #[default]
     AtRandom,
-    /// Any third loses power, and comes back
+    /// A random third loses power and restarts
     Restarts,
 }
 
 impl Scenario {
-    /// As the command line has it.
+    /// Returns the name used on the command line.
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 }
 
-/// The dice.
+/// The RNG streams of a plan.
 #[repr(u64)]
 enum Purpose {
     Struck = 50_000,
@@ -36,35 +37,35 @@ enum Purpose {
     Knobs = 50_003,
 }
 
-/// How many partitions are written to.
+/// Number of partitions that are written to.
 const PARTITIONS: u64 = 60;
-/// The time between two messages to each.
+/// Interval between two messages to each partition.
 const PAUSE_MS: u64 = 100;
-/// How long they are written to before the deaths.
+/// Duration of writing before the failure.
 const BEFORE_MS: u64 = 10_000;
-/// The longest way of a packet that is not late.
+/// Highest one-way latency of a link.
 const LATENCY_US_MAX: u64 = 5_000;
-/// In half of the seeds one of a hundred packets is lost.
+/// Packet loss in half of the seeds: 1 %.
 const LOSS_PERMILLE: u64 = 10;
 
-/// The death of a third.
+/// The plan of a mass-failure run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ThirdPlan {
     pub(crate) scenario: Scenario,
-    /// The machines, their links and their disks; no other faults, no other clients.
+    /// The machines, links and disks. Has no faults or clients of its own.
     pub(crate) cluster: ClusterPlan,
-    /// Each has three copies and a writer.
+    /// Number of partitions. Each has three replicas and one writer.
     pub(crate) partitions: u64,
-    /// Each writer has another message after so long, whatever became of the last one.
+    /// Interval at which each writer's messages become due, regardless of earlier outcomes.
     pub(crate) pause_ms: u64,
     pub(crate) before_ms: u64,
-    /// Which machines die, and after how long each comes back, where they do.
+    /// The machines that fail, each with its downtime in milliseconds if it restarts.
     pub(crate) struck: Vec<(usize, u64)>,
 }
 
 impl ThirdPlan {
-    /// The plan of a seed, for so many nodes.
+    /// Returns the plan of a seed for a cluster of `nodes` nodes.
     pub(crate) fn of_seed(seed: u64, scenario: Scenario, nodes: usize) -> Self {
         let mut dice = Draw::new(seed, Purpose::Struck as u64);
         let struck: Vec<usize> = match scenario {
@@ -117,7 +118,7 @@ impl ThirdPlan {
 }
 
 impl ThirdPlan {
-    /// What may become smaller.
+    /// The parts of the plan that the shrinker may reduce.
     pub(crate) const PARTS: Parts = Parts {
         lists: &[("/struck", 1), ("/cluster/starts_ms", 3)],
         options: &[],
@@ -126,7 +127,7 @@ impl ThirdPlan {
         pauses: &["/pause_ms"],
     };
 
-    /// Whether those who die do so for ever.
+    /// Whether the failed machines never restart.
     pub(crate) fn is_for_ever(&self) -> bool {
         match self.scenario {
             Scenario::ByZone | Scenario::AtRandom => true,
@@ -135,7 +136,7 @@ impl ThirdPlan {
     }
 }
 
-/// So many numbers below `all`, each set of them alike.
+/// Samples `count` distinct numbers below `all`, uniformly.
 fn any(count: usize, all: usize, dice: &mut Draw) -> Vec<usize> {
     let mut left: Vec<usize> = (0..all).collect();
     let drawn = (0..count).map(|_| left.swap_remove(dice.range(0, left.len() as u64 - 1) as usize));

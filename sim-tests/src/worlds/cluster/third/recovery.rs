@@ -1,5 +1,5 @@
-//! What an operator does when a majority of the voters is lost for good: the survivor whose
-//! metadata go furthest goes on, and the others follow it.
+//! The operator's unsafe recovery after a permanent loss of the metadata quorum: the survivor with
+//! the longest metadata log continues, and the others follow it.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::worlds::cluster::judgement::{differs, live, until};
 use crate::worlds::cluster::machine::{Machine, Standing};
 use crate::worlds::cluster::world::World;
 
-/// How long it may take until all survivors are one cluster again.
+/// Time limit for the survivors to converge again.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
-/// Stops all survivors, has one go on, and starts them again.
+/// Stops all survivors, runs unsafe recovery on one of them, and restarts them.
 pub(super) async fn recover(world: &mut World) {
     let survivors: Vec<Machine> = live(world).into_iter().map(|(machine, _)| machine).collect();
     for machine in &survivors {
@@ -45,7 +45,7 @@ fn says_no(world: &World, machine: &Machine, why: &str) {
     world.findings.violated("Converges", detail);
 }
 
-/// The names of the others.
+/// Returns the names of all survivors except one.
 fn others(survivors: &[Machine], but: &Machine) -> Vec<String> {
     let others = survivors.iter().filter(|one| one.number != but.number);
     others.map(Machine::name).collect()

@@ -1,5 +1,5 @@
-//! Who writes to the partitions while a third dies: a client for each, which tries its messages
-//! under their ids at one node after the other.
+//! The writers of a mass-failure run: one client per partition, which retries each message under
+//! the same id on random nodes.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -14,17 +14,17 @@ use crate::worlds::cluster::crowd::Crowd;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::mail::{Mail, topic};
 
-/// How long a writer waits for an answer before it goes to another node.
+/// Time that a writer waits for a response before it tries another node.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long it takes it to see that nobody is there.
+/// Time that a writer needs to detect that a node is down.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(250);
-/// How long it waits before it tries again: this, and twice as long each time, up to the other.
+/// Bounds of the retry backoff, which doubles after each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// The dice of the writers.
+/// RNG stream of the first writer; the others follow.
 const DICE: u64 = 51_000;
 
-/// The writers of a run, a partition each. A clone is the same.
+/// The writers of a run, one per partition. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Writers {
     mail: Mail,
@@ -34,13 +34,13 @@ pub(super) struct Writers {
 
 #[derive(Default)]
 struct Seen {
-    /// How many messages of each partition were acknowledged.
+    /// Number of acknowledged messages per partition.
     acknowledged: BTreeMap<u64, u64>,
-    /// When machines died.
     struck: Option<Instant>,
-    /// When the first message after that was acknowledged which was not tried before it.
+    /// Per partition, the first acknowledgement of a message first sent after the failure.
     again: BTreeMap<u64, Instant>,
-    /// When the newest message was acknowledged, and the longest time between two since the deaths.
+    /// Per partition, the latest acknowledgement, and the longest gap between two since the
+    /// failure.
     newest: BTreeMap<u64, Instant>,
     longest: BTreeMap<u64, Duration>,
 }
@@ -54,36 +54,35 @@ impl Writers {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// They begin, each at its own moment.
+    /// Starts the writers, each with a random offset in time.
     pub(super) fn begin(&self, partitions: u64, pause: Duration, seed: u64) {
         for number in 0..partitions {
             tokio::spawn(self.clone().write(number, pause, Draw::new(seed, DICE + number)));
         }
     }
 
-    /// Machines die now.
+    /// Records that the machines fail now.
     pub(super) fn struck(&self) {
         self.lock().struck = Some(Instant::now());
     }
 
-    /// Of how many partitions a message was acknowledged.
+    /// Returns the number of partitions that have acknowledged a message.
     pub(super) fn begun(&self) -> usize {
         self.lock().acknowledged.len()
     }
 
-    /// How many messages were acknowledged.
+    /// Returns the total number of acknowledged messages.
     pub(super) fn acknowledged(&self) -> u64 {
         self.lock().acknowledged.values().sum()
     }
 
-    /// How long after the deaths the partition of this number took a message again, if it did.
+    /// Returns the time from the failure until a partition accepted a new message, if it has.
     pub(super) fn gap(&self, number: u64) -> Option<Duration> {
         let seen = self.lock();
         Some(seen.again.get(&number)?.duration_since(seen.struck?))
     }
 
-    /// The longest time since the deaths in which the partition of this number took nothing, the
-    /// one that goes on included.
+    /// Returns a partition's longest write outage since the failure, including an ongoing one.
     pub(super) fn stood_still(&self, number: u64) -> Duration {
         let seen = self.lock();
         let last = seen.newest.get(&number).copied().max(seen.struck);
@@ -96,7 +95,7 @@ impl Writers {
         let mut home = dice.range(0, machines.len() as u64 - 1) as usize;
         let began = Instant::now() + Duration::from_millis(dice.range(0, pause.as_millis() as u64));
         for turn in 0_u32.. {
-            // What is late is sent at once: a message is due whatever became of the last one.
+            // Messages are due at a fixed rate, so an overdue one is sent at once.
             sleep_until(began + pause * turn).await;
             if self.crowd.is_closed() {
                 return;
@@ -134,7 +133,8 @@ impl Writers {
         }
     }
 
-    /// Tries at one machine; says whether it is there. One that loses power says nothing more.
+    /// Makes one attempt, and returns whether the machine was running. A machine that loses power
+    /// sends no response, so the writer waits for its timeout.
     async fn attempt(
         &self,
         machine: &Machine,
