@@ -6,7 +6,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "a measurement has a clock and reads its own memory"
+    reason = "the benchmark reads the clock and its own memory use"
 )]
 
 use std::net::SocketAddr;
@@ -56,15 +56,15 @@ fn main() {
     apply(&mut view, &Change::Found { cluster: ClusterId(1) });
     (1..=NODES).for_each(|disk| apply(&mut view, &registration(disk, 1)));
     for topic in 0..TOPICS {
-        let name = format!("topic-{topic}").parse().expect("a name");
+        let name = format!("topic-{topic}").parse().expect("valid topic name");
         let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
         apply(&mut view, &Change::CreateTopic { name, config });
     }
     let (partitions, kib) = (view.partitions.len(), resident() - before);
-    println!("{partitions} partitions on {NODES} nodes: {kib} KiB, made in {:?}", start.elapsed());
+    println!("{partitions} partitions on {NODES} nodes: {kib} KiB, created in {:?}", start.elapsed());
     let loads: Vec<usize> =
         (1..=NODES).map(|disk| view.partitions_held(DiskId(disk << 64))).collect();
-    println!("held per node: {:?} to {:?}", loads.iter().min(), loads.iter().max());
+    println!("partitions per node: {:?} to {:?}", loads.iter().min(), loads.iter().max());
 
     let mut longest = std::time::Duration::ZERO;
     let start = Instant::now();
@@ -76,28 +76,28 @@ fn main() {
         drop(shown);
     }
     let mean = start.elapsed() / ROUNDS as u32;
-    let what = "a registration that raises the epochs of about 1 000 partitions";
-    println!("{what}: mean {mean:?}, longest {longest:?}");
+    let what = "registration that bumps the epochs of about 1 000 partitions";
+    println!("{what}: mean {mean:?}, max {longest:?}");
 
     let third: Vec<(DiskId, Boot)> =
         (60..=92_u128).map(|disk| (DiskId(disk << 64), Boot(1))).collect();
     let start = Instant::now();
     apply(&mut view, &Change::Fail { nodes: third, at: WallTime(1), rulings: vec![] });
-    println!("a failure of 33 nodes: {:?}", start.elapsed());
+    println!("failure of 33 nodes: {:?}", start.elapsed());
     let start = Instant::now();
     apply(&mut view, &Change::Decommission { disk: DiskId(1 << 64), how: Leaving::Empty });
-    println!("a decommission: {:?}", start.elapsed());
+    println!("decommission: {:?}", start.elapsed());
     let start = Instant::now();
     let snapshot = view.snapshot();
     let (bytes, made) = (snapshot.len(), start.elapsed());
     let start = Instant::now();
-    let restored = View::restore(&snapshot).expect("it was just made");
-    println!("a snapshot: {bytes} bytes, made in {made:?}, read in {:?}", start.elapsed());
+    let restored = View::restore(&snapshot).expect("a fresh snapshot decodes");
+    println!("snapshot: {bytes} bytes, encoded in {made:?}, decoded in {:?}", start.elapsed());
     assert_eq!(restored.version, view.version);
     let start = Instant::now();
     assert_ne!(view.fingerprint(), 0);
-    println!("the digest of all: {:?}", start.elapsed());
+    println!("full digest: {:?}", start.elapsed());
     let start = Instant::now();
     assert_eq!(view.check(), Ok(()));
-    println!("the check of all: {:?}", start.elapsed());
+    println!("full invariant check: {:?}", start.elapsed());
 }

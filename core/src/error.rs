@@ -12,23 +12,22 @@ use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Refused {
     /// The topic does not exist.
-    #[error("there is no topic '{0}'")]
+    #[error("topic '{0}' does not exist")]
     NoTopic(TopicName),
     /// The topic has no such partition.
     #[error("topic '{0}' has no partition {1}")]
     NoPartition(TopicName, u32),
     /// The subscription does not exist.
-    #[error("there is no subscription '{0}'")]
+    #[error("subscription '{0}' does not exist")]
     NoSubscription(SubscriptionId),
     /// The subscription exists with different settings.
     #[error(
-        "subscription '{0}' exists with other {1}; delete it first, choose another id, or change \
-         its delivery settings with PATCH /subscriptions/{0}"
+        "subscription '{0}' exists with different {1}; delete it first, choose another id, or change its delivery settings with PATCH /subscriptions/{0}"
     )]
     SubscriptionDiffers(SubscriptionId, &'static str),
     /// The topic does not exist, and the node does not create topics implicitly.
     #[error(
-        "there is no topic '{0}', and --auto-create-topics is off; create it with PUT /topics/{0}"
+        "topic '{0}' does not exist, and --auto-create-topics is off; create it with PUT /topics/{0}"
     )]
     AutoCreateDisabled(TopicName),
     /// The request would exceed the topic limit.
@@ -41,8 +40,7 @@ pub enum Refused {
     TooManySubscriptions(usize),
     /// A topic would need more in-sync replicas than it has replicas.
     #[error(
-        "min_in_sync: {min_in_sync} is above replication, which is {replication}; lower \
-         min_in_sync or raise replication"
+        "min_in_sync ({min_in_sync}) is above replication ({replication}); lower min_in_sync or raise replication"
     )]
     MinInSyncAboveReplication {
         /// The minimum number of in-sync replicas.
@@ -51,13 +49,13 @@ pub enum Refused {
         replication: u32,
     },
     /// A topic's partition count cannot be changed.
-    #[error("topic '{0}' has {1} partitions, and their number is fixed when a topic is made")]
+    #[error("topic '{0}' has {1} partitions; the partition count cannot be changed")]
     PartitionsFixed(TopicName, u32),
     /// The topic to restore already exists.
-    #[error("topic '{0}' exists; delete it first to have it restored")]
+    #[error("topic '{0}' already exists; delete it before restoring it")]
     TopicExists(TopicName),
     /// The message would not get its expected offset.
-    #[error("the next offset is {end}, not {expected} as expected")]
+    #[error("expected offset {expected}, but the next offset is {end}")]
     OffsetMoved {
         /// The expected offset.
         expected: Offset,
@@ -66,7 +64,7 @@ pub enum Refused {
     },
     /// The sequence number is below the producer's latest, so an earlier publish of this message
     /// may or may not have been stored.
-    #[error("the producer's number {number} comes after its {newest}: it was stored or left out")]
+    #[error("sequence {number} is below the producer's latest ({newest}); it may or may not have been stored")]
     NumberPassed {
         /// The message's sequence number.
         number: u64,
@@ -74,37 +72,36 @@ pub enum Refused {
         newest: u64,
     },
     /// The payload exceeds the topic's limit.
-    #[error("topic '{0}' takes payloads of at most {1} bytes")]
+    #[error("topic '{0}' accepts payloads of at most {1} bytes")]
     PayloadTooLarge(TopicName, u32),
     /// The message would expire, or be removed by retention, before it is due.
     #[error(
-        "its delay ends after its ttl, or after the retention of its topic: it would never be \
-             delivered"
+        "the delay exceeds the message's ttl or the topic's retention, so the message would never be delivered"
     )]
     ExpiresBeforeDue,
     /// The id is not in the dedup window.
-    #[error("there is no message '{0}', or its partition does not remember it any more")]
+    #[error("message '{0}' does not exist, or is no longer in the dedup window")]
     NoMessage(MessageId),
     /// The target was recreated or changed by another request before this one was committed.
-    #[error("'{0}' was made anew by somebody else meanwhile; ask again if you mean that")]
+    #[error("'{0}' was recreated by a concurrent request; retry if the request still applies")]
     Changed(String),
     /// No node has this disk id.
-    #[error("there is no node {0}")]
+    #[error("node {0} does not exist")]
     NoNode(DiskId),
     /// Decommissioning this node would leave the cluster empty.
-    #[error("the last node of a cluster does not leave it")]
+    #[error("the last node of a cluster cannot be decommissioned")]
     LastNode,
     /// The node is overloaded. Retry after a backoff.
     #[error("the node is overloaded: {0}")]
     Overloaded(&'static str),
     /// The node is overloaded, and this client has used its share of the admission queue.
-    #[error("the node is overloaded, and this client has as much waiting as is its share")]
+    #[error("the node is overloaded, and this client has used its share of the admission queue")]
     OverShare {
         /// The estimated time until the client's backlog has shrunk.
         retry_after: Duration,
     },
     /// The disk is behind, and the admission queue is full.
-    #[error("the node is overloaded: too many bytes wait for the disk")]
+    #[error("the node is overloaded: too many bytes are waiting to be written to disk")]
     Busy {
         /// The estimated time until the backlog has shrunk.
         retry_after: Duration,
@@ -114,26 +111,24 @@ pub enum Refused {
     NotReady,
     /// The partition is below its minimum ISR, and cannot commit.
     #[error(
-        "too few of the partition's replicas live: it takes messages again when one that is down \
-         is back, or another one has its copy"
+        "the partition has too few in-sync replicas; it accepts messages again when a failed replica returns or a replacement catches up"
     )]
     Frozen,
     /// Another node leads the partition, and the request exceeds the size limit for forwarding.
-    #[error("the request is too large to be handed on to the node that leads the partition")]
+    #[error("the request is too large to forward to the partition's leader")]
     TooLargeToForward,
     /// The disk is full or at its configured limit. Reads still work.
-    #[error("the disk takes no more writes: it is full or at its configured bound")]
+    #[error("the disk is full or at its configured limit, and accepts no more writes")]
     DiskFull,
     /// A read from the disk or the object store failed. Retry after a backoff.
-    #[error("what is stored cannot be read at the moment: {0}")]
+    #[error("stored data is temporarily unreadable: {0}")]
     Unread(String),
     /// A stored entry is corrupt, and no other replica can serve it.
-    #[error("stored data is damaged: {0}")]
+    #[error("stored data is corrupt: {0}")]
     Damaged(Unreadable),
     /// The operation needs a feature level that some node does not support yet.
     #[error(
-        "this needs feature level {needed}, and the cluster is at level {current}; upgrade every \
-         node, and decommission those that are gone for good"
+        "the operation needs feature level {needed}, but the cluster is at level {current}; upgrade every node, and decommission those that are permanently down"
     )]
     FeatureLevel {
         /// The level that the operation needs.

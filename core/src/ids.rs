@@ -19,7 +19,7 @@ pub const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 /// Error for a number above [`NUMBER_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0} is no number of anything: {NUMBER_MAX} is the largest")]
+#[error("{0} is out of range; the maximum is {NUMBER_MAX}")]
 pub struct BadNumber(pub u64);
 
 /// Validates a decoded number.
@@ -171,13 +171,13 @@ hexadecimal!(ClusterId);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadName {
     /// The name is empty or longer than [`NAME_BYTES_MAX`].
-    #[error("a name has 1 to {NAME_BYTES_MAX} characters")]
+    #[error("a name must have 1 to {NAME_BYTES_MAX} characters")]
     Length,
     /// The name contains a character outside `[A-Za-z0-9_.-]`.
-    #[error("a name consists of letters, digits, '_', '.' and '-' (all ASCII)")]
+    #[error("a name may contain only ASCII letters, digits, '_', '.' and '-'")]
     Character,
     /// One of the dot-separated levels is empty.
-    #[error("a name has no empty level: not '.', not '..', no dot at either end, no two in a row")]
+    #[error("a name must have no empty level: it cannot start or end with a dot, or contain '..'")]
     EmptyLevel,
 }
 
@@ -338,7 +338,7 @@ impl MessageId {
 
 /// Error for an invalid message id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a message id has 1 to {MESSAGE_ID_BYTES_MAX} bytes and no control characters")]
+#[error("a message id must have 1 to {MESSAGE_ID_BYTES_MAX} bytes and no control characters")]
 pub struct BadMessageId;
 
 impl FromStr for MessageId {

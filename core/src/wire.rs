@@ -58,7 +58,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 pub fn length<T: Serialize>(value: &T) -> usize {
     let config = config::<FRAME_BYTES_MAX>();
     let length = bincode::serde::encode_into_std_write(value, &mut std::io::sink(), config);
-    length.expect("nothing is written")
+    length.expect("writing to a sink cannot fail")
 }
 
 /// Encodes one value as a frame and appends it to `bytes`.
@@ -92,10 +92,10 @@ fn put<const BYTES_MAX: usize>(format: u8, value: &impl Serialize, bytes: &mut i
     let config = config::<BYTES_MAX>();
     let length = match bincode::serde::encode_into_std_write(value, &mut behind, config) {
         Ok(length) => 1 + length,
-        Err(error @ EncodeError::Io { .. }) => unreachable!("memory takes every byte: {error}"),
-        Err(error) => panic!("a value without a wire form: {error}"),
+        Err(error @ EncodeError::Io { .. }) => unreachable!("writing to memory cannot fail: {error}"),
+        Err(error) => panic!("value cannot be encoded: {error}"),
     };
-    assert!(length <= BYTES_MAX, "a frame of {length} bytes");
+    assert!(length <= BYTES_MAX, "frame of {length} bytes exceeds the limit");
 }
 
 /// Decodes the value in a frame.
@@ -137,7 +137,7 @@ fn take<const BYTES_MAX: usize, T: DeserializeOwned>(
     }
     match bincode::serde::decode_from_slice::<T, _>(body, config::<BYTES_MAX>()) {
         Ok((value, read)) if read == body.len() => Ok(value),
-        Ok((_, read)) => Err(BadFrame::Malformed(format!("{} bytes too many", body.len() - read))),
+        Ok((_, read)) => Err(BadFrame::Malformed(format!("{} trailing bytes", body.len() - read))),
         Err(DecodeError::LimitExceeded) => Err(BadFrame::TooLong),
         Err(error) => Err(BadFrame::Malformed(error.to_string())),
     }

@@ -42,12 +42,12 @@ mod real {
 
     fn runtime() -> tokio::runtime::Runtime {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        builder.enable_all().build().expect("a runtime")
+        builder.enable_all().build().expect("build runtime")
     }
 
     async fn start(disk: u8) -> (Peers<TcpSockets>, Inbound) {
         let anywhere = ([127, 0, 0, 1], 0).into();
-        let sockets = TcpSockets::bind(anywhere).await.expect("a port is free");
+        let sockets = TcpSockets::bind(anywhere).await.expect("bind");
         let options = Options::new((DiskId(disk.into()), Boot(1)), anywhere, [disk; 32]);
         Peers::start(sockets, Options { cluster: Some(ClusterId(1)), ..options })
     }
@@ -56,12 +56,12 @@ mod real {
     async fn serve(tell: mpsc::Sender<(SocketAddr, SocketAddr)>) {
         let (peers, mut inbound) = start(1).await;
         let anywhere: SocketAddr = ([127, 0, 0, 1], 0).into();
-        let listener = TcpListener::bind(anywhere).await.expect("a port is free");
-        let plain = listener.local_addr().expect("it is bound");
+        let listener = TcpListener::bind(anywhere).await.expect("bind");
+        let plain = listener.local_addr().expect("local address");
         tell.send((peers.local(), plain)).expect("the client waits");
         tokio::spawn(async move {
             loop {
-                let (stream, _) = listener.accept().await.expect("it listens");
+                let (stream, _) = listener.accept().await.expect("accept");
                 tokio::spawn(give_back(stream));
             }
         });
@@ -72,7 +72,7 @@ mod real {
     }
 
     async fn give_back(mut stream: TcpStream) {
-        stream.set_nodelay(true).expect("an option of every connection");
+        stream.set_nodelay(true).expect("set TCP_NODELAY");
         let (mut reader, mut writer) = stream.split();
         let mut piece = vec![0; 128 << 10];
         while let Ok(count @ 1..) = reader.read(&mut piece).await {
@@ -84,7 +84,7 @@ mod real {
 
     async fn compare(peer: SocketAddr, plain: SocketAddr, span: Duration) {
         let (peers, _inbound) = start(2).await;
-        println!("  bytes  window     calls/s      MB/s   plain/s    of plain");
+        println!("  bytes  window     calls/s      MB/s   plain/s    vs plain");
         for (bytes, window) in SHAPES {
             let (mut ours, mut theirs) = (Vec::new(), Vec::new());
             for _ in 0..ROUNDS {
@@ -121,7 +121,7 @@ mod real {
                 let mut done = 0_u64;
                 while began.elapsed() < span {
                     let answer = peers.call(to, Lane::Data, body.clone(), WAIT).await;
-                    assert_eq!(answer.expect("an answer").len(), body.len());
+                    assert_eq!(answer.expect("call succeeds").len(), body.len());
                     done += 1;
                 }
                 done
@@ -129,15 +129,15 @@ mod real {
         }
         let mut done = 0;
         for caller in callers {
-            done += caller.await.expect("a caller");
+            done += caller.await.expect("caller task");
         }
         done as f64 / began.elapsed().as_secs_f64()
     }
 
     /// Measures plain TCP echoes per second with `window` bodies in flight.
     async fn echo(to: SocketAddr, (bytes, window): (usize, usize), span: Duration) -> f64 {
-        let stream = TcpStream::connect(to).await.expect("it listens");
-        stream.set_nodelay(true).expect("an option of every connection");
+        let stream = TcpStream::connect(to).await.expect("connect");
+        stream.set_nodelay(true).expect("set TCP_NODELAY");
         let (mut reader, mut writer) = stream.into_split();
         let (credit, mut credits) = tokio::sync::mpsc::channel(window);
         let body = vec![7; bytes];
@@ -148,12 +148,12 @@ mod real {
         });
         let (mut done, mut back) = (0_u64, vec![0; bytes]);
         for _ in 0..window {
-            credit.send(()).await.expect("the writer lives");
+            credit.send(()).await.expect("the writer is running");
         }
         while began.elapsed() < span {
-            reader.read_exact(&mut back).await.expect("what was sent");
+            reader.read_exact(&mut back).await.expect("read echo");
             done += 1;
-            credit.send(()).await.expect("the writer lives");
+            credit.send(()).await.expect("the writer is running");
         }
         writing.abort();
         done as f64 / began.elapsed().as_secs_f64()

@@ -202,7 +202,7 @@ mod measure {
         let messages = noise(BATCHES[3] * MESSAGE_BYTES);
         let mut ways = ways(folder, &messages)?;
         println!("\n{rounds} rounds, median ratio to plain append in the same round");
-        println!("{:36} {:>8} {:>8} {:>8} {:>8}", "batches of", 1, 16, 128, 1024);
+        println!("{:36} {:>8} {:>8} {:>8} {:>8}", "batch size", 1, 16, 128, 1024);
         let mut table = vec![Vec::new(); ways.len()];
         let mut base = Vec::new();
         for batch in BATCHES {
@@ -232,7 +232,7 @@ mod measure {
 
     /// Times startup with a WAL to replay: the read-only check, then the real open.
     fn starts(folder: &Path) -> Done<()> {
-        println!("\nstart with a log to replay: a look for reading only, then the opening");
+        println!("\nstartup with a WAL to replay: read-only check, then open");
         let messages = noise(128 * MESSAGE_BYTES);
         for bytes in REPLAY_BYTES {
             let path = folder.join(format!("start-{bytes}"));
@@ -248,7 +248,7 @@ mod measure {
             drop(db);
             let begin = Instant::now();
             let found = DB::open_for_read_only(&opts, &path, false)?.latest_sequence_number();
-            assert_eq!(found, next, "the whole log is read");
+            assert_eq!(found, next, "the whole WAL is replayed");
             let look = begin.elapsed();
             let begin = Instant::now();
             drop(DB::open(&opts, &path)?);

@@ -111,12 +111,12 @@ mod tests {
     use super::*;
 
     fn read(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<(u64, u64)> {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a temporary directory is created");
         let own = [("proc/self/cgroup", groups), ("proc/self/mountinfo", mounts)];
         for (name, content) in own.iter().chain(files) {
             let path = root.path().join(name);
-            fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
-            fs::write(path, content).expect("a file");
+            fs::create_dir_all(path.parent().expect("the path has a parent")).expect("the directory is created");
+            fs::write(path, content).expect("the file is written");
         }
         memory_under(root.path()).map(|memory| (memory.limit, memory.used))
     }

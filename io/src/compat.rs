@@ -5,23 +5,24 @@
 
 #![allow(missing_docs, reason = "each alias is documented at its current path")]
 
+
 pub(crate) mod archive {
 
-    pub mod contract {
-        pub use crate::testing::object_store::check;
-    }
+pub mod contract {
+pub use crate::testing::object_store::{check};
+}
 }
 
 pub(crate) mod peer {
 
-    pub mod contract {
-        pub use crate::testing::network::{Bench, check};
-    }
+pub mod contract {
+pub use crate::testing::network::{Bench, check};
+}
 }
 
 pub(crate) mod storage {
 
-    pub mod contract {
-        pub use crate::testing::storage::{Bench, check};
-    }
+pub mod contract {
+pub use crate::testing::storage::{Bench, check};
+}
 }

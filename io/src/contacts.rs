@@ -23,11 +23,11 @@ pub(crate) async fn read<F: Files>(files: &F) -> Vec<SocketAddr> {
     match files.read(CONTACTS_FILE).await {
         Ok(None) => Vec::new(),
         Ok(Some(stored)) => read_contacts(&stored).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the file of contacts is damaged: only seeds are asked");
+            tracing::warn!(%error, "contacts file is corrupt; contacting only the seeds");
             Vec::new()
         }),
         Err(error) => {
-            tracing::warn!(%error, "the file of contacts does not read: only seeds are asked");
+            tracing::warn!(%error, "failed to read the contacts file; contacting only the seeds");
             Vec::new()
         }
     }
@@ -47,7 +47,7 @@ pub(crate) async fn keep<F: Files>(
             continue;
         }
         if let Err(error) = files.replace(CONTACTS_FILE, &contacts).await {
-            tracing::warn!(%error, "the file of contacts is not written");
+            tracing::warn!(%error, "failed to write the contacts file");
         }
         kept = contacts;
         tokio::time::sleep(WRITE_PAUSE).await;

@@ -116,7 +116,7 @@ impl Discovery {
             let resolved = seeds.resolve().await;
             if resolved.unresolved != unresolved {
                 unresolved = resolved.unresolved;
-                unresolved.iter().for_each(|seed| tracing::warn!(seed, "a seed does not resolve"));
+                unresolved.iter().for_each(|seed| tracing::warn!(seed, "failed to resolve seed"));
             }
             let view = self.view();
             let mut targets = &resolved.all | &hints;

@@ -89,11 +89,11 @@ mod tests {
     use super::*;
 
     fn message(source: u64, key: Option<&str>) -> [Submission; 1] {
-        let (id, key) = ("m".parse().expect("an id"), key.map(str::to_owned));
+        let (id, key) = ("m".parse().expect("the id is valid"), key.map(str::to_owned));
         let envelope =
             Envelope { id, key, sequence: None, content_type: None, headers: Vec::new() };
         let draft = Draft { envelope, payload: Bytes::new() };
-        let topic = "new".parse().expect("a name");
+        let topic = "new".parse().expect("the name is valid");
         [Submission { source: Source(source), topic, draft, terms: Terms::default() }]
     }
 
@@ -101,7 +101,7 @@ mod tests {
     fn a_new_topic_stays_pinned_until_all_pinned_requests_are_answered() {
         let (pins, mut view, keyed) =
             (EntryPins::default(), View::default(), message(1, Some("k")));
-        assert!(pins.pin(&view, &message(1, None)).is_none(), "it has no order to keep");
+        assert!(pins.pin(&view, &message(1, None)).is_none(), "a message without a key needs no ordering");
         let first = pins.pin(&view, &keyed).expect("the topic does not exist");
         let name = keyed[0].topic.clone();
         let topic =

@@ -157,7 +157,7 @@ impl NodeHandle {
     /// The request is enqueued when the future is first polled. Publishes of one source and topic
     /// that share a key or producer are stored in the order in which they were enqueued.
     pub async fn request(&self, request: Request) -> Response {
-        let shards = u16::try_from(self.shards.len()).expect("shards are counted in u16");
+        let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
         let (door, _pinned) = {
             let view = self.view();
             let pinned = if let Request::Publish(submission) = &request {
@@ -181,7 +181,7 @@ impl NodeHandle {
     /// Publishes a batch, sending each message to the shard of its partition. Returns one response
     /// per message, in order.
     pub async fn publish_batch(&self, items: Vec<Submission>) -> Vec<Response> {
-        let shards = u16::try_from(self.shards.len()).expect("shards are counted in u16");
+        let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
         let view = self.view();
         let pinned = self.pins.pin(&view, &items);
         let mut outcomes = vec![Response::Unknown; items.len()];
@@ -280,6 +280,6 @@ impl NodeHandle {
     pub async fn ended(&self) -> Ended {
         let mut ended = self.ended.clone();
         let reason = ended.until(Option::is_some).await;
-        reason.expect("it was waited for until there is one")
+        reason.expect("wait_for returns only once a reason is set")
     }
 }

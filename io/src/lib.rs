@@ -7,13 +7,13 @@
 //! loops.
 
 pub mod archive;
+#[cfg(not(no_compat))]
+mod compat;
 pub mod call;
 pub mod census;
 #[cfg(not(madsim))]
 pub mod cgroup;
 pub mod clock;
-#[cfg(not(no_compat))]
-mod compat;
 pub mod contacts;
 pub mod data_dir;
 mod discovery;

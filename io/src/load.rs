@@ -70,7 +70,7 @@ mod tests {
         let mut read = Gauges::new(gauges.clone(), start);
         gauges[0].note(second / 2, 10);
         gauges[1].note(second / 4, 7);
-        assert_eq!(read.read(start + second / 2), None, "it is too soon");
+        assert_eq!(read.read(start + second / 2), None, "the interval has not elapsed");
         let load = Load { busy_permille: 375, waiting_bytes: 17 };
         assert_eq!(read.read(start + second), Some(load));
         gauges[1].note(second * 9, 0);

@@ -53,7 +53,7 @@ impl SeedName {
             Ok(Ok(found)) if found.is_empty() => Err(format!("{self} (no addresses)")),
             Ok(Ok(found)) => Ok(found.into_iter().take(NODES_MAX).collect()),
             Ok(Err(error)) => Err(format!("{self} ({error})")),
-            Err(_) => Err(format!("{self} (no answer within {RESOLVE_TIMEOUT:?})")),
+            Err(_) => Err(format!("{self} (lookup timed out after {RESOLVE_TIMEOUT:?})")),
         }
     }
 }
@@ -126,7 +126,7 @@ mod tests {
 
     #[tokio::test]
     async fn all_addresses_are_asked_and_one_family_is_required() {
-        let set = |all: &[&str]| all.iter().map(|one| one.parse().expect("an address")).collect();
+        let set = |all: &[&str]| all.iter().map(|one| one.parse().expect("the address is valid")).collect();
         let name = |host: &str| SeedName {
             host: host.to_owned(),
             port: 7,

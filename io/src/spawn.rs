@@ -65,9 +65,9 @@ async fn guarded(stop: Signal<Option<Ended>>, task: impl Future<Output = ()>) {
     // The process exits after a panic, so half-updated state is never observed.
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let why = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no reason is given");
-        tracing::error!(why, "a part of the node has panicked: it ends");
-        let why = format!("a part of it has panicked: {why}");
+        let why = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no panic message");
+        tracing::error!(why, "task panicked; stopping the node");
+        let why = format!("a task panicked: {why}");
         stop.set_where(Option::is_none, Some(Ended::Halted(why)));
     }
 }
@@ -82,7 +82,7 @@ mod tests {
         guarded(stop.clone(), async {}).await;
         assert_eq!(stop.follow().get(), None);
         guarded(stop.clone(), async { panic!("{} is no number", "x") }).await;
-        let why = "a part of it has panicked: x is no number".to_owned();
+        let why = "a task panicked: x is no number".to_owned();
         assert_eq!(stop.follow().get(), Some(Ended::Halted(why)));
     }
 }

@@ -32,7 +32,7 @@ impl Transport for Neighbours {
     fn send(&self, from: ShardId, to: ShardId, message: Message) {
         let shard = self.shards.get(usize::from(to.0));
         if shard.is_none_or(|shard| shard.send((from, message)).is_err()) {
-            tracing::debug!(to = to.0, "the shard has ended: a message to it is lost");
+            tracing::debug!(to = to.0, "dropped a message to a stopped shard");
         }
     }
 }

@@ -5,14 +5,15 @@
 
 #![allow(missing_docs, reason = "each alias is documented at its current path")]
 
+
 pub(crate) mod api {
-    pub use crate::service::{MESSAGES_MAX, SHARDS_WAIT_MAX, WAIT_MAX};
+pub use crate::service::{MESSAGES_MAX, SHARDS_WAIT_MAX, WAIT_MAX};
 }
 
 pub mod quiet {
-    pub use crate::net::lazy_flush::Quiet;
+pub use crate::net::lazy_flush::{Quiet};
 }
 
 pub(crate) mod serve {
-    pub use crate::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
+pub use crate::settings::{HEADERS_MAX, HEAD_BYTES_MAX, Limits};
 }

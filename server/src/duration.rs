@@ -30,13 +30,13 @@ const UNITS: [(&[&str], u64); 8] = [
 /// Units without a fixed length.
 const CALENDAR_UNITS: [&str; 6] = ["y", "year", "years", "mo", "month", "months"];
 
-const SPAN_FORMS: &str = "write seconds as a number, or 250ms, 10s, 1h30m, 7d or PT10S";
+const SPAN_FORMS: &str = "expected a number of seconds, or a value such as 250ms, 10s, 1h30m, 7d or PT10S";
 const NO_FIXED_LENGTH: &str = "months and years have no fixed length; write days, such as 30d";
-const TOO_LONG: &str = "it is longer than 100 years";
+const TOO_LONG: &str = "the maximum is 100 years";
 
 /// Error for an invalid duration. Holds the input and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no duration: {1}")]
+#[error("invalid duration '{0}': {1}")]
 pub struct BadSpan(String, &'static str);
 
 /// Parses a duration: a number of seconds, numbers with units in descending order (`1h30m`, `2
@@ -146,7 +146,7 @@ impl Visitor<'_> for SpanVisitor {
     type Value = Span;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a number of seconds, or text such as 250ms, 10s or 1h30m")
+        f.write_str("a number of seconds, or a string such as 250ms, 10s or 1h30m")
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Span, E> {
@@ -166,11 +166,11 @@ impl Visitor<'_> for SpanVisitor {
     }
 }
 
-const MOMENT_FORMS: &str = "write RFC 3339, such as 2026-11-21T07:00:00Z, or a date, 2026-11-21";
+const MOMENT_FORMS: &str = "expected RFC 3339, such as 2026-11-21T07:00:00Z, or a date, such as 2026-11-21";
 
 /// Error for an invalid time. Holds the input and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no time: {1}")]
+#[error("invalid time '{0}': {1}")]
 pub struct BadMoment(String, &'static str);
 
 /// Parses a time with millisecond precision. Times before 1970 are clamped to the Unix epoch.
@@ -193,7 +193,7 @@ pub fn moment(text: &str) -> Result<WallTime, BadMoment> {
     let full = format!("{date}T{}{seconds}{}", clock.replace(',', "."), offset(zone.trim_start()));
     let moment = OffsetDateTime::parse(&full, &Rfc3339).map_err(|_| bad(MOMENT_FORMS))?;
     if zone.is_empty() {
-        return Err(bad("it has no time zone; add Z for UTC, or an offset such as +01:00"));
+        return Err(bad("no time zone; add Z for UTC, or an offset such as +01:00"));
     }
     let millis = moment.unix_timestamp_nanos() / 1_000_000;
     Ok(WallTime(u64::try_from(millis).unwrap_or(0)))

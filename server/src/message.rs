@@ -78,7 +78,7 @@ impl Message {
     /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Result<Self, BadEntry> {
         let Body::Message(draft) = record.body()? else {
-            return Err(BadEntry::Malformed("a note stands where a message should".to_owned()));
+            return Err(BadEntry::Malformed("expected a message, found a control record".to_owned()));
         };
         let timing = record.header().timing;
         let sequence = draft.envelope.sequence;
@@ -161,7 +161,7 @@ impl<'de> Deserialize<'de> for TextOrInteger {
         impl Visitor<'_> for AsText {
             type Value = String;
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a string or a whole number")
+                f.write_str("a string or an integer")
             }
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<String, E> {
                 Ok(text.to_owned())
@@ -177,7 +177,7 @@ impl<'de> Deserialize<'de> for TextOrInteger {
                     return Err(E::invalid_type(serde::de::Unexpected::Float(number), &self));
                 }
                 // JSON Schema counts 1.0 as an integer, but its text could be "1" or "1.0".
-                let why = "the text of this number is ambiguous; put it in double quotes";
+                let why = "this number has no unique string form; put it in double quotes";
                 Err(E::custom(format!("{IMPOSSIBLE_VALUE}{why}")))
             }
         }
@@ -219,7 +219,7 @@ impl<'de> Visitor<'de> for InOrder {
     type Value = Headers;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("an object of header names and texts")
+        f.write_str("an object that maps header names to strings")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Headers, A::Error> {

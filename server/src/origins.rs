@@ -44,8 +44,7 @@ impl AllowedOrigins {
 }
 
 fn normalize(entry: &str) -> Result<String, &'static str> {
-    const EXPECTED: &str = "an origin is a scheme, a host and an optional port, without a path, \
-                            such as https://app.example or http://localhost:3000";
+    const EXPECTED: &str = "expected a scheme, a host and an optional port, without a path, such as https://app.example or http://localhost:3000";
     if entry.contains('*') {
         return Err("* cannot be part of an origin; list each origin, or give * alone for all");
     }

@@ -275,7 +275,7 @@ impl From<Unread> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let (status, ..) = self.kind.describe();
-        let body = serde_json::to_vec(&self.document()).expect("text and numbers have a JSON form");
+        let body = serde_json::to_vec(&self.document()).expect("a problem document serializes to JSON");
         let mut response = (status, body).into_response();
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));

@@ -13,13 +13,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api;
 use crate::api::ApiState;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::serve::*;
 use crate::net::connection::{Terms, converse};
 use crate::origins::AllowedOrigins;
 use crate::service::Service;
 pub use crate::settings::Settings;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::serve::*;
 
 /// Maximum number of concurrent connections on the health port.
 const PROBES_MAX: usize = 64;
@@ -80,7 +80,7 @@ pub async fn serve_with_origins(
     let all = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
     let drained = tokio::time::timeout(limits.drain_wait_max, slots.acquire_many(all)).await;
     if drained.is_err() {
-        tracing::warn!("connections did not end in time and are cut");
+        tracing::warn!("timed out draining connections; closing the remaining ones");
     }
 }
 
@@ -98,7 +98,7 @@ async fn admit(
                 tokio::spawn(converse(stream, place, terms.clone()));
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -40,7 +40,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
     let scaled = format!("{whole}{fraction}").parse::<u128>().ok();
     let bytes = scaled.and_then(|scaled| scaled.checked_mul(unit.into()));
     let bytes = bytes.and_then(|bytes| u64::try_from(bytes / scale).ok());
-    bytes.ok_or_else(|| "it is too large".to_owned())
+    bytes.ok_or_else(|| "the size is too large".to_owned())
 }
 
 /// Returns the number of bytes in a lower-case unit.

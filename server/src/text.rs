@@ -20,13 +20,13 @@ pub fn foreign_format(bytes: &[u8]) -> Option<&'static str> {
         [0xff, 0xfe, 0, 0, ..]
         | [0, 0, 0xfe, 0xff, ..]
         | [1..=0x7f, 0, 0, 0, ..]
-        | [0, 0, 0, 1..=0x7f, ..] => Some("it is encoded as UTF-32, and must be UTF-8"),
+        | [0, 0, 0, 1..=0x7f, ..] => Some("the text is encoded as UTF-32, and must be UTF-8"),
         [0xff, 0xfe, ..]
         | [0xfe, 0xff, ..]
         | [1..=0x7f, 0, 1..=0x7f, 0, ..]
-        | [0, 1..=0x7f, 0, 1..=0x7f, ..] => Some("it is encoded as UTF-16, and must be UTF-8"),
+        | [0, 1..=0x7f, 0, 1..=0x7f, ..] => Some("the text is encoded as UTF-16, and must be UTF-8"),
         [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] | [b'P', b'K', 3, 4, ..] => {
-            Some("it is compressed, and must be plain UTF-8 text")
+            Some("the data is compressed, and must be plain UTF-8 text")
         }
         _ => None,
     }
@@ -44,7 +44,7 @@ pub fn utf8(bytes: &[u8]) -> Result<&str, String> {
     let bytes = strip_bom(bytes);
     std::str::from_utf8(bytes).map_err(|error| {
         let at = position(bytes, error.valid_up_to());
-        format!("it is not UTF-8 at {at}; convert it from its encoding, such as Windows-1252")
+        format!("the text is not UTF-8 at {at}; convert it from its encoding, such as Windows-1252")
     })
 }
 

@@ -10,12 +10,12 @@ use crate::plan::{Filter, Keeping};
 
 /// Kinds of client activity that are counted. A set of seeds in which a kind never occurs has not
 /// tested it.
-pub(crate) const CONFLICTS: &str = "conflicts of conditions";
+pub(crate) const CONFLICTS: &str = "publish conflicts";
 pub(crate) const DELAYED: &str = "delayed";
 pub(crate) const EXPIRED: &str = "expired";
 pub(crate) const FILTERED: &str = "filtered";
 pub(crate) const REDELIVERED: &str = "redelivered";
-pub(crate) const GIVEN_BACK: &str = "given back";
+pub(crate) const GIVEN_BACK: &str = "nacked";
 pub(crate) const REJECTED: &str = "rejected";
 pub(crate) const EXTENDED: &str = "extended";
 pub(crate) const BURIED: &str = "dead-lettered";
@@ -25,8 +25,8 @@ pub(crate) const RETIRED: &str = "removed by retention";
 pub(crate) const FOUND_BY_TIME: &str = "found by time";
 pub(crate) const FOUND_BY_ID: &str = "found by id";
 pub(crate) const DELETED: &str = "topics deleted";
-pub(crate) const SHED: &str = "refused for load";
-pub(crate) const REPEATED: &str = "repeats of a number";
+pub(crate) const SHED: &str = "shed under load";
+pub(crate) const REPEATED: &str = "duplicate sequence numbers";
 pub(crate) const KINDS: [&str; 17] = [
     CONFLICTS,
     DELAYED,

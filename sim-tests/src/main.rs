@@ -46,6 +46,6 @@ fn main() -> std::process::ExitCode {
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
-    eprintln!("the simulator is compiled under --cfg madsim: run `cargo sim run --seeds 100`");
+    eprintln!("the simulator must be built with --cfg madsim; run `cargo sim run --seeds 100`");
     std::process::ExitCode::FAILURE
 }

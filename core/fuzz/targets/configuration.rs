@@ -10,7 +10,7 @@ use libfuzzer_sys::fuzz_target;
                     use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]
-#[expect(dead_code, unreachable_pub, reason = "only reading is fuzzed")]
+#[expect(dead_code, unreachable_pub, reason = "only parsing is fuzzed")]
 mod config;
 
 /// Replaces the server's module, which reads cgroup files and is not in the simulated build.
@@ -23,7 +23,7 @@ mod host {
 static FOLDER: LazyLock<TempDir> = LazyLock::new(|| {
     let memory = PathBuf::from("/dev/shm");
     let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
-    made.expect("a folder for the file")
+    made.expect("create temp dir")
 });
 
 // Lines before the first empty line are arguments, or environment variables if they start with `$`.
@@ -32,7 +32,7 @@ fuzz_target!(|data: &[u8]| {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let (head, file) = text.split_once("\n\n").unwrap_or((text, ""));
     let path = FOLDER.path().join("file.toml");
-    std::fs::write(&path, file).expect("the file is written");
+    std::fs::write(&path, file).expect("write configuration file");
     let (variables, arguments): (Vec<&str>, _) = head.lines().partition(|l| l.starts_with('$'));
     let variable = |name: &str| {
         if name == "SPRAWL_CONFIG" {
@@ -47,7 +47,7 @@ fuzz_target!(|data: &[u8]| {
         Ok(_) => {}
         Err(error) => {
             let said = error.to_string();
-            assert!(!said.trim().is_empty(), "a refusal without a reason");
+            assert!(!said.trim().is_empty(), "error message is empty");
         }
     }
 });

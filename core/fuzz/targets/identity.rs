@@ -15,7 +15,7 @@ struct OneFile(Mutex<Vec<u8>>);
 
 impl OneFile {
     fn content(&self) -> Vec<u8> {
-        self.0.lock().expect("nothing panics while it holds the lock").clone()
+        self.0.lock().expect("lock is not poisoned").clone()
     }
 }
 
@@ -25,7 +25,7 @@ impl Files for OneFile {
     }
 
     async fn replace(&self, _: &str, content: &[u8]) -> io::Result<()> {
-        *self.0.lock().expect("nothing panics while it holds the lock") = content.to_vec();
+        *self.0.lock().expect("lock is not poisoned") = content.to_vec();
         Ok(())
     }
 
@@ -44,16 +44,16 @@ fuzz_target!(|data: &[u8]| {
 fn take(content: &[u8]) {
     let file = OneFile(Mutex::new(content.to_vec()));
     match entered(&file) {
-        Err(_) => assert_eq!(file.content(), content, "a file that was refused is changed"),
+        Err(_) => assert_eq!(file.content(), content, "a rejected file was modified"),
         Ok(first) => {
-            let second = entered(&file).expect("what was written is read");
+            let second = entered(&file).expect("the rewritten file loads");
             let wanted = Identity { boot: first.boot.next(), ..first };
-            assert_eq!(second, wanted, "the identity is another one at the next start");
+            assert_eq!(second, wanted, "identity changed at the next boot");
         }
     }
 }
 
 fn entered(file: &OneFile) -> Result<Identity, IdentityError> {
     let name = Name::Default("node".to_owned());
-    enter(file, &name, 1).now_or_never().expect("memory does not wait")
+    enter(file, &name, 1).now_or_never().expect("in-memory I/O completes immediately")
 }

@@ -19,10 +19,10 @@ fuzz_target!(|data: &[u8]| {
     let Ok(record) = Record::open(PARTITION, sealed(data)) else { return };
     let Ok(body) = record.body() else { return };
     let again = Record::seal(PARTITION, *record.header(), &body);
-    assert_eq!(again.header(), record.header(), "the header of an entry that was sealed again");
-    assert_eq!(again.body(), Ok(body), "the body of an entry that was sealed again");
+    assert_eq!(again.header(), record.header(), "header changed after re-encoding");
+    assert_eq!(again.body(), Ok(body), "body changed after re-encoding");
     let opened = Record::open(PARTITION, again.bytes().clone());
-    assert_eq!(opened, Ok(again), "an entry that was sealed does not open");
+    assert_eq!(opened, Ok(again), "a re-encoded entry does not decode");
 });
 
 /// Returns `data` with a valid checksum patched in.

@@ -21,7 +21,7 @@ mod note;
 static FOLDER: LazyLock<TempDir> = LazyLock::new(|| {
     let memory = PathBuf::from("/dev/shm");
     let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
-    made.expect("a folder for the file")
+    made.expect("create temp dir")
 });
 
 fuzz_target!(|data: &[u8]| {
@@ -29,12 +29,12 @@ fuzz_target!(|data: &[u8]| {
     if let Some(number) = data.first_chunk::<8>() {
         let checksum = crc32c::crc32c(number).to_le_bytes();
         let sealed = [&number[..], &checksum].concat();
-        assert_eq!(take(&sealed), Some(u64::from_le_bytes(*number)), "a good note is refused");
+        assert_eq!(take(&sealed), Some(u64::from_le_bytes(*number)), "a valid marker was rejected");
     }
 });
 
 fn take(content: &[u8]) -> Option<u64> {
     let path = FOLDER.path().join("synced");
-    std::fs::write(&path, content).expect("the file is written");
-    Note::read(&path).ok().map(|noted| noted.expect("a file that is there is no missing one"))
+    std::fs::write(&path, content).expect("write marker file");
+    Note::read(&path).ok().map(|noted| noted.expect("the marker file exists"))
 }

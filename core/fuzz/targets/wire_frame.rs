@@ -12,7 +12,7 @@ macro_rules! same_again {
     ($kind:ty, $frame:expr) => {
         if let Ok(value) = wire::decode::<$kind>($frame) {
             let again = wire::decode::<$kind>(&wire::encode(&value));
-            assert_eq!(again, Ok(value), "a value that was written reads otherwise");
+            assert_eq!(again, Ok(value), "value changed in a round trip");
         }
     };
 }

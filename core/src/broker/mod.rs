@@ -14,11 +14,11 @@ pub mod rpc;
 pub mod shard;
 pub mod status;
 
+pub use options::{ArchiveOptions, ShardOptions};
+pub use shard::{Shard, ShardSeed};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::*;
-pub use options::{ArchiveOptions, ShardOptions};
-pub use shard::{Shard, ShardSeed};
 
 /// The longest time that the data plane takes to respond to a publish. It is the sum of the waits
 /// for topic creation, forwarding to the leader, admission and the commit.

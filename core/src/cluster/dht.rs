@@ -126,7 +126,7 @@ impl Dht {
     pub fn check(&self) -> Result<(), String> {
         if self.routes.len() > ROUTES_MAX || self.order.len() != self.routes.len() {
             let (routes, order) = (self.routes.len(), self.order.len());
-            return Err(format!("{routes} routes in an order of {order}; {ROUTES_MAX} is most"));
+            return Err(format!("{routes} cached routes and {order} in the eviction queue; the limit is {ROUTES_MAX}"));
         }
         Ok(())
     }
@@ -137,7 +137,7 @@ impl Dht {
         }
         self.order.push_back(place);
         if self.routes.len() > ROUTES_MAX {
-            let oldest = self.order.pop_front().expect("there are routes");
+            let oldest = self.order.pop_front().expect("the cache is not empty");
             self.routes.remove(&oldest);
         }
     }
@@ -170,7 +170,7 @@ mod tests {
     use crate::ids::ChangeIndex;
 
     fn name(text: &str) -> TopicName {
-        text.parse().expect("a name")
+        text.parse().expect("valid topic name")
     }
 
     /// A single-node view with one topic of two partitions.
@@ -193,13 +193,13 @@ mod tests {
     #[test]
     fn the_later_epoch_is_right() {
         let (view, mut dht, topic) = (view(), Dht::default(), name("t"));
-        let first = dht.find(&view, &topic, 1).expect("a route");
+        let first = dht.find(&view, &topic, 1).expect("the partition has a route");
         assert_eq!(dht.find(&view, &topic, 1), Some(first.clone()));
         assert_eq!((dht.lookups().misses, dht.lookups().hits), (1, 1));
 
         let later = Route { epoch: first.epoch.next(), owners: vec![DiskId(9)], ..first.clone() };
         assert!(dht.redirected(&topic, 1, later.clone()));
-        assert!(!dht.redirected(&topic, 1, first.clone()), "an older answer comes late");
+        assert!(!dht.redirected(&topic, 1, first.clone()), "a stale redirect is ignored");
         assert_eq!(dht.find(&view, &topic, 1), Some(later));
         assert_eq!(dht.lookups(), Lookups { hits: 2, misses: 1, redirects: 1 });
 
@@ -209,7 +209,7 @@ mod tests {
             let index = past.version.next();
             past.apply(index, &crate::cluster::metadata::restarted(boot));
         }
-        let found = dht.find(&past, &topic, 1).expect("a route");
+        let found = dht.find(&past, &topic, 1).expect("the partition has a route");
         assert_eq!(found.epoch.0, first.epoch.0 + 3);
         assert_eq!(dht.lookups().misses, 2);
         assert_eq!(dht.find(&past, &name("u"), 0), None);

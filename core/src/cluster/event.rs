@@ -125,8 +125,7 @@ pub enum Halt {
     Refused(JoinRefused),
     /// A later boot with the same disk id has registered.
     #[error(
-        "this data directory was copied or rolled back: the cluster has registered start {known} \
-         of it, this is start {mine}; start with an empty directory"
+        "this data directory was copied or rolled back: the cluster has registered boot {known}, but this is boot {mine}; start with an empty directory"
     )]
     Outdated {
         /// This boot.
@@ -136,12 +135,11 @@ pub enum Halt {
     },
     /// An unsafe recovery discarded metadata that this data directory has committed.
     #[error(
-        "the cluster was recovered from a node that had never heard of this one's registration: \
-         start with an empty directory"
+        "the cluster was recovered from a node that had no record of this node's registration; start with an empty directory"
     )]
     Forgotten,
     /// The node was decommissioned or replaced.
-    #[error("this node was retired from the cluster; start it with an empty directory")]
+    #[error("this node was decommissioned or replaced; start it with an empty directory")]
     Retired,
 }
 

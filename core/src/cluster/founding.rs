@@ -322,7 +322,7 @@ mod tests {
         assert_eq!(founding.verdict(), Verdict::Wait(Waiting::Silent(vec![seeds[1]])));
         let mut told = Founding { is_told: true, ..founding.clone() };
         for _ in 0..TOLD_AFTER {
-            assert_eq!(told.verdict(), founding.verdict(), "it may be slow");
+            assert_eq!(told.verdict(), founding.verdict(), "the seed may only be slow");
             told.asked();
         }
         assert_eq!(told.verdict(), Verdict::Found);

@@ -231,15 +231,14 @@ pub struct MemberAddress {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum JoinRefused {
     /// The data directory belongs to another cluster.
-    #[error("this data directory belongs to cluster {0}, these nodes are cluster {1}")]
+    #[error("this data directory belongs to cluster {0}, but the contacted nodes belong to cluster {1}")]
     OtherCluster(ClusterId, ClusterId),
     /// The disk id was retired: the node was replaced or decommissioned.
-    #[error("this data directory's identity was retired from the cluster; start with an empty one")]
+    #[error("this data directory's identity was retired from the cluster; start with an empty directory")]
     Retired,
     /// The same or a later boot of this disk id is already registered.
     #[error(
-        "this data directory is a copy or was rolled back: its start {asked} is not newer than \
-         start {known}, which the cluster knows; start with an empty directory"
+        "this data directory is a copy or was rolled back: its boot {asked} is not newer than the registered boot {known}; start with an empty directory"
     )]
     OldBoot {
         /// The boot that tried to register.
@@ -249,18 +248,17 @@ pub enum JoinRefused {
     },
     /// Another process with the same disk id is running at this address.
     #[error(
-        "a node with this data directory's identity is running at {0}: start a copy with an empty \
-         directory; if the directory was moved, stop that node first"
+        "a node with this data directory's identity is running at {0}: if this directory is a copy, start with an empty one; if it was moved, stop that node first"
     )]
     Copied(SocketAddr),
     /// Another running node has the same name.
-    #[error("a node of the name '{0}' is running at {1}")]
+    #[error("a node named '{0}' is already running at {1}")]
     NameTaken(String, SocketAddr),
     /// The cluster has the maximum number of nodes.
-    #[error("the cluster has as many nodes as it takes")]
+    #[error("the cluster already has the maximum number of nodes")]
     Full,
     /// The node does not support the cluster's feature level.
-    #[error("the cluster uses feature level {0}, which this version does not know")]
+    #[error("the cluster uses feature level {0}, which this version does not support; upgrade this node")]
     Level(u32),
     /// The name, zone or capacity is out of range.
     #[error("the node's name, zone or capacity is out of range")]
@@ -268,16 +266,13 @@ pub enum JoinRefused {
     /// The name belongs to a different disk, which has the only complete replica of some
     /// partitions.
     #[error(
-        "only the disk of '{0}' has all of what {1} of its partitions hold, and this data \
-         directory is another one: start the node with its own (--data-dir); if that is lost for \
-         good, `sprawlctl cluster decommission --at-once {0}`, and start this one again"
+        "only the disk of '{0}' has a complete replica of {1} of its partitions, and this is a different data directory: start the node with its original directory (--data-dir); if that is permanently lost, run `sprawlctl cluster decommission --at-once {0}` and start this node again"
     )]
     HoldsAlone(String, usize),
     /// A registered node started under the name of another node that is down and cannot be retired
     /// safely.
     #[error(
-        "the name '{0}' is that of another node, which is down and holds partitions that no node \
-         that runs has: start this one under its own name"
+        "the name '{0}' belongs to another node, which is down and has partitions that no running node has: start this node under its own name"
     )]
     NameNeeded(String),
 }

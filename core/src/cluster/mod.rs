@@ -18,9 +18,9 @@ pub mod time;
 pub mod topic;
 pub mod verdicts;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::*;
 pub use control::Control;
 pub use gossip::Gossip;
 pub use time::ClusterClock;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::*;

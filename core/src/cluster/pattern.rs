@@ -23,7 +23,7 @@ pub enum BadPattern {
     #[error(transparent)]
     Name(#[from] BadName),
     /// A wildcard shares a level with other characters, or `>` is not the last level.
-    #[error("'*' stands for a whole level and '>' for the last levels, as in 'a.*.c' and 'a.>'")]
+    #[error("'*' must be a whole level and '>' the whole last level, as in 'a.*.c' and 'a.>'")]
     Wildcard,
 }
 
@@ -112,8 +112,8 @@ mod tests {
     use super::*;
 
     fn means(pattern: &str, topic: &str) -> bool {
-        let pattern: TopicPattern = pattern.parse().expect("a pattern");
-        pattern.matches(&topic.parse().expect("a name"))
+        let pattern: TopicPattern = pattern.parse().expect("valid pattern");
+        pattern.matches(&topic.parse().expect("valid topic name"))
     }
 
     #[test]
@@ -144,8 +144,8 @@ mod tests {
             let found = bad.parse::<TopicPattern>();
             assert!(found == Err(why) || bad.is_empty() && found.is_err(), "{bad:?}: {found:?}");
         }
-        let plain: TopicPattern = "a.b".parse().expect("a pattern");
+        let plain: TopicPattern = "a.b".parse().expect("valid pattern");
         assert_eq!(plain.plain().map(|name| name.to_string()), Some("a.b".to_owned()));
-        assert_eq!("a.*".parse::<TopicPattern>().expect("a pattern").plain(), None);
+        assert_eq!("a.*".parse::<TopicPattern>().expect("valid pattern").plain(), None);
     }
 }

@@ -226,7 +226,7 @@ mod tests {
             filter.passes(None, &owned.collect::<Vec<_>>())
         };
         assert!(passes(&[("region", "eu")]) && passes(&[("REGION", "eu")]));
-        assert!(!passes(&[("region", "EU")]), "values keep their case");
+        assert!(!passes(&[("region", "EU")]), "values are case-sensitive");
         assert!(passes(&[("region", "us"), ("Region", "eu")]));
         assert!(!passes(&[("region", "eu"), ("Region", "us")]));
     }

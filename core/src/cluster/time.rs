@@ -312,7 +312,7 @@ mod tests {
                 let shown = WallTime(micros / 1_000);
                 let when = clock.when(shown);
                 let (early, late) = (when.0 / 1_000, at.0 / 1_000);
-                assert!(early.abs_diff(late) <= 1, "{early} for {late}");
+                assert!(early.abs_diff(late) <= 1, "expected {late}, got {early}");
                 assert!(clock.at(now(when.0 + 1, 0)) >= shown);
             }
             assert_eq!(last, target + 2_999 * 1_000_000);
@@ -343,9 +343,9 @@ mod tests {
             assert_eq!(clocks.beginning(now, me, &[me, b, c]), right);
             assert_eq!(two.beginning(now, me, &[me, b, c]), right);
             let nobody = VoterClocks::default().beginning(now, me, &[me, b, c]);
-            assert_eq!(nobody, None, "one of three says nothing");
+            assert_eq!(nobody, None, "one clock of three is not a majority");
             let five = [me, b, c, DiskId(4), DiskId(5)];
-            assert_eq!(clocks.beginning(now, me, &five), right, "of three the first");
+            assert_eq!(clocks.beginning(now, me, &five), right, "the earliest of three clocks");
             assert_eq!(two.beginning(now, me, &five), None);
         }
     }

@@ -196,7 +196,7 @@ pub fn dead_letters(topic: &TopicName) -> Option<TopicName> {
     }
     let name = format!("{DEAD_LETTERS}.{topic}");
     let short = name.get(..NAME_BYTES_MAX).unwrap_or(&name).trim_end_matches('.');
-    Some(short.parse().expect("a name with a level before it is a name"))
+    Some(short.parse().expect("a valid name with a prefix level is valid"))
 }
 
 /// A lookup key: a SHA-256 hash.

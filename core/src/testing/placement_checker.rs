@@ -53,7 +53,7 @@ impl PlacementWatch {
         if known == found {
             return Ok(());
         }
-        let detail = format!("two nodes place differently by the view of change {}", view.version);
+        let detail = format!("two nodes computed different placements at metadata version {}", view.version);
         Err(Broken { invariant: "PlacementAgrees", detail })
     }
 }
@@ -62,7 +62,7 @@ impl PlacementWatch {
 fn check_spread(nodes: &Candidates, owners: &[DiskId]) -> Result<(), Broken> {
     match nodes.neglected(owners) {
         Some((zone, used, most)) => {
-            let detail = format!("{used} of {owners:?} in zone '{zone}', {most} in another");
+            let detail = format!("zone '{zone}' has {used} of the replicas {owners:?}, and another zone has {most}");
             Err(Broken { invariant: "ReplicasSpread", detail })
         }
         None => Ok(()),
@@ -82,7 +82,7 @@ fn check_load(before: &Candidates, owners: &[DiskId]) -> Result<(), Broken> {
             .iter()
             .find(|node| node.zone == over.zone && !chosen(node) && !is_over(node));
         if let Some(room) = room {
-            let detail = format!("{} was chosen and not {}", over.disk, room.disk);
+            let detail = format!("{} is above its load bound but was chosen over {}", over.disk, room.disk);
             return Err(Broken { invariant: "BoundedLoad", detail });
         }
     }

@@ -19,7 +19,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 /// Publishes `count` messages whose ids start with `key`.
 fn publish(node: &mut Node, key: &str, count: usize, priority: u8) {
     let terms =
-        Terms { priority: Priority::new(priority).expect("a priority"), ..Terms::default() };
+        Terms { priority: Priority::new(priority).expect("valid priority"), ..Terms::default() };
     let one = |number| {
         let mut draft = draft(&format!("{key}-{number}"));
         draft.envelope.key = Some(key.to_owned());

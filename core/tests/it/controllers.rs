@@ -51,8 +51,8 @@ fn nodes_join_one_after_the_other_and_their_number_decides_the_voters() {
     assert_eq!(world.fails(), 0);
     let steps = world.voter_changes.len();
     world.pass(10_000);
-    assert_eq!((world.voter_changes.len(), world.fails()), (steps, 0), "then there is peace");
-    assert_eq!(world.view().level, FEATURE_LEVEL, "what all understand is used");
+    assert_eq!((world.voter_changes.len(), world.fails()), (steps, 0), "no further changes");
+    assert_eq!(world.view().level, FEATURE_LEVEL, "the highest common feature level is active");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_third_that_dies_at_once_is_one_change_and_comes_back_as_one() {
     }
     world.pass(3_000);
     assert_eq!(world.down(), []);
-    assert_eq!(world.fails(), 1, "whoever comes back does not take the others for dead");
+    assert_eq!(world.fails(), 1, "resumed nodes must not declare others failed");
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn a_voter_is_replaced_after_half_a_minute() {
     let voter = world.processes.iter().position(|process| {
         process.node.is_some_and(|id| id != NodeId(0) && world.voters.contains(&id))
     });
-    let voter = voter.expect("there are three voters");
-    let id = world.processes[voter].node.expect("a node");
+    let voter = voter.expect("three voters");
+    let id = world.processes[voter].node.expect("node has joined");
     world.kill(voter);
     world.pass(29_000);
     assert!(world.voters.contains(&id));
@@ -97,7 +97,7 @@ fn a_new_leader_knows_the_ages() {
         .processes
         .iter()
         .position(|process| process.node.is_some_and(|id| world.learners.contains(&id)));
-    let learner = learner.expect("of six nodes one does not vote");
+    let learner = learner.expect("one of six nodes is a learner");
     let dead = world.processes[learner].said.disk.0;
     world.kill(learner);
     world.pass(500);
@@ -105,7 +105,7 @@ fn a_new_leader_knows_the_ages() {
     world.pass(700);
     world.elect();
     world.pass(600);
-    assert_eq!(world.down(), [dead], "1.8 s after its death, whoever leads");
+    assert_eq!(world.down(), [dead], "detected after 1.8 s despite the controller change");
     world.pass(600);
     assert_eq!(world.down(), [1, dead]);
 }
@@ -113,12 +113,12 @@ fn a_new_leader_knows_the_ages() {
 #[test]
 fn what_a_dead_leader_was_asked_the_next_one_is_asked_at_once() {
     let mut world = World::cluster(3, 4, 0);
-    let wanted = |name: &str| Report::TopicWanted(name.parse().expect("a good name"));
+    let wanted = |name: &str| Report::TopicWanted(name.parse().expect("valid name"));
     let from = ShardId(0);
     world.feed(1, ControlInput::Reported { from, report: wanted("before") });
     world.pass(100);
     let view = world.view();
-    let held = view.partitions.values().next().expect("a topic has a partition");
+    let held = view.partitions.values().next().expect("topic has a partition");
     let (partition, epoch, version) = (held.id, held.epoch, held.version);
     world.kill(0);
     let (added, removed) = (vec![], vec![]);
@@ -170,7 +170,7 @@ fn who_died_while_the_only_voter_stood_still_is_given_no_vote() {
     world.pass(4_000);
     world.processes[0].is_paused = false;
     world.pass(5_000);
-    assert_eq!(world.voter_changes, [], "with dead ones it would agree to nothing any more");
+    assert_eq!(world.voter_changes, [], "promoting failed nodes would lose the quorum");
 }
 
 #[test]
@@ -183,12 +183,12 @@ fn clocks_on_walls_make_nobody_fail() {
     assert_eq!(world.fails(), 0);
     world.ask(1, ControlRequest::Status);
     let Some(ControlResponse::Status(status)) = world.processes[1].replies.pop() else {
-        panic!("a status is answered at once");
+        panic!("expected an immediate status response");
     };
     assert!(status.clock_off.is_some_and(|off| off >= Duration::from_secs(6)), "{status:?}");
     world.ask(4, ControlRequest::Status);
     let Some(ControlResponse::Status(status)) = world.processes[4].replies.pop() else {
-        panic!("a status is answered at once");
+        panic!("expected an immediate status response");
     };
     assert_eq!(status.clock_off, None);
 }
@@ -222,7 +222,7 @@ fn a_start_of_all_is_not_before_what_the_disks_have_seen() {
     world.lead(3);
     world.pass(4_000);
     for at in [3, 4] {
-        assert!(world.processes[at].joined, "each says what time it is when it begins");
+        assert!(world.processes[at].joined, "both nodes join, which checks their cluster time");
     }
 }
 
@@ -281,7 +281,7 @@ fn a_wiped_node_replaces_its_old_self_and_the_number_of_voters_stays() {
     world.expect_members(&[1, 2, 30]);
     assert_eq!(world.processes[fresh].halted, None);
     assert!(world.view().retired.contains_key(&DiskId(3)));
-    let id = world.processes[fresh].node.expect("it has joined");
+    let id = world.processes[fresh].node.expect("node has joined");
     assert!(world.voters.contains(&id) && world.voters.len() == 3, "{:?}", world.voters);
     assert!(world.voter_changes.iter().all(|voters| voters.len() == 3), "{:?}", world.voters);
     // The old identity returns with its disk.
@@ -295,11 +295,11 @@ fn who_alone_has_something_is_replaced_when_that_is_given_up() {
     let mut world = World::cluster(3, 11, 0);
     for name in ["a", "b", "c"] {
         let config = TopicConfig { replication: 1, ..TopicConfig::default() };
-        world.append(Change::CreateTopic { name: name.parse().expect("a name"), config });
+        world.append(Change::CreateTopic { name: name.parse().expect("valid name"), config });
     }
     world.pass(1_000);
     let disk = DiskId(3);
-    assert_eq!(world.view().held_by(disk).count(), 1, "each has one");
+    assert_eq!(world.view().held_by(disk).count(), 1, "each node has one partition");
     world.kill(2);
     let wiped = Registration { name: "node-3".to_owned(), ..registration(DiskId(30), Boot(1)) };
     let early = world.start(Registration { run: 1, ..wiped.clone() });
@@ -308,7 +308,7 @@ fn who_alone_has_something_is_replaced_when_that_is_given_up() {
     assert_eq!(world.processes[early].halted, Some(Halt::Refused(refused)));
     world.ask(0, ControlRequest::Decommission { disk, how: Leaving::AtOnce });
     world.pass(3_000);
-    assert!(world.view().nodes.contains_key(&disk), "it may come back with what it has");
+    assert!(world.view().nodes.contains_key(&disk), "the node may still return with its data");
     world.ask(0, ControlRequest::Decommission { disk, how: Leaving::GivenUp });
     world.pass(2_000);
     world.start(Registration { run: 2, ..wiped });
@@ -320,11 +320,11 @@ fn who_alone_has_something_is_replaced_when_that_is_given_up() {
 fn a_member_does_not_take_the_name_of_one_that_cannot_be_spared() {
     let mut world = World::cluster(7, 11, 0);
     let config = TopicConfig { replication: 2, partitions: 7, ..TopicConfig::default() };
-    world.append(Change::CreateTopic { name: "a".parse().expect("a name"), config });
+    world.append(Change::CreateTopic { name: "a".parse().expect("valid name"), config });
     world.pass(1_000);
     let view = world.view();
     let mut pairs = view.partitions.values().map(|one| one.replicas.clone());
-    let pair = pairs.find(|disks| !disks.contains(&DiskId(1))).expect("one without the leader");
+    let pair = pairs.find(|disks| !disks.contains(&DiskId(1))).expect("a partition that is not on the controller");
     pair.iter().for_each(|disk| world.kill(disk.0 as usize - 1));
     world.pass(4_000);
     let name = view.nodes[&pair[0]].name.clone();
@@ -338,21 +338,21 @@ fn a_member_does_not_take_the_name_of_one_that_cannot_be_spared() {
 fn a_node_does_not_leave_at_once_while_its_heir_is_silent() {
     let mut world = World::cluster(7, 11, 0);
     let config = TopicConfig { replication: 2, partitions: 14, ..TopicConfig::default() };
-    world.append(Change::CreateTopic { name: "a".parse().expect("a name"), config });
+    world.append(Change::CreateTopic { name: "a".parse().expect("valid name"), config });
     world.pass(1_000);
     let view = world.view();
-    let disk = world.learners.iter().find_map(|id| view.disk_of(*id)).expect("two do not vote");
+    let disk = world.learners.iter().find_map(|id| view.disk_of(*id)).expect("two nodes are learners");
     let mut heirs = view.held_by(disk).flat_map(|held| held.members());
-    let heir = heirs.find(|one| ![disk, DiskId(1)].contains(one)).expect("one beside the leader");
+    let heir = heirs.find(|one| ![disk, DiskId(1)].contains(one)).expect("a peer other than the controller");
     let heir = heir.0 as usize - 1;
     world.kill(heir);
     world.pass(700);
     world.ask(0, ControlRequest::Decommission { disk, how: Leaving::AtOnce });
     world.pass(3_000);
-    assert!(world.view().nodes.contains_key(&disk), "it may have the last copy");
+    assert!(world.view().nodes.contains_key(&disk), "the node may have the last replica");
     world.processes[heir].is_paused = false;
     world.pass(4_000);
-    assert!(world.view().retired.contains_key(&disk), "the other one is back");
+    assert!(world.view().retired.contains_key(&disk), "the peer is back");
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn a_node_that_leaves_gives_up_its_vote_first() {
     let disk = DiskId(1);
     world.ask(0, ControlRequest::Decommission { disk, how: Leaving::Empty });
     world.pass(2_000);
-    assert!(!world.voters.contains(&NodeId(0)), "the leader gave its vote to the fourth");
+    assert!(!world.voters.contains(&NodeId(0)), "the fourth node replaces the controller as a voter");
     // Raft elects a new leader, because the old one is no longer a voter.
     world.leads = None;
     world.elect();
@@ -466,7 +466,7 @@ proptest! {
             _ => None,
         });
         let log = &world.log;
-        prop_assert_eq!(named.sum::<usize>(), dead.len(), "each once, and nobody else: {:?}", log);
+        prop_assert_eq!(named.sum::<usize>(), dead.len(), "each dead node is failed once, and no other: {:?}", log);
     }
 }
 
@@ -491,7 +491,7 @@ fn a_run_that_is_told_to_end_is_down_before_it_is_silent() {
 #[test]
 fn a_leader_that_is_told_to_end_decides_that_itself_and_hands_the_lead_on() {
     let mut world = World::cluster(3, 13, 0);
-    let leader = world.leads.expect("somebody leads");
+    let leader = world.leads.expect("has a leader");
     let disk = world.processes[leader].said.disk.0;
     world.ask(leader, ControlRequest::Farewell);
     world.pass(600);
@@ -506,7 +506,7 @@ fn the_only_voter_ends_when_the_other_one_knows_and_one_without_quorum_after_a_w
     world.kill(1);
     world.ask(0, ControlRequest::Farewell);
     world.pass(300);
-    assert_eq!((world.down(), world.processes[0].replies.len()), (vec![1], 0), "nobody has heard");
+    assert_eq!((world.down(), world.processes[0].replies.len()), (vec![1], 0), "the peer has not seen the change");
     world.processes[1].is_paused = false;
     world.pass(600);
     assert_eq!(world.processes[0].replies, [ControlResponse::Done]);

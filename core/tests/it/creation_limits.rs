@@ -21,13 +21,13 @@ fn start(creation: CreationPolicy) -> Node {
 }
 
 fn put(name: &str) -> ControlRequest {
-    let name = name.parse().expect("a name");
+    let name = name.parse().expect("valid name");
     ControlRequest::ConfigureTopic { name, patch: ConfigPatch::default(), reset: true }
 }
 
 fn subscribe(id: &str, topics: &[&str]) -> ControlRequest {
-    let id = id.parse().expect("a name");
-    let topics = topics.iter().map(|text| text.parse().expect("a pattern")).collect();
+    let id = id.parse().expect("valid name");
+    let topics = topics.iter().map(|text| text.parse().expect("valid pattern")).collect();
     ControlRequest::Subscribe {
         id,
         topics,
@@ -38,13 +38,13 @@ fn subscribe(id: &str, topics: &[&str]) -> ControlRequest {
 
 fn restore(name: &str, subscribers: &[&str]) -> ControlRequest {
     let subscriber = |id: &&str| Subscriber {
-        id: id.parse().expect("a name"),
-        topics: vec![name.parse().expect("a pattern")],
+        id: id.parse().expect("valid name"),
+        topics: vec![name.parse().expect("valid pattern")],
         from: StartFrom::Latest,
         delivery: Delivery::default(),
     };
     ControlRequest::RestoreTopic(RestoredTopic {
-        name: name.parse().expect("a name"),
+        name: name.parse().expect("valid name"),
         config: TopicConfig::default(),
         origins: vec![None],
         beyond: PartitionId(0),
@@ -66,7 +66,7 @@ pub(crate) fn errors<const N: usize>(
     ids.map(|id| match node.subscribed.remove(&id) {
         Some(ControlResponse::Refused(refused)) => Some(refused),
         Some(ControlResponse::Done | ControlResponse::Subscribed { .. }) => None,
-        other => panic!("no outcome: {other:?}"),
+        other => panic!("unexpected response: {other:?}"),
     })
 }
 
@@ -85,7 +85,7 @@ fn concurrent_requests_do_not_exceed_the_topic_limit() {
     assert_eq!(refusal(&node.answers[&publish]), full());
     assert_eq!(node.view.topics.len(), 2);
 
-    errors(&mut node, [ControlRequest::DeleteTopic { name: "a".parse().expect("a name") }]);
+    errors(&mut node, [ControlRequest::DeleteTopic { name: "a".parse().expect("valid name") }]);
     let publish = node.publish("m");
     node.sync();
     assert_eq!(published(node.answers.get(&publish)), Some((0, false)));
@@ -95,14 +95,14 @@ fn concurrent_requests_do_not_exceed_the_topic_limit() {
 fn a_batch_creates_topics_up_to_the_limit_and_names_it_for_the_rest() {
     let mut node = start(CreationPolicy { topics_max: 2, ..CreationPolicy::default() });
     let message = |name: &str| {
-        let topic = name.parse().expect("a name");
+        let topic = name.parse().expect("valid name");
         Submission { source: Source(1), topic, draft: draft(name), terms: Terms::default() }
     };
     let items = ["a", "b", "c"].map(message).to_vec();
     let batch = node.request(Request::PublishBatch(items, Routed::default()));
     node.sync();
     node.pass(Duration::from_secs(5));
-    let Some(Response::Batch(outcomes)) = node.answers.remove(&batch) else { panic!("no batch") };
+    let Some(Response::Batch(outcomes)) = node.answers.remove(&batch) else { panic!("not a batch") };
     assert!(outcomes[..2].iter().all(|one| published(Some(one)).is_some()), "{outcomes:?}");
     assert_eq!(refusal(&outcomes[2]), Some(Refused::TooManyTopics(2)));
 }
@@ -139,7 +139,7 @@ fn without_auto_creation_only_an_explicit_request_creates_a_topic() {
 fn a_dead_letter_topic_is_created_whatever_the_policy() {
     let policy = CreationPolicy { topics_max: 1, subscriptions_max: 1, auto_create_topics: false };
     let mut node = start(policy);
-    let failed: TopicName = "failed".parse().expect("a name");
+    let failed: TopicName = "failed".parse().expect("valid name");
     let patch = ConfigPatch { dead_letter_topic: Some(Some(failed.clone())), ..Default::default() };
     errors(&mut node, [ControlRequest::ConfigureTopic { name: topic(), patch, reset: true }]);
     node.subscribe();

@@ -19,14 +19,14 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Returns the id and headers of every message in a topic.
 fn standing(node: &mut Node, topic: &str) -> Vec<(String, Vec<(String, String)>)> {
     let (partition, count_max, wait) = (0, 1_000, Duration::ZERO);
-    let (topic, from) = (topic.parse().expect("a name"), FetchFrom::Offset(Offset(0)));
+    let (topic, from) = (topic.parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
     let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
     let Some(Response::Fetched { records, .. }) = node.answers.remove(&id) else {
         return Vec::new();
     };
     let read = |record: &sprawl_core::broker::log::Record| match record.body() {
         Ok(Body::Message(draft)) => (draft.envelope.id.to_string(), draft.envelope.headers),
-        other => panic!("a fetch gives messages: {other:?}"),
+        other => panic!("expected a message, got {other:?}"),
     };
     records.iter().map(read).collect()
 }
@@ -76,7 +76,7 @@ fn a_message_that_nobody_can_take_becomes_a_dead_letter_once() {
     let mut node = node.crash();
     node.pass(10 * SECOND);
     node.sync();
-    assert_eq!(offsets(&mut node), [1], "everything behind it flows");
+    assert_eq!(offsets(&mut node), [1], "later messages are delivered");
     assert_eq!(standing(&mut node, "_dead.orders").len(), 1);
 }
 
@@ -103,13 +103,13 @@ fn the_dead_letters_of_one_partition_do_not_keep_those_of_another() {
     let mut node = Node::start(Disk::default());
     let max_deliver = Some(1);
     let delivery = DeliveryAsked { max_deliver, ..DeliveryAsked::default() };
-    node.subscribe_to("orders.>".parse().expect("a pattern"), StartFrom::Earliest, delivery);
+    node.subscribe_to("orders.>".parse().expect("valid pattern"), StartFrom::Earliest, delivery);
     node.sync();
     let topics = ["orders.a", "orders.b", "orders.c", "orders.d"];
     for name in topics {
         let one = |number: usize| Submission {
             source: Source(1),
-            topic: name.parse().expect("a name"),
+            topic: name.parse().expect("valid name"),
             draft: draft(&format!("{name}-{number}")),
             terms: Terms::default(),
         };
@@ -162,7 +162,7 @@ fn a_recreated_subscription_or_topic_gets_its_own_dead_letter() {
 #[test]
 fn the_size_limit_of_a_dead_letter_topic_applies_to_clients_only() {
     let mut node = subscribed(DeliveryAsked::default());
-    let name: TopicName = "_dead.orders".parse().expect("a name");
+    let name: TopicName = "_dead.orders".parse().expect("valid name");
     let patch = ConfigPatch { message_bytes_max: Some(Some(1)), ..ConfigPatch::default() };
     node.ask_control(ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: true });
     node.publish("poison");
@@ -177,23 +177,23 @@ fn the_size_limit_of_a_dead_letter_topic_applies_to_clients_only() {
 #[test]
 fn a_dead_letter_keeps_the_attributes_of_its_original_and_does_not_expire() {
     let mut node = subscribed(DeliveryAsked::default());
-    let priority = Priority::new(9).expect("a priority");
+    let priority = Priority::new(9).expect("valid priority");
     let terms = Terms { ttl: Some(90 * SECOND), priority, ..Terms::default() };
     let mut draft = draft("m");
     draft.envelope.key = Some("k".to_owned());
     draft.envelope.content_type = Some("text/plain".to_owned());
-    draft.envelope.sequence = Some(Sequence { producer: "p".parse().expect("a name"), number: 7 });
+    draft.envelope.sequence = Some(Sequence { producer: "p".parse().expect("valid name"), number: 7 });
     let original = Submission { source: Source(1), topic: topic(), draft: draft.clone(), terms };
     node.request(Request::Publish(original));
     node.sync();
     assert_eq!(reject(&mut node), 1);
-    let (topic, from) = ("_dead.orders".parse().expect("a name"), FetchFrom::Offset(Offset(0)));
+    let (topic, from) = ("_dead.orders".parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
     let wait = Duration::ZERO;
     let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 1, wait });
-    let Response::Fetched { records, .. } = &node.answers[&id] else { panic!("a page") };
+    let Response::Fetched { records, .. } = &node.answers[&id] else { panic!("expected fetched records") };
     let timing = records[0].header().timing;
     assert_eq!((timing.priority, timing.expires), (priority, None));
-    let Ok(Body::Message(dead)) = records[0].body() else { panic!("a message") };
+    let Ok(Body::Message(dead)) = records[0].body() else { panic!("expected a message") };
     assert_eq!(dead.envelope.key, draft.envelope.key);
     assert_eq!(dead.envelope.content_type, draft.envelope.content_type);
     for (name, value) in [("Ttl", "90000ms"), ("Producer", "p"), ("Sequence", "7")] {

@@ -25,7 +25,7 @@ fn lasting(ttl: Duration) -> Terms {
 }
 
 fn urgent(number: u8) -> Terms {
-    Terms { priority: Priority::new(number).expect("a priority"), ..Terms::default() }
+    Terms { priority: Priority::new(number).expect("valid priority"), ..Terms::default() }
 }
 
 /// Starts a node with a subscription to the test topic, from the earliest offset.
@@ -45,7 +45,7 @@ pub(crate) fn settle(node: &mut Node, tokens: Vec<AckToken>, verdict: Verdict) -
     let id = node.request(Request::Settle { subscription, tokens, verdict });
     match node.answers.remove(&id) {
         Some(Response::Settled { count, .. }) => count,
-        other => panic!("a verdict is answered at once: {other:?}"),
+        other => panic!("expected an immediate settle response, got {other:?}"),
     }
 }
 
@@ -64,9 +64,9 @@ fn a_delayed_message_comes_when_it_is_due_and_holds_nobody_back() {
     assert_eq!(offsets(&mut node), [1]);
     node.pass(9_999 * SECOND / 1_000);
     node.sync();
-    assert!(!offsets(&mut node).contains(&0), "it is not due");
+    assert!(!offsets(&mut node).contains(&0), "not due yet");
     node.pass(SECOND / 1_000);
-    assert!(offsets(&mut node).contains(&0), "it is due");
+    assert!(offsets(&mut node).contains(&0), "due now");
 }
 
 #[test]
@@ -144,11 +144,11 @@ fn what_has_just_come_due_stays_for_whoever_was_busy() {
         node.pass(60 * SECOND);
         node.sync();
     }
-    assert_eq!(node.read_all(), ["late", "now"], "it has been due for four minutes");
+    assert_eq!(node.read_all(), ["the message has been due for only four minutes", "now"], "it has been due for four minutes");
     let mut node = node.crash();
     node.pass(60 * SECOND);
     node.sync();
-    assert_eq!(offsets(&mut node), [0, 1], "also where another run leads");
+    assert_eq!(offsets(&mut node), [0, 1], "the message is kept after a restart");
     node.pass(600 * SECOND);
     node.sync();
     assert_eq!(node.read_all(), ["now"]);
@@ -170,13 +170,13 @@ fn the_urgent_go_first_but_let_the_others_pass() {
         order.extend(offsets(&mut node));
     }
     let urgent: Vec<u64> = (5..13).collect();
-    assert_eq!(order[..8], urgent, "eight urgent ones");
-    assert_eq!(order[8], 0, "then one that waits");
-    assert_eq!(order.last(), Some(&4), "the least urgent at the end");
+    assert_eq!(order[..8], urgent, "eight high-priority messages first");
+    assert_eq!(order[8], 0, "then one of normal priority");
+    assert_eq!(order.last(), Some(&4), "the lowest priority comes last");
     assert_eq!(order.len(), 25);
     let mut sorted = order.clone();
     sorted.sort_unstable();
-    assert_eq!(sorted, (0..25).collect::<Vec<_>>(), "each once");
+    assert_eq!(sorted, (0..25).collect::<Vec<_>>(), "each message is delivered once");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_filter_passes_over_what_is_not_wanted() {
     node.pass(SECOND);
     node.sync();
     let mut node = node.crash();
-    assert_eq!(offsets(&mut node), [0; 0], "what was passed over is done");
+    assert_eq!(offsets(&mut node), [0; 0], "skipped messages are not delivered after a restart");
 }
 
 #[test]
@@ -203,11 +203,11 @@ fn a_message_given_back_comes_again_after_the_pause() {
     let delay = Some(3 * SECOND);
     assert_eq!(settle(&mut node, first.clone(), Verdict::Nack { delay, dead_letter: false }), 1);
     node.sync();
-    assert_eq!(settle(&mut node, first, NACK), 0, "its lease is over");
+    assert_eq!(settle(&mut node, first, NACK), 0, "the lease has ended");
     assert_eq!(offsets(&mut node), [0; 0]);
     let mut node = node.crash();
     node.pass(2 * SECOND);
-    assert_eq!(offsets(&mut node), [0; 0], "the pause survives a crash");
+    assert_eq!(offsets(&mut node), [0; 0], "the nack delay survives a crash");
     node.pass(SECOND);
     let again = node.pull();
     assert_eq!(again.iter().map(|&(o, n, _)| (o, n)).collect::<Vec<_>>(), [(0, 2)]);
@@ -231,11 +231,11 @@ fn a_lease_that_is_extended_lasts() {
 #[test]
 fn a_pattern_receives_topics_that_come_later() {
     let mut node = Node::start(Disk::default());
-    let pattern = "orders.>".parse().expect("a pattern");
+    let pattern = "orders.>".parse().expect("valid pattern");
     node.subscribe_to(pattern, StartFrom::Latest, DeliveryAsked::default());
     node.sync();
-    let (topic, terms) = ("orders.eu.paid".parse().expect("a name"), Terms::default());
-    let other = "bills".parse().expect("a name");
+    let (topic, terms) = ("orders.eu.paid".parse().expect("valid name"), Terms::default());
+    let other = "bills".parse().expect("valid name");
     let draft = |id: &str| crate::world::draft(id);
     node.request(Request::Publish(Submission {
         source: Source(1),
@@ -251,7 +251,7 @@ fn a_pattern_receives_topics_that_come_later() {
     }));
     node.sync();
     let pulled = node.pull();
-    assert_eq!(pulled.len(), 1, "the new topic, from its first message");
+    assert_eq!(pulled.len(), 1, "the new topic is delivered from its first message");
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn a_pattern_over_hundreds_of_topics_begins_at_a_time() {
     let publish = |node: &mut Node, when: &str| {
         let one = |number: usize| Submission {
             source: Source(1),
-            topic: format!("orders.{number}").parse().expect("a name"),
+            topic: format!("orders.{number}").parse().expect("valid name"),
             draft: crate::world::draft(&format!("{when}-{number}")),
             terms: Terms::default(),
         };
@@ -272,7 +272,7 @@ fn a_pattern_over_hundreds_of_topics_begins_at_a_time() {
     node.pass(SECOND);
     let at = WallTime(node.disk.wall);
     publish(&mut node, "after");
-    let pattern: TopicPattern = "orders.>".parse().expect("a pattern");
+    let pattern: TopicPattern = "orders.>".parse().expect("valid pattern");
     let from = StartFrom::Time(at);
     let asked = node.subscribe_to(pattern, from, DeliveryAsked::default());
     node.sync();
@@ -319,7 +319,7 @@ fn retention_removes_what_is_old_from_readers_and_subscribers() {
 fn a_batch_is_answered_message_by_message() {
     let mut node = Node::start(Disk::default());
     let item = |topic: &str, id: &str, terms| {
-        let topic = topic.parse().expect("a name");
+        let topic = topic.parse().expect("valid name");
         Submission { source: Source(1), topic, draft: crate::world::draft(id), terms }
     };
     let moved = Terms { expected: Some(Offset(7)), ..Terms::default() };
@@ -352,12 +352,12 @@ fn a_deleted_topic_is_gone_and_one_of_its_name_begins_anew() {
     let id = node.ask_control(ControlRequest::DeleteTopic { name: topic() });
     node.sync();
     assert_eq!(node.subscribed.get(&id), Some(&ControlResponse::Done));
-    assert!(node.answers.contains_key(&waiting), "whoever waited is answered");
-    assert_eq!(node.disk.logs.len(), 0, "the disk has forgotten it");
+    assert!(node.answers.contains_key(&waiting), "the pending publish gets a response");
+    assert_eq!(node.disk.logs.len(), 0, "the log is erased");
     node.publish("c");
     node.sync();
     assert_eq!(node.read_all(), ["c"]);
-    assert_eq!(offsets(&mut node), [0], "the subscription means the new one too");
+    assert_eq!(offsets(&mut node), [0], "the subscription covers the recreated topic");
 }
 
 #[test]
@@ -369,9 +369,9 @@ fn what_nobody_received_is_the_next_ones_at_once() {
     assert_eq!(settle(&mut node, unheard.clone(), Verdict::Release), 1);
     let again: Vec<_> =
         node.pull().into_iter().map(|(offset, attempt, _)| (offset, attempt)).collect();
-    assert_eq!(again, [(0, 1)], "as the same delivery");
+    assert_eq!(again, [(0, 1)], "the attempt number is unchanged");
     assert_eq!(settle(&mut node, unheard.clone(), Verdict::Ack), 1);
-    assert_eq!(settle(&mut node, unheard, Verdict::Release), 0, "it is done");
+    assert_eq!(settle(&mut node, unheard, Verdict::Release), 0, "already acked");
 }
 
 #[test]
@@ -396,8 +396,8 @@ fn a_reader_finds_messages_by_time_and_by_id() {
     assert_eq!(fetch(FetchFrom::Time(WallTime(0))), Ok(vec![0, 1, 2, 3, 4]));
     assert_eq!(fetch(FetchFrom::Time(WallTime(1_002_500))), Ok(vec![3, 4]));
     assert_eq!(fetch(FetchFrom::Time(WallTime(1_900_000))), Ok(vec![]));
-    assert_eq!(fetch(FetchFrom::Id("m-2".parse().expect("an id"))), Ok(vec![2]));
-    let unknown: MessageId = "x".parse().expect("an id");
+    assert_eq!(fetch(FetchFrom::Id("m-2".parse().expect("valid id"))), Ok(vec![2]));
+    let unknown: MessageId = "x".parse().expect("valid id");
     assert_eq!(fetch(FetchFrom::Id(unknown.clone())), Err(Refused::NoMessage(unknown)));
 }
 
@@ -408,7 +408,7 @@ fn a_message_that_is_too_old_is_not_found_by_its_id_and_no_other_is_given() {
     node.publish("long");
     node.sync();
     node.pass(SECOND);
-    let short: MessageId = "short".parse().expect("an id");
+    let short: MessageId = "short".parse().expect("valid id");
     let (topic, partition, count_max, wait) = (topic(), 0, 100, Duration::ZERO);
     let from = FetchFrom::Id(short.clone());
     let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
@@ -434,10 +434,10 @@ fn the_urgent_let_pass_what_was_not_read_before_what_comes_later() {
     let (subscription, wait) = (subscription(), Duration::ZERO);
     let id = node.request(Request::Pull { subscription, count_max: 20, wait });
     let Some(Response::Pulled(messages)) = node.answers.remove(&id) else {
-        panic!("a pull without wait is answered at once");
+        panic!("expected an immediate pull response");
     };
     let first = messages.len() as u64;
-    assert!(first < 20, "some were leased and not read");
+    assert!(first < 20, "some messages were leased but not read");
     publish_long(&mut node, 20..25);
     (0..12).for_each(|number| {
         node.publish_on(&format!("urgent-{number}"), urgent(9));
@@ -458,7 +458,7 @@ fn what_was_leased_and_not_read_keeps_its_place() {
         let (subscription, wait) = (subscription(), Duration::ZERO);
         let id = node.request(Request::Pull { subscription, count_max: 1_000, wait });
         let Some(Response::Pulled(messages)) = node.answers.remove(&id) else {
-            panic!("a pull without wait is answered at once");
+            panic!("expected an immediate pull response");
         };
         assert!(!messages.is_empty(), "after {order:?}");
         order.extend(messages.iter().map(|message| message.record.header().offset.0));
@@ -475,18 +475,18 @@ fn a_producers_number_tells_a_repeat_beyond_the_window_and_a_restart() {
     let mut node = Node::start(Disk::default());
     let numbered = |node: &mut Node, id: &str, number: u64| {
         let mut draft = crate::world::draft(id);
-        let producer = "sensor-7".parse().expect("a name");
+        let producer = "sensor-7".parse().expect("valid name");
         draft.envelope.sequence = Some(Sequence { producer, number });
         let (source, terms) = (Source(1), Terms::default());
         node.request(Request::Publish(Submission { source, topic: topic(), draft, terms }))
     };
     let first = numbered(&mut node, "a", 1);
     let under_way = numbered(&mut node, "b", 1);
-    assert!(node.answers.is_empty(), "neither is answered before the commit");
+    assert!(node.answers.is_empty(), "no response before the commit");
     node.sync();
     let published = |node: &mut Node, id| match node.answers.remove(&id) {
         Some(Response::Published { offset, duplicate, .. }) => (offset.0, duplicate),
-        other => panic!("a publish was answered with {other:?}"),
+        other => panic!("unexpected publish response: {other:?}"),
     };
     assert_eq!(published(&mut node, first), (0, false));
     assert_eq!(published(&mut node, under_way), (0, true));
@@ -502,11 +502,11 @@ fn a_producers_number_tells_a_repeat_beyond_the_window_and_a_restart() {
     node.sync();
     let mut node = node.crash();
     let again = numbered(&mut node, "d", 5);
-    assert_eq!(published(&mut node, again), (1, true), "ten minutes and a crash later");
+    assert_eq!(published(&mut node, again), (1, true), "still a duplicate after ten minutes and a crash");
     let passed = numbered(&mut node, "e", 4);
     match node.answers.remove(&passed) {
         Some(Response::Refused(Refused::NumberPassed { number: 4, newest: 5 })) => {}
-        other => panic!("a number that was passed was answered with {other:?}"),
+        other => panic!("expected an outdated sequence error, got {other:?}"),
     }
     let next = numbered(&mut node, "f", 6);
     node.sync();

@@ -50,9 +50,9 @@ impl World {
         (1..).zip(zones).for_each(|(disk, zone)| world.register_in(DiskId(disk), 1, zone));
         world.agree(&Change::Raise { level: REPLICATION_LEVEL });
         let config = TopicConfig { partitions, ..TopicConfig::default() };
-        world.agree(&Change::CreateTopic { name: "t".parse().expect("a name"), config });
+        world.agree(&Change::CreateTopic { name: "t".parse().expect("valid name"), config });
         world.look(Duration::ZERO);
-        assert_eq!((world.asked.len(), world.decided.len()), (0, 0), "all is well");
+        assert_eq!((world.asked.len(), world.decided.len()), (0, 0), "a healthy cluster needs no action");
         world
     }
 
@@ -121,31 +121,31 @@ impl World {
 #[test]
 fn the_greatest_end_leads_and_the_dead_are_out_in_one_change() {
     let mut world = World::new(3, 1);
-    let [first, second, third] = world.members()[..] else { panic!("three members") };
+    let [first, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
     world.ends(second, 1, 9, 4);
     world.ends(third, 2, 5, 4);
     world.fail(&[first]);
     world.look(Duration::ZERO);
-    assert_eq!((world.asked.len(), world.decided.len()), (2, 0), "both are asked first");
+    assert_eq!((world.asked.len(), world.decided.len()), (2, 0), "both followers are queried first");
     world.look(Duration::from_millis(1));
     assert_eq!(world.decided.len(), 1);
     assert_eq!((world.one().led_by(), world.members()), (Some(third), vec![second, third]));
     assert_eq!(world.view.nodes[&first].down, Some(WallTime(1)));
     world.look(Duration::from_secs(9));
-    assert_eq!(world.decided.len(), 1, "and that is that");
+    assert_eq!(world.decided.len(), 1, "no further changes");
 }
 
 #[test]
 fn who_does_not_answer_is_waited_for_a_little_and_comes_last() {
     let mut world = World::new(3, 1);
-    let [first, second, third] = world.members()[..] else { panic!("three members") };
+    let [first, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
     world.ends(third, 1, 0, 0);
     world.fail(&[first]);
     world.look(Duration::ZERO);
     world.look(LOG_ENDS_WAIT / 2);
     assert_eq!(world.decided.len(), 0);
     world.look(LOG_ENDS_WAIT);
-    assert_eq!(world.one().led_by(), Some(third), "{second} may have more, and has not said so");
+    assert_eq!(world.one().led_by(), Some(third), "{second} may have more, but did not respond");
 }
 
 #[test]
@@ -165,14 +165,14 @@ fn what_fails_while_others_are_asked_about_is_asked_about_next() {
     for _ in 0..8 {
         world.look(LOG_ENDS_WAIT / 2);
     }
-    assert_eq!((led_by(&world, 1), led_by(&world, 2)), (0, 0), "all are led within half a second");
+    assert_eq!((led_by(&world, 1), led_by(&world, 2)), (0, 0), "all partitions fail over within 500 ms");
 }
 
 #[test]
 fn who_ends_below_what_is_committed_is_asked_again_before_it_is_damaged() {
     for catches_up in [true, false] {
         let mut world = World::new(3, 1);
-        let [first, second, third] = world.members()[..] else { panic!("three members") };
+        let [first, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
         world.ends(second, 1, 8, 7);
         world.ends(third, 1, 5, 5);
         world.fail(&[first]);
@@ -192,32 +192,32 @@ fn who_ends_below_what_is_committed_is_asked_again_before_it_is_damaged() {
             assert_eq!((partition.led_by(), standing), (Some(second), Some(Standing::Lost)));
             assert!(partition.frozen && partition.member(first).is_some());
         }
-        assert_eq!(partition.replicas.len(), 3, "there is no other node");
+        assert_eq!(partition.replicas.len(), 3, "no spare node for a replacement");
     }
 }
 
 #[test]
 fn a_set_that_is_too_small_freezes_and_gets_a_copy_elsewhere_at_once() {
     let mut world = World::new(5, 1);
-    let [first, second, third] = world.members()[..] else { panic!("three members") };
+    let [first, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
     world.ends(second, 1, 8, 7);
     world.ends(third, 1, 8, 7);
     world.fail(&[first]);
     world.look(Duration::ZERO);
     world.look(Duration::ZERO);
-    assert_eq!(world.one().replicas.len(), 3, "two count: the third may come back");
+    assert_eq!(world.one().replicas.len(), 3, "two are in sync and the third may return");
     let leader = world.one().leader;
     let other = if leader == second { third } else { second };
     world.fail(&[other]);
     world.look(Duration::ZERO);
     let frozen = world.one();
     assert!(frozen.frozen && frozen.led_by() == Some(leader) && frozen.in_sync.len() == 2);
-    assert_eq!(frozen.replicas.len(), 5, "both others hold a copy from now on");
+    assert_eq!(frozen.replicas.len(), 5, "both spare nodes get a replica");
     // Without a leader, there is no source to copy a replica from.
     world.fail(&[leader]);
     world.look(Duration::ZERO);
     world.look(Duration::ZERO);
-    assert_eq!(world.one().led_by(), Some(leader), "it led last and will lead on");
+    assert_eq!(world.one().led_by(), Some(leader), "the last leader stays assigned");
     world.register(other, 2);
     world.ends(other, 1, 8, 7);
     (0..9).for_each(|_| world.look(Duration::from_millis(500)));
@@ -227,14 +227,14 @@ fn a_set_that_is_too_small_freezes_and_gets_a_copy_elsewhere_at_once() {
 #[test]
 fn a_copy_of_a_node_that_stays_away_is_made_elsewhere_and_then_not_wanted_any_more() {
     let mut world = World::new(4, 1);
-    let [leader, second, third] = world.members()[..] else { panic!("three members") };
+    let [leader, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
     world.ends(leader, 1, 0, 0);
     world.fail(&[third]);
     world.look(Duration::ZERO);
     (0..9).for_each(|_| world.look(Duration::from_secs(1)));
     assert_eq!((world.members(), world.one().replicas.len()), (vec![leader, second], 3));
     world.look(REPLACE_AFTER);
-    let fourth = *world.one().replicas.last().expect("there are some");
+    let fourth = *world.one().replicas.last().expect("partition has replicas");
     assert_eq!(world.one().replicas.len(), 4);
     let Partition { epoch, version, .. } = world.one();
     let (boot, standing) = (Boot(1), Standing::Whole);
@@ -248,11 +248,11 @@ fn a_copy_of_a_node_that_stays_away_is_made_elsewhere_and_then_not_wanted_any_mo
 #[test]
 fn nobody_leaves_a_set_before_its_leader_is_heard_however_far_that_is() {
     let mut world = World::new(3, 1);
-    let [leader, second, third] = world.members()[..] else { panic!("three members") };
+    let [leader, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
     world.fail(&[third]);
     world.look(Duration::ZERO);
     (0..9).for_each(|_| world.look(LOG_ENDS_WAIT_MAX));
-    assert_eq!(world.members(), [leader, second, third], "the leader may be gone too");
+    assert_eq!(world.members(), [leader, second, third], "the leader may have failed too");
     assert!(world.one().frozen && world.view.nodes[&third].down.is_some());
     // The leader's responses take longer than the initial query timeout.
     world.late = LOG_ENDS_WAIT * 3;
@@ -265,9 +265,9 @@ fn nobody_leaves_a_set_before_its_leader_is_heard_however_far_that_is() {
 fn nobody_is_trusted_where_no_disk_of_the_set_is_whole() {
     let mut world = World::new(3, 1);
     let patch = ConfigPatch { durability: Some(Durability::Replicated), ..ConfigPatch::default() };
-    let name = "t".parse().expect("a name");
+    let name = "t".parse().expect("valid name");
     world.agree(&Change::ConfigureTopic { name, patch, reset: false });
-    let [leader, second, third] = world.members()[..] else { panic!("three members") };
+    let [leader, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
     world.ends(leader, 1, 8, 7);
     world.fail(&[third]);
     (0..3).for_each(|_| world.look(Duration::ZERO));
@@ -282,42 +282,42 @@ fn nobody_is_trusted_where_no_disk_of_the_set_is_whole() {
     let said = registration(leader, Boot(2));
     let run = Registration { level: REPLICATION_LEVEL, clean: false, ..said };
     world.agree(&Change::Register(run));
-    assert!(world.view.is_forsaken(&world.one()), "one is left that may be trusted");
-    world.ends.get_mut(&leader).expect("it was said").damaged = true;
+    assert!(world.view.is_forsaken(&world.one()), "an unclean election is still possible");
+    world.ends.get_mut(&leader).expect("log end is set").damaged = true;
     (0..9).for_each(|_| world.look(Duration::from_secs(1)));
     assert_eq!((world.one().led_by(), world.one().trusted), (None, 0));
     let standing = world.one().member(leader).map(|member| member.standing);
-    assert_eq!(standing, Some(Standing::Lost), "and may not any more");
+    assert_eq!(standing, Some(Standing::Lost), "the last candidate is marked lost");
 }
 
 #[test]
 fn a_leader_that_cannot_do_without_a_slow_member_gives_way_once_in_a_while() {
     let mut world = World::new(3, 1);
-    let [leader, second, third] = world.members()[..] else { panic!("three members") };
+    let [leader, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
     let disks = [leader, second, third];
     disks.iter().for_each(|disk| world.ends(*disk, 1, 5, 5));
     world.ends(leader, 1, 9, 5);
     world.failover.complain(leader, ONE, Epoch(1));
     world.look(Duration::ZERO);
     world.look(Duration::ZERO);
-    let next = world.one().led_by().expect("somebody leads");
-    assert!(next != leader && world.one().in_sync.len() == 3, "the complainer comes last");
+    let next = world.one().led_by().expect("has a leader");
+    assert!(next != leader && world.one().in_sync.len() == 3, "the reporting leader is ranked last");
     world.failover.complain(next, ONE, world.one().epoch);
     (0..4).for_each(|_| world.look(SLOW_ELECTION_INTERVAL / 5));
-    assert_eq!(world.one().led_by(), Some(next), "not so soon");
+    assert_eq!(world.one().led_by(), Some(next), "elections are rate limited");
     (0..9).for_each(|_| world.look(SLOW_ELECTION_INTERVAL / 5));
     assert_ne!(world.one().led_by(), Some(next));
     let changes = world.decided.len();
     world.failover.complain(next, ONE, Epoch(2));
     (0..9).for_each(|_| world.look(SLOW_ELECTION_INTERVAL));
-    assert_eq!(world.decided.len(), changes, "who leads no more complains in vain");
+    assert_eq!(world.decided.len(), changes, "reports from a former leader are ignored");
 }
 
 #[test]
 fn many_partitions_are_one_question_a_node_and_as_few_changes_as_may_be() {
     let mut world = World::new(3, 1_024);
     let second_topic = TopicConfig { partitions: 1_024, ..TopicConfig::default() };
-    world.agree(&Change::CreateTopic { name: "u".parse().expect("a name"), config: second_topic });
+    world.agree(&Change::CreateTopic { name: "u".parse().expect("valid name"), config: second_topic });
     (1..=3).for_each(|disk| world.ends(DiskId(disk), 1, 5, 5));
     let led = world.view.partitions.values().filter(|one| one.leader == DiskId(1)).count();
     world.fail(&[DiskId(1)]);
@@ -325,7 +325,7 @@ fn many_partitions_are_one_question_a_node_and_as_few_changes_as_may_be() {
     assert!(world.asked.iter().all(|(_, ask)| ask.partitions.len() <= ASKED_MAX));
     let asked: usize = world.asked.iter().map(|(_, ask)| ask.partitions.len()).sum();
     let others = world.view.partitions.len() - led;
-    assert_eq!((world.asked.len(), asked), (4, 2 * led + others), "of the others only who leads");
+    assert_eq!((world.asked.len(), asked), (4, 2 * led + others), "only the leader is queried for the others");
     world.look(Duration::ZERO);
     assert_eq!(world.decided.len(), 2_048_usize.div_ceil(RULINGS_MAX));
     let gone = |one: &Partition| one.member(DiskId(1)).is_none() && one.leader != DiskId(1);
@@ -339,13 +339,13 @@ fn a_topic_that_is_made_while_a_node_is_down_goes_on_with_those_who_live() {
     world.fail(&[DiskId(3)]);
     (0..3).for_each(|_| world.look(Duration::from_millis(10)));
     assert!(!world.view.is_up(DiskId(3)));
-    let name = "later".parse().expect("a name");
+    let name = "later".parse().expect("valid name");
     world.agree(&Change::CreateTopic { name, config: TopicConfig::default() });
     let later = |world: &World| {
-        let later = world.view.partitions.values().next_back().expect("it was made");
+        let later = world.view.partitions.values().next_back().expect("topic exists");
         (later.members().collect::<Vec<_>>(), later.frozen)
     };
-    assert_eq!(later(&world).0.len(), 3, "whoever is down holds all that there is");
+    assert_eq!(later(&world).0.len(), 3, "the failed node is in the initial ISR");
     (0..2).for_each(|_| world.look(Duration::from_millis(10)));
     let (members, frozen) = later(&world);
     assert!(!members.contains(&DiskId(3)) && !frozen, "{members:?}, frozen {frozen}");
@@ -359,7 +359,7 @@ fn when_all_understand_replication_what_was_made_before_is_copied() {
     let mut world = World { view, failover, now, ends, late, answers, asked, decided };
     world.agree(&Change::Found { cluster: ClusterId(7) });
     (1..=3).for_each(|disk| world.register(DiskId(disk), 1));
-    let (name, config) = ("t".parse().expect("a name"), TopicConfig::default());
+    let (name, config) = ("t".parse().expect("valid name"), TopicConfig::default());
     world.agree(&Change::CreateTopic { name, config });
     (0..5).for_each(|_| world.look(Duration::from_secs(1)));
     assert_eq!((world.one().replicas.len(), world.decided.len()), (1, 0));

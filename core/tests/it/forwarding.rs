@@ -52,7 +52,7 @@ fn pull(nodes: &mut Nodes, disk: u128, wait: Duration) -> RequestId {
 fn pulled(nodes: &mut Nodes, id: RequestId) -> Vec<Delivered> {
     match nodes.answers.remove(&id) {
         Some(Response::Pulled(messages)) => messages,
-        other => panic!("messages: {other:?}"),
+        other => panic!("expected messages, got {other:?}"),
     }
 }
 
@@ -61,7 +61,7 @@ fn settle(nodes: &mut Nodes, disk: u128, tokens: Vec<AckToken>, verdict: Verdict
     let id = nodes.ask(disk, request);
     match nodes.answers.remove(&id) {
         Some(Response::Settled { count, expired }) => (count, expired.len()),
-        other => panic!("settled: {other:?}"),
+        other => panic!("expected a settle response, got {other:?}"),
     }
 }
 
@@ -103,7 +103,7 @@ fn a_batch_is_one_request_for_each_node() {
     let items: Vec<_> =
         (0..30).map(|at| message(&format!("t{}", at % 3 + 1), &format!("{at:02}"))).collect();
     let id = nodes.ask(1, Request::PublishBatch(items, Routed::default()));
-    let Response::Batch(outcomes) = &nodes.answers[&id] else { panic!("a batch") };
+    let Response::Batch(outcomes) = &nodes.answers[&id] else { panic!("not a batch") };
     let offsets: Vec<u64> =
         outcomes.iter().map(|one| published(Some(one)).expect("stored").0).collect();
     assert_eq!(offsets, (0..30).map(|at| at / 3).collect::<Vec<_>>());
@@ -127,7 +127,7 @@ fn the_parts_of_a_batch_that_fail_are_tried_again_in_their_order() {
     nodes.link(2, Link::Good);
     nodes.link(3, Link::Good);
     nodes.pass(Duration::from_secs(2));
-    let Response::Batch(outcomes) = &nodes.answers[&id] else { panic!("a batch") };
+    let Response::Batch(outcomes) = &nodes.answers[&id] else { panic!("not a batch") };
     assert!(outcomes.iter().all(|one| published(Some(one)).is_some()), "{outcomes:?}");
     for topic in ["t1", "t2", "t3"] {
         let stored = nodes.read(1, topic);
@@ -146,7 +146,7 @@ fn a_batch_that_has_waited_for_its_topic_keeps_its_order() {
     nodes.catch_up(DiskId(2));
     nodes.catch_up(DiskId(3));
     nodes.pass(Duration::from_secs(1));
-    let Response::Batch(outcomes) = &nodes.answers[&id] else { panic!("a batch") };
+    let Response::Batch(outcomes) = &nodes.answers[&id] else { panic!("not a batch") };
     assert!(outcomes.iter().all(|one| published(Some(one)).is_some()), "{outcomes:?}");
     let stored = nodes.read(1, "new");
     assert!(stored.len() == 30 && stored.is_sorted(), "{stored:?}");
@@ -160,7 +160,7 @@ fn a_batch_whose_outcome_was_unknown_is_not_refused() {
     let id = nodes.ask(1, Request::PublishBatch(items, Routed::default()));
     nodes.link(2, Link::Down);
     nodes.pass(ROUTE_WAIT);
-    let Response::Batch(outcomes) = &nodes.answers[&id] else { panic!("a batch") };
+    let Response::Batch(outcomes) = &nodes.answers[&id] else { panic!("not a batch") };
     assert!(outcomes.iter().all(|one| matches!(one, Response::Unknown)), "{outcomes:?}");
 }
 
@@ -236,8 +236,8 @@ fn a_redirect_corrects_the_cache() {
     nodes.run();
     nodes.called();
     let id = nodes.publish(1, "t2", "b");
-    assert_eq!(published(nodes.answers.get(&id)), Some((0, false)), "in the topic made anew");
-    assert_eq!(nodes.called(), [2, 3], "by way of the one that led it");
+    assert_eq!(published(nodes.answers.get(&id)), Some((0, false)), "stored in the recreated topic");
+    assert_eq!(nodes.called(), [2, 3], "forwarded via the former leader");
     assert_eq!(nodes.redirects(1), 1);
     nodes.catch_up(DiskId(1));
     nodes.publish(1, "t2", "c");
@@ -252,7 +252,7 @@ fn a_node_that_is_behind_is_asked_again() {
     nodes.catch_up(DiskId(1));
     let id = nodes.publish(1, "t2", "a");
     nodes.pass(Duration::from_millis(300));
-    assert!(!nodes.answers.contains_key(&id), "the new owner does not know yet");
+    assert!(!nodes.answers.contains_key(&id), "the new leader has stale metadata");
     nodes.catch_up(DiskId(3));
     nodes.run();
     nodes.pass(Duration::from_millis(300));
@@ -307,13 +307,13 @@ fn a_breaker_opens_and_half_opens() {
     let mut nodes = three();
     nodes.link(2, Link::Down);
     let ids: Vec<_> = (0..50).map(|at| nodes.publish(1, "t2", &format!("{at:02}"))).collect();
-    assert!(nodes.called().len() <= 10, "the breaker of each shard opens after five");
+    assert!(nodes.called().len() <= 10, "each shard's breaker opens after 5 failures");
     assert!(nodes.counters(1).breakers_opened >= 1);
     nodes.pass(Duration::from_secs(5));
     let probes = nodes.called().len();
     assert!((4..=40).contains(&probes), "{probes} probes in 5 s, for 50 messages");
     let other = nodes.publish(1, "t3", "x");
-    assert!(published(nodes.answers.get(&other)).is_some(), "another node's is its own");
+    assert!(published(nodes.answers.get(&other)).is_some(), "each node has its own breaker");
     nodes.link(2, Link::Good);
     nodes.pass(Duration::from_millis(2_000));
     for id in ids {
@@ -341,7 +341,7 @@ fn a_subscription_is_served_by_any_node_from_all() {
         }
         got.sort();
         let all: Vec<_> = (0..9).map(|at| format!("m{at}")).collect();
-        assert_eq!(got, all, "each once, by way of {door}");
+        assert_eq!(got, all, "each message once, via node {door}");
         let id = pull(&mut nodes, door, Duration::ZERO);
         assert_eq!(pulled(&mut nodes, id).len(), 0);
         if door == 2 {
@@ -350,7 +350,7 @@ fn a_subscription_is_served_by_any_node_from_all() {
             nodes.pass(Duration::from_millis(100));
         } else {
             assert_eq!(settle(&mut nodes, 1, tokens.clone(), Verdict::Ack), (9, 0));
-            assert_eq!(settle(&mut nodes, 2, tokens, Verdict::Ack), (9, 0), "again");
+            assert_eq!(settle(&mut nodes, 2, tokens, Verdict::Ack), (9, 0), "repeated ack");
         }
     }
 }
@@ -369,14 +369,14 @@ fn a_pull_waits_for_what_another_node_leads() {
     nodes.pass(Duration::from_secs(30));
     let (calls, now) = (nodes.counters(1).calls, nodes.now);
     nodes.pass(Duration::from_secs(10));
-    assert_eq!(nodes.counters(1).calls, calls, "nobody waits at {now:?}: nobody is asked");
+    assert_eq!(nodes.counters(1).calls, calls, "no calls without a waiting pull at {now:?}");
 }
 
 #[test]
 fn a_pull_hears_of_a_topic_that_comes_while_it_waits() {
     let mut nodes = three();
     let (id, from, at) = (subscription(), StartFrom::Earliest, WallTime(1));
-    let topics = vec!["new.*".parse().expect("a pattern")];
+    let topics = vec!["new.*".parse().expect("valid pattern")];
     nodes.agree(Change::Subscribe { id, topics, from, delivery: Delivery::default(), at });
     let id = pull(&mut nodes, 1, Duration::from_secs(20));
     nodes.pass(Duration::from_millis(100));
@@ -424,7 +424,7 @@ fn verdicts_end_as_taken_refused_or_unknown() {
     nodes.pass(Duration::from_secs(1));
     let given_back = nodes.ask(1, say(&tokens, back));
     nodes.pass(Duration::from_secs(2));
-    assert!(matches!(nodes.answers[&given_back], Response::Unknown), "it is not said twice");
+    assert!(matches!(nodes.answers[&given_back], Response::Unknown), "a nack is not retried");
     let acked = nodes.ask(1, say(&tokens, Verdict::Ack));
     nodes.link(2, Link::Good);
     nodes.pass(Duration::from_secs(3));
@@ -499,7 +499,7 @@ fn who_leads_next_has_the_publisher_answered() {
         nodes.agree(Change::Raise { level: REPLICATION_LEVEL });
         nodes.agree(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
         let before = nodes.partition("t");
-        let [first, next, _] = before.replicas[..] else { panic!("three copies") };
+        let [first, next, _] = before.replicas[..] else { panic!("expected 3 replicas") };
         let stored = nodes.publish(first.0, "t", "a");
         assert_eq!(published(nodes.answers.get(&stored)), Some((0, false)));
         nodes.apart = true;
@@ -535,7 +535,7 @@ fn what_a_dead_leader_was_asked_the_next_one_is_asked_at_once() {
     nodes.agree(Change::Raise { level: REPLICATION_LEVEL });
     nodes.agree(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     let before = nodes.partition("t");
-    let [first, next, door] = before.replicas[..] else { panic!("three copies") };
+    let [first, next, door] = before.replicas[..] else { panic!("expected 3 replicas") };
     nodes.link(first.0, Link::Silent);
     let waits = nodes.publish(door.0, "t", "a");
     nodes.pass(Duration::from_secs(1));
@@ -559,7 +559,7 @@ fn who_does_not_serve_yet_takes_no_verdict() {
     subscribe(&mut nodes, &["t"]);
     nodes.pass(Duration::from_secs(1));
     let before = nodes.partition("t");
-    let [first, next, door] = before.replicas[..] else { panic!("three copies") };
+    let [first, next, door] = before.replicas[..] else { panic!("expected 3 replicas") };
     nodes.publish(first.0, "t", "a");
     let id = pull(&mut nodes, first.0, Duration::ZERO);
     let tokens: Vec<_> = pulled(&mut nodes, id).into_iter().map(|one| one.token).collect();

@@ -86,7 +86,7 @@ impl Forms {
         self.add(name, record.bytes());
         let opened = Record::open(PartitionId(1), record.bytes().clone());
         assert_eq!(opened.as_ref().map(Record::header), Ok(&header(is_message)));
-        assert_eq!(opened.expect("it was sealed").body(), Ok(body));
+        assert_eq!(opened.expect("record verifies").body(), Ok(body));
     }
 }
 
@@ -96,8 +96,8 @@ fn registration() -> Registration {
         boot: Boot(3),
         run: 300,
         name: "a".to_owned(),
-        address: "192.0.2.1:7946".parse().expect("an address"),
-        http: "[2001:db8::1]:9070".parse().expect("an address"),
+        address: "192.0.2.1:7946".parse().expect("valid address"),
+        http: "[2001:db8::1]:9070".parse().expect("valid address"),
         zone: "z".to_owned(),
         capacity: 200,
         level: 1,
@@ -120,7 +120,7 @@ fn ruling() -> Ruling {
 }
 
 fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
-    text.parse().expect("a name")
+    text.parse().expect("valid name")
 }
 
 #[test]
@@ -242,13 +242,13 @@ fn header(is_message: bool) -> Header {
 }
 
 fn timing() -> Timing {
-    let priority = Priority::new(7).expect("a priority");
+    let priority = Priority::new(7).expect("valid priority");
     Timing { due: WallTime(6), expires: Some(WallTime(7)), priority }
 }
 
 fn draft(payload: &'static [u8]) -> Draft {
     let envelope = Envelope {
-        id: "id".parse().expect("an id"),
+        id: "id".parse().expect("valid id"),
         key: Some("k".to_owned()),
         sequence: None,
         content_type: None,
@@ -358,7 +358,7 @@ fn an_entry_is_good_in_one_place_only() {
     for at in 0..record.len() {
         let mut bytes = record.bytes().to_vec();
         bytes[at] ^= 0x10;
-        assert!(Record::open(PartitionId(1), bytes.into()).is_err(), "a flip at {at}");
+        assert!(Record::open(PartitionId(1), bytes.into()).is_err(), "bit flip at byte {at} was not detected");
     }
 }
 

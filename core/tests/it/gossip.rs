@@ -130,7 +130,7 @@ impl Town {
                     sent.push(Parcel::Asked(node, to, exchange, request));
                 }
                 GossipEffect::Answer { answer, .. } => {
-                    let (asker, exchange) = asker.expect("somebody asked");
+                    let (asker, exchange) = asker.expect("response follows a request");
                     sent.push(Parcel::Answered(asker, exchange, Some(answer)));
                 }
                 GossipEffect::Show(members) => assert!(members.find(members.own).is_some()),
@@ -142,12 +142,12 @@ impl Town {
     }
 
     fn state(&self, observer: usize, node: u16) -> Option<MemberState> {
-        let machine = self.nodes[observer].as_ref().expect("it runs");
+        let machine = self.nodes[observer].as_ref().expect("node is running");
         machine.member(DiskId(u128::from(node) + 1)).map(|member| member.state())
     }
 
     fn machine(&self, node: usize) -> &Gossip {
-        self.nodes[node].as_ref().expect("it runs")
+        self.nodes[node].as_ref().expect("node is running")
     }
 }
 
@@ -156,10 +156,10 @@ fn nodes_that_name_one_seed_find_each_other() {
     let town = Town::wild(5);
     for observer in 0..5 {
         let states: Vec<_> = (0..5).map(|node| town.state(observer, node)).collect();
-        assert_eq!(states, [Some(MemberState::Healthy); 5], "as node {observer} sees it");
+        assert_eq!(states, [Some(MemberState::Healthy); 5], "in the view of node {observer}");
     }
     let responses = town.machine(1).members().filter(|member| member.response.is_some());
-    assert!(responses.count() >= 3, "the others were measured");
+    assert!(responses.count() >= 3, "response times are measured");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_dead_node_is_suspected_then_failed_and_a_restart_brings_it_back() {
     town.pass(2_000);
     assert_eq!([0, 1, 2].map(|o| town.state(o, 3)), [Some(MemberState::Healthy); 3]);
     assert!(town.events.contains(&(0, DiskId(4), MemberEventKind::Restarted)));
-    let member = town.machine(0).member(DiskId(4)).expect("it is known");
+    let member = town.machine(0).member(DiskId(4)).expect("known member");
     assert_eq!(member.incarnation().boot, Boot(2));
     assert_eq!(member.history.len(), 3, "healthy, suspect, failed: {:?}", member.history);
 }
@@ -241,7 +241,7 @@ fn known_members_are_kept_for_the_next_start() {
         GossipEffect::Show(members) => Some(members.clone()),
         _ => None,
     });
-    let mut members = (*shown.expect("it shows itself")).clone();
+    let mut members = (*shown.expect("member list is published")).clone();
     assert_eq!(read_contacts(&members.contacts()), Ok(vec![]));
     members.all = town.machine(2).members().cloned().collect();
     members.own = DiskId(3);

@@ -77,7 +77,7 @@ fn shutdown_keeps_acks_leases_and_retry_delays() {
         Verdict::Nack { delay: Some(20 * SECOND), dead_letter: false },
     );
     let stop = node.ask_control(ControlRequest::Farewell);
-    assert!(!node.subscribed.contains_key(&stop), "the state is not on the disk yet");
+    assert!(!node.subscribed.contains_key(&stop), "the delivery state is not durable yet");
     node.sync();
     node.pass(SECOND / 10);
     assert_eq!(node.subscribed.get(&stop), Some(&ControlResponse::Done));

@@ -54,7 +54,7 @@ fn what_is_asked_before_the_node_is_registered_waits_for_that() {
     let published = node.publish("a");
     let subscribed = node.subscribe();
     let again = node.subscribe_to(topic().into(), StartFrom::Latest, DeliveryAsked::default());
-    let id = "nobody".parse().expect("a name");
+    let id = "nobody".parse().expect("valid name");
     let unsubscribed = node.ask_control(ControlRequest::Unsubscribe { id });
     assert!(node.answers.is_empty() && node.subscribed.is_empty());
     node.sync();
@@ -65,7 +65,7 @@ fn what_is_asked_before_the_node_is_registered_waits_for_that() {
     }
     let answer = &node.subscribed[&unsubscribed];
     assert!(matches!(answer, ControlResponse::Refused(Refused::NoSubscription(_))), "{answer:?}");
-    assert_eq!(node.pull().len(), 1, "the first to ask said: from the earliest");
+    assert_eq!(node.pull().len(), 1, "the first request's start position applies");
 }
 
 #[test]
@@ -109,15 +109,15 @@ fn a_reader_of_a_damaged_log_is_not_told_that_it_saw_the_end() {
         node.publish(&format!("m-{number}"));
         node.sync();
     });
-    let log = node.disk.logs.values_mut().next().expect("a partition");
-    let last = log.pop().expect("an entry");
+    let log = node.disk.logs.values_mut().next().expect("partition exists");
+    let last = log.pop().expect("log is not empty");
     let mut flipped = last.to_vec();
-    *flipped.last_mut().expect("a byte") ^= 1;
+    *flipped.last_mut().expect("entry is not empty") ^= 1;
     log.push(Bytes::from(flipped));
     let damaged = EntryIndex(log.len() as u64);
     let mut node = node.crash();
     let Some(Response::Fetched { records, next, end, .. }) = node.fetch(Offset(0)) else {
-        panic!("what the stored state covers is served");
+        panic!("entries covered by the checkpoint must be served");
     };
     assert_eq!((records.len() as u64, end), (next.0, next.next()));
     assert!(next > Offset(0));
@@ -125,7 +125,7 @@ fn a_reader_of_a_damaged_log_is_not_told_that_it_saw_the_end() {
         Some(Response::Refused(Refused::Damaged(damage))) => {
             assert_eq!(damage.index, damaged);
         }
-        other => panic!("the damaged entry is named: {other:?}"),
+        other => panic!("expected a corruption error, got {other:?}"),
     }
 }
 
@@ -139,7 +139,7 @@ fn the_last_message_is_damage_where_the_disk_has_lost_it() {
         node.sync();
     });
     assert_eq!(node.read_all(), ["a", "b"]);
-    node.disk.logs.values_mut().next().expect("a partition").pop().expect("an entry");
+    node.disk.logs.values_mut().next().expect("partition exists").pop().expect("log is not empty");
     let lost = node.fetch(Offset(1));
     assert!(matches!(lost, Some(Response::Refused(Refused::Damaged(_)))), "{lost:?}");
 }
@@ -151,7 +151,7 @@ fn an_unacknowledged_message_comes_again_and_an_acknowledged_one_does_not() {
         node.publish(id);
     });
     let asked = node.subscribe();
-    assert!(!node.subscribed.contains_key(&asked), "the cursor is fixed before the answer");
+    assert!(!node.subscribed.contains_key(&asked), "no response before the start offset is committed");
     node.sync();
     let topics = vec![topic().into()];
     assert_eq!(node.subscribed.get(&asked), Some(&ControlResponse::Subscribed { topics }));
@@ -259,6 +259,6 @@ proptest! {
             prop_assert_eq!(all.get(*offset as usize), Some(id));
         }
         let distinct: std::collections::BTreeSet<&String> = all.iter().collect();
-        prop_assert_eq!(distinct.len(), all.len(), "an id stands twice: {:?}", all);
+        prop_assert_eq!(distinct.len(), all.len(), "an id is stored twice: {:?}", all);
     }
 }

@@ -17,7 +17,7 @@ fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
     let one = |number: usize| {
         let mut draft = draft("m");
         draft.payload = Bytes::from(vec![0; bytes]);
-        let topic = format!("many.{number}").parse().expect("a name");
+        let topic = format!("many.{number}").parse().expect("valid name");
         Submission { source: Source(1), topic, draft, terms: Terms::default() }
     };
     node.request(Request::PublishBatch((0..topics).map(one).collect(), Routed::default()))
@@ -26,7 +26,7 @@ fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
 /// A node with a subscription to ten topics, each of which holds one message.
 fn ten_topics(bytes: usize) -> Node {
     let mut node = Node::start(Disk::default());
-    let pattern = "many.*".parse().expect("a pattern");
+    let pattern = "many.*".parse().expect("valid pattern");
     node.subscribe_to(pattern, StartFrom::Earliest, DeliveryAsked::default());
     node.sync();
     publish_to_each(&mut node, 10, bytes);
@@ -101,7 +101,7 @@ fn a_batch_waits_longer_for_many_new_topics() {
     (0..100).for_each(|_| node.sync_one());
     node.pass(Duration::from_secs(5));
     node.sync();
-    let Response::Batch(outcomes) = &node.answers[&id] else { panic!("a batch") };
+    let Response::Batch(outcomes) = &node.answers[&id] else { panic!("not a batch") };
     assert!(matches!(outcomes[199], Response::Published { .. }), "{:?}", outcomes[199]);
 }
 
@@ -111,7 +111,7 @@ fn a_timeout_behind_many_new_topics_names_the_cause() {
     node.sync();
     let id = publish_to_each(&mut node, 5_000, 1);
     node.pass(Duration::from_secs(10));
-    let Response::Batch(outcomes) = &node.answers[&id] else { panic!("a batch") };
+    let Response::Batch(outcomes) = &node.answers[&id] else { panic!("not a batch") };
     let Response::Refused(refused) = &outcomes[4_999] else { panic!("no topic was created") };
     assert!(refused.to_string().contains("100 new topics at a time"), "{refused}");
 }

@@ -43,7 +43,7 @@ fn apply(view: &mut View, change: Change) {
 
 fn create(view: &mut View, topic: &str, partitions: u32) {
     let config = TopicConfig { partitions, ..TopicConfig::default() };
-    apply(view, Change::CreateTopic { name: topic.parse().expect("a name"), config });
+    apply(view, Change::CreateTopic { name: topic.parse().expect("valid name"), config });
 }
 
 #[test]
@@ -60,14 +60,14 @@ fn the_founder_is_zero_and_others_are_named_by_their_change() {
 #[test]
 fn what_was_made_anew_is_not_removed_by_what_came_late() {
     let mut view = cluster(1);
-    let id: SubscriptionId = "s".parse().expect("a name");
+    let id: SubscriptionId = "s".parse().expect("valid name");
     let subscribe = || {
-        let (id, topics) = (id.clone(), vec!["t".parse::<TopicPattern>().expect("a pattern")]);
+        let (id, topics) = (id.clone(), vec!["t".parse::<TopicPattern>().expect("valid pattern")]);
         let (from, at) = (StartFrom::Latest, WallTime(1));
         Change::Subscribe { id, topics, from, delivery: Delivery::default(), at }
     };
     apply(&mut view, subscribe());
-    let topic: TopicName = "t".parse().expect("a name");
+    let topic: TopicName = "t".parse().expect("valid name");
     let removals = [view.deletion(&topic, None), view.unsubscription(&id, None, None)];
     let removals = removals.map(Option::unwrap);
     removals.iter().for_each(|removal| apply(&mut view, removal.clone()));
@@ -83,7 +83,7 @@ fn whoever_goes_on_alone_counts_beyond_what_others_may_have() {
     create(&mut view, "t", 2);
     let (last, before) = (view.last_partition(), view.partitions.clone());
     apply(&mut view, Change::Succeed { lost: vec![DiskId(3)] });
-    assert!(view.retired.contains_key(&DiskId(3)), "with all that it held");
+    assert!(view.retired.contains_key(&DiskId(3)), "retired regardless of its replicas");
     for (id, partition) in &view.partitions {
         // Partitions led by the lost node advance one epoch past the start of the new epoch range.
         let line = partition.epoch.line();
@@ -101,7 +101,7 @@ fn whoever_goes_on_alone_counts_beyond_what_others_may_have() {
 fn only_a_partition_that_is_lost_begins_anew() {
     let mut view = cluster(3);
     let config = TopicConfig { partitions: 2, replication: 1, ..TopicConfig::default() };
-    let topic: TopicName = "t".parse().expect("a name");
+    let topic: TopicName = "t".parse().expect("valid name");
     apply(&mut view, Change::CreateTopic { name: topic.clone(), config });
     let both: Vec<PartitionId> = view.partitions.keys().copied().collect();
     let lost = view.partitions[&both[0]].leader;
@@ -113,26 +113,26 @@ fn only_a_partition_that_is_lost_begins_anew() {
         Change::Regain { topic: topic.clone(), partitions }
     };
     apply(&mut view, regain());
-    assert!(view.partitions.keys().copied().eq(both.iter().copied()), "nobody has lost anything");
+    assert!(view.partitions.keys().copied().eq(both.iter().copied()), "no partition is lost");
     let mut filling = Partition::clone(&view.partitions[&both[1]]);
     filling.in_sync[0].standing = Standing::Tail;
-    assert!(view.is_lost(&filling), "nobody has what its only copy lacks");
+    assert!(view.is_lost(&filling), "the only replica is incomplete");
     filling.replicas.push(lost);
-    assert!(!view.is_lost(&filling), "there is another copy");
+    assert!(!view.is_lost(&filling), "another replica exists");
     giving_up(&view, lost).into_iter().for_each(|change| apply(&mut view, change));
-    assert!(view.is_lost(&filling), "there was");
+    assert!(view.is_lost(&filling), "the other replica is gone");
     apply(&mut view, regain());
     let now: Vec<PartitionId> =
         view.topics[&topic].partitions.iter().map(|range| range.partition).collect();
     assert!(now[0] > both[1] && now[1] == both[1] && !view.partitions.contains_key(&both[0]));
     let anew = &view.partitions[&now[0]];
     assert_eq!((anew.origin, anew.epoch, anew.number), (Some(origin), Epoch(10), 0));
-    assert!(view.spares(both[0]) && view.has_deleted(both[0]), "its objects stay");
+    assert!(view.spares(both[0]) && view.has_deleted(both[0]), "the old partition's objects are kept");
     assert_eq!((view.heir(both[0]), view.is_heir(now[0])), (Some(now[0]), true));
-    let mut view = View::restore(&view.snapshot()).expect("it is a snapshot");
-    let removal = view.deletion(&topic, None).expect("it is there");
+    let mut view = View::restore(&view.snapshot()).expect("snapshot restores");
+    let removal = view.deletion(&topic, None).expect("topic exists");
     apply(&mut view, removal);
-    assert!(!view.spares(both[0]), "nobody reads them any more");
+    assert!(!view.spares(both[0]), "the objects are no longer referenced");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_failure_names_runs_and_a_restart_ends_it() {
         let down = view.nodes.iter().filter(|(_, node)| node.down.is_some());
         down.map(|(disk, _)| *disk).collect()
     };
-    assert_eq!(down(&view), [DiskId(1)], "node 2 has another run, node 9 there is not");
+    assert_eq!(down(&view), [DiskId(1)], "node 2 has another boot, and node 9 does not exist");
     create(&mut view, "t", 20);
     assert_eq!(view.partitions_held(DiskId(1)), 0, "nothing is placed on a node that is down");
     let mut heard = view.clone();
@@ -206,7 +206,7 @@ fn the_last_node_that_stays_is_not_sent_away() {
     let leaving: Vec<bool> = view.nodes.values().map(|node| node.leaving.is_some()).collect();
     assert_eq!(leaving, [true, false]);
     apply(&mut view, Change::Retire { disk: DiskId(1), boot: Boot(2) });
-    assert_eq!(view.nodes.len(), 2, "another run than the one that is to be retired");
+    assert_eq!(view.nodes.len(), 2, "the change names another boot");
     apply(&mut view, Change::Retire { disk: DiskId(1), boot: Boot(1) });
     apply(&mut view, Change::Retire { disk: DiskId(2), boot: Boot(1) });
     assert_eq!((view.nodes.len(), view.retired.len()), (1, 1));
@@ -226,17 +226,17 @@ fn a_level_is_raised_when_all_know_it() {
     apply(&mut view, Change::Raise { level: 2 });
     assert_eq!(view.level, 2);
     apply(&mut view, Change::Raise { level: 1 });
-    assert_eq!(view.level, 2, "it never falls");
+    assert_eq!(view.level, 2, "the level never decreases");
 }
 
 /// Generates changes of all kinds. Many are invalid in the state that they are applied to.
 fn change() -> impl Strategy<Value = Change> {
     let disk = || (1_u128..6).prop_map(DiskId);
     let run = move || (disk(), (1_u64..5).prop_map(Boot));
-    let topic = || "[a-d]".prop_map(|name| name.parse::<TopicName>().expect("a name"));
-    let subscription = || "[s-u]".prop_map(|id| id.parse::<SubscriptionId>().expect("a name"));
+    let topic = || "[a-d]".prop_map(|name| name.parse::<TopicName>().expect("valid name"));
+    let subscription = || "[s-u]".prop_map(|id| id.parse::<SubscriptionId>().expect("valid name"));
     let patterns = prop_oneof![Just("a"), Just("b"), Just("*"), Just("z.>")]
-        .prop_map(|text| vec![text.parse::<TopicPattern>().expect("a pattern")]);
+        .prop_map(|text| vec![text.parse::<TopicPattern>().expect("valid pattern")]);
     let how = prop_oneof![Just(Leaving::Empty), Just(Leaving::AtOnce), Just(Leaving::GivenUp)];
     prop_oneof![
         3 => (run(), 1_u16..4, 0_u32..3, 0_u8..3).prop_map(|((disk, boot), name, level, zone)| {
@@ -301,7 +301,7 @@ proptest! {
             prop_assert_eq!(fingerprint.of(&view), other.fingerprint());
             prop_assert_eq!(watch.shown(&view), Ok(()));
             for (disk, retired) in &before.retired {
-                prop_assert_eq!(Some(retired), view.retired.get(disk), "for ever");
+                prop_assert_eq!(Some(retired), view.retired.get(disk), "retirement is permanent");
             }
             for (disk, node) in &before.nodes {
                 let now = view.nodes.get(disk);

@@ -144,7 +144,7 @@ impl Crowd {
                     client.refused += 1;
                     client.pauses.push(retry_after);
                 }
-                other => panic!("a publish ended with {other:?}"),
+                other => panic!("unexpected publish response: {other:?}"),
             }
         }
     }
@@ -153,7 +153,7 @@ impl Crowd {
     fn settle(&mut self) {
         self.clients.iter_mut().for_each(|client| client.rate = 0);
         self.run(Duration::from_secs(12));
-        assert_eq!(self.open.len(), 0, "every publish has an answer");
+        assert_eq!(self.open.len(), 0, "every publish has a response");
     }
 }
 
@@ -173,12 +173,12 @@ fn a_greedy_client_takes_nothing_from_polite_ones() {
     crowd.settle();
     let stored: u64 = crowd.clients.iter().map(|client| client.stored).sum();
     let goodput = stored * 100 / (CAPACITY * span.as_secs());
-    println!("goodput {goodput} % of the disk's speed, {} bytes held at most", crowd.most);
+    println!("goodput {goodput} % of disk throughput, peak memory {} bytes", crowd.most);
     assert!(goodput >= 90, "{goodput} %");
     for client in &mut crowd.clients[1..] {
         let served = client.stored * 100 / client.sent;
         let p99 = percentile(&mut client.waits, 99);
-        println!("a polite client: {served} % stored, p99 {} ms", p99.as_millis());
+        println!("light client: {served} % stored, p99 {} ms", p99.as_millis());
         assert!(served >= 90, "{served} %");
         assert!(p99 < Duration::from_secs(1), "{p99:?}");
     }
@@ -186,7 +186,7 @@ fn a_greedy_client_takes_nothing_from_polite_ones() {
     assert!(greedy.refused > greedy.stored, "{} {}", greedy.refused, greedy.stored);
     assert!(greedy.stored >= share * span.as_secs() * 9 / 10, "{}", greedy.stored);
     let bound = (WAITING_BYTES + (4 << 20)) as u64;
-    assert!(crowd.most <= bound, "{} bytes, the bound is {bound}", crowd.most);
+    assert!(crowd.most <= bound, "{} bytes exceed the limit of {bound}", crowd.most);
 }
 
 #[test]
@@ -194,9 +194,9 @@ fn a_refused_client_is_told_when_there_is_room() {
     let mut crowd = Crowd::new(vec![Client::at(10 * CAPACITY)], |_| topic());
     crowd.run(Duration::from_secs(10));
     let backlog = crowd.node.shards.iter().map(|shard| shard.status().admission.waiting_bytes);
-    let drains = per_second(backlog.max().expect("a shard") / PAYLOAD_BYTES as u64);
-    let told = *crowd.clients[0].pauses.last().expect("it was refused");
-    println!("told to come back after {told:?}; what waits is stored in {drains:?}");
+    let drains = per_second(backlog.max().expect("node has shards") / PAYLOAD_BYTES as u64);
+    let told = *crowd.clients[0].pauses.last().expect("client was rejected");
+    println!("retry after {told:?}; the backlog drains in {drains:?}");
     assert!(told > drains / 2 && told < drains * 2, "{told:?} for {drains:?}");
     crowd.settle();
 }
@@ -204,7 +204,7 @@ fn a_refused_client_is_told_when_there_is_room() {
 #[test]
 fn a_light_load_is_never_refused_however_slow_the_disk() {
     let light = (0..20).map(|_| Client::at(CAPACITY / 50)).collect();
-    let mut crowd = Crowd::new(light, |at| format!("light.{at}").parse().expect("a name"));
+    let mut crowd = Crowd::new(light, |at| format!("light.{at}").parse().expect("valid name"));
     crowd.run(Duration::from_secs(20));
     crowd.settle();
     let refused: u64 = crowd.clients.iter().map(|client| client.refused).sum();
@@ -215,10 +215,10 @@ fn a_light_load_is_never_refused_however_slow_the_disk() {
 fn a_light_client_is_not_refused_beside_greedy_ones() {
     let mut clients: Vec<Client> = (0..5).map(|_| Client::at(2 * CAPACITY)).collect();
     clients.push(Client::at(20));
-    let mut crowd = Crowd::new(clients, |at| format!("topic.{at}").parse().expect("a name"));
+    let mut crowd = Crowd::new(clients, |at| format!("topic.{at}").parse().expect("valid name"));
     crowd.run(Duration::from_secs(10));
     crowd.settle();
-    let light = crowd.clients.last_mut().expect("it is there");
+    let light = crowd.clients.last_mut().expect("client exists");
     assert_eq!(light.refused, 0);
     let p99 = percentile(&mut light.waits, 99);
     println!("a light client among five greedy ones: p99 {} ms", p99.as_millis());
@@ -250,7 +250,7 @@ fn the_load_is_told_on_the_topic_of_events() {
     let mut crowd = Crowd::new(vec![Client::at(10 * CAPACITY)], |_| topic());
     crowd.run(Duration::from_secs(5));
     crowd.settle();
-    let events: TopicName = "_events".parse().expect("a name");
+    let events: TopicName = "_events".parse().expect("valid name");
     let mut told = VecDeque::new();
     for bytes in crowd.node.disk.logs.values().flatten() {
         let text = String::from_utf8_lossy(bytes);

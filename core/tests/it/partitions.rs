@@ -17,7 +17,7 @@ const ONE: PartitionId = PartitionId(1);
 fn apply(view: &mut View, change: Change) {
     view.apply(ChangeIndex(view.version.0 + 3), &change);
     assert_eq!(view.check(), Ok(()), "after {change:?}");
-    let restored = View::restore(&view.snapshot()).expect("it was a snapshot");
+    let restored = View::restore(&view.snapshot()).expect("snapshot restores");
     assert_eq!(restored.fingerprint(), view.fingerprint());
 }
 
@@ -33,7 +33,7 @@ fn cluster(nodes: u128, replication: u32) -> View {
     (1..=nodes).for_each(|disk| register(&mut view, disk, 1));
     apply(&mut view, Change::Raise { level: 2 });
     let config = TopicConfig { replication, ..TopicConfig::default() };
-    apply(&mut view, Change::CreateTopic { name: "t".parse().expect("a name"), config });
+    apply(&mut view, Change::CreateTopic { name: "t".parse().expect("valid name"), config });
     view
 }
 
@@ -83,12 +83,12 @@ fn what_is_made_while_too_few_live_keeps_as_many_as_ever_and_waits_for_them() {
     apply(
         &mut view,
         Change::CreateTopic {
-            name: "later".parse().expect("a good name"),
+            name: "later".parse().expect("valid name"),
             config: TopicConfig { replication: 3, ..TopicConfig::default() },
         },
     );
-    let later = view.partitions.values().next_back().expect("it was made");
-    assert_eq!(later.leader, DiskId(1), "who lives leads");
+    let later = view.partitions.values().next_back().expect("topic exists");
+    assert_eq!(later.leader, DiskId(1), "the live node leads");
     assert_eq!((later.in_sync.len(), later.min_in_sync, later.frozen), (3, 2, true));
 }
 
@@ -97,17 +97,17 @@ fn before_every_node_knows_replication_there_is_one_copy() {
     let mut view = View::default();
     apply(&mut view, Change::Found { cluster: ClusterId(7) });
     (1..=3).for_each(|disk| register(&mut view, disk, 1));
-    let name = "t".parse().expect("a name");
+    let name = "t".parse().expect("valid name");
     apply(&mut view, Change::CreateTopic { name, config: TopicConfig::default() });
     assert_eq!((one(&view).replicas.len(), one(&view).min_in_sync), (1, 1));
     apply(&mut view, Change::Raise { level: 2 });
-    assert_eq!(one(&view).min_in_sync, 1, "a set of one does not keep two");
+    assert_eq!(one(&view).min_in_sync, 1, "the minimum ISR is 1 for a single replica");
 }
 
 #[test]
 fn what_has_moved_is_not_changed() {
     let mut view = cluster(3, 3);
-    let [leader, second, _] = set(&view)[..] else { panic!("three members") };
+    let [leader, second, _] = set(&view)[..] else { panic!("expected 3 ISR members") };
     let late = Ruling { leader: Some(second), ..ruling(&view) };
     adjust(&mut view, &[], &[second]);
     let before = one(&view);
@@ -123,40 +123,40 @@ fn what_has_moved_is_not_changed() {
     for by in [(second, Boot(1)), (leader, Boot(2))] {
         apply(&mut view, Change::Adjust { by, adjustments: vec![foreign.clone()] });
     }
-    assert_eq!(one(&view), before, "only the registered run of the leader adjusts");
+    assert_eq!(one(&view), before, "only the leader's registered boot may change the ISR");
 }
 
 #[test]
 fn an_addition_names_the_registered_run_and_a_refused_one_is_decided() {
     let mut view = cluster(3, 3);
-    let [_, second, third] = set(&view)[..] else { panic!("three members") };
+    let [_, second, third] = set(&view)[..] else { panic!("expected 3 ISR members") };
     adjust(&mut view, &[], &[second]);
     let version = one(&view).version;
     register(&mut view, second.0, 2);
-    assert_eq!(one(&view).version, version + 1, "what was proposed for its first run is decided");
+    assert_eq!(one(&view).version, version + 1, "proposals for the old boot are fenced");
     adjust(&mut view, &[(second, 1, Standing::Whole)], &[]);
     assert_eq!((set(&view).len(), one(&view).version), (2, version + 2));
     adjust(&mut view, &[(DiskId(9), 1, Standing::Whole)], &[]);
     adjust(&mut view, &[], &[third]);
-    assert_eq!(set(&view).len(), 2, "nobody is removed from a set of two that keeps two");
+    assert_eq!(set(&view).len(), 2, "the ISR does not shrink below its minimum of 2");
     adjust(&mut view, &[(second, 2, Standing::Tail)], &[third]);
     assert_eq!(one(&view).member(second).map(|member| member.standing), Some(Standing::Tail));
     adjust(&mut view, &[(second, 2, Standing::Whole)], &[]);
     adjust(&mut view, &[(second, 2, Standing::Tail)], &[]);
-    assert_eq!(one(&view).member(second), Some(Member::whole(second)), "it lost nothing");
+    assert_eq!(one(&view).member(second), Some(Member::whole(second)), "a complete member stays complete");
 }
 
 #[test]
 fn a_failure_takes_the_dead_out_and_names_a_leader_in_one_change() {
     let mut view = cluster(3, 3);
-    let [first, second, third] = set(&view)[..] else { panic!("three members") };
+    let [first, second, third] = set(&view)[..] else { panic!("expected 3 ISR members") };
     let (leader, removed) = (Some(second), vec![first]);
     let rulings = vec![Ruling { leader, removed, ..ruling(&view) }];
     fail(&mut view, &[first], rulings);
     let partition = one(&view);
     assert_eq!((partition.led_by(), partition.epoch), (Some(second), Epoch(2)));
     assert_eq!((set(&view), partition.frozen), (vec![second, third], false));
-    assert!(partition.replicas.contains(&first), "its copy is there when it comes back");
+    assert!(partition.replicas.contains(&first), "the replica is kept for the node's return");
 
     // A second failure would go below the minimum ISR. The partition freezes, and both members stay
     // electable.
@@ -164,7 +164,7 @@ fn a_failure_takes_the_dead_out_and_names_a_leader_in_one_change() {
     let freezing = ruling(&view);
     let mut other = view.clone();
     fail(&mut view, &[third], vec![removing]);
-    assert_eq!(one(&view), partition, "a removal that would leave too few is not made");
+    assert_eq!(one(&view), partition, "a removal below the minimum ISR is ignored");
     fail(&mut other, &[third], vec![freezing]);
     let frozen = one(&other);
     assert_eq!((frozen.frozen, frozen.epoch, set(&other).len()), (true, Epoch(2), 2));
@@ -180,7 +180,7 @@ fn a_failure_takes_the_dead_out_and_names_a_leader_in_one_change() {
 #[test]
 fn a_frozen_set_exchanges_its_dead_in_one_change() {
     let mut view = cluster(4, 3);
-    let [leader, second, third] = set(&view)[..] else { panic!("three members") };
+    let [leader, second, third] = set(&view)[..] else { panic!("expected 3 ISR members") };
     let fourth = *view.nodes.keys().find(|disk| !set(&view).contains(disk)).expect("four nodes");
     adjust(&mut view, &[], &[third]);
     let rulings = vec![Ruling { placed: vec![fourth], ..ruling(&view) }];
@@ -211,7 +211,7 @@ fn a_frozen_set_exchanges_its_dead_in_one_change() {
 #[test]
 fn who_lost_what_it_acknowledged_stays_in_a_set_that_is_too_small() {
     let mut view = cluster(3, 3);
-    let [first, second, third] = set(&view)[..] else { panic!("three members") };
+    let [first, second, third] = set(&view)[..] else { panic!("expected 3 ISR members") };
     adjust(&mut view, &[], &[third]);
     let rulings = vec![Ruling { lost: vec![first], leader: Some(second), ..ruling(&view) }];
     apply(&mut view, Change::Rule { rulings });
@@ -226,7 +226,7 @@ fn who_lost_what_it_acknowledged_stays_in_a_set_that_is_too_small() {
     let (epoch, version) = (one(&view).epoch, one(&view).version);
     let nothing = Adjustment { partition: ONE, epoch, version, added: vec![], removed: vec![] };
     apply(&mut view, Change::Adjust { by, adjustments: vec![nothing] });
-    assert_eq!(one(&view).version, version, "nobody leads");
+    assert_eq!(one(&view).version, version, "the partition has no leader");
 }
 
 #[test]
@@ -234,8 +234,8 @@ fn the_number_that_a_set_keeps_follows_joins_and_leaves_and_never_failures() {
     let mut view = cluster(2, 3);
     assert_eq!(one(&view).min_in_sync, 1);
     register(&mut view, 3, 1);
-    assert_eq!(one(&view).min_in_sync, 2, "the set has two already");
-    let [first, second] = set(&view)[..] else { panic!("two members") };
+    assert_eq!(one(&view).min_in_sync, 2, "the ISR already has two members");
+    let [first, second] = set(&view)[..] else { panic!("expected 2 ISR members") };
     let rulings = vec![ruling(&view)];
     fail(&mut view, &[first, second, DiskId(3)], rulings);
     assert_eq!((one(&view).min_in_sync, one(&view).frozen), (2, true));
@@ -254,7 +254,7 @@ fn the_number_that_a_set_keeps_follows_joins_and_leaves_and_never_failures() {
 #[test]
 fn nobody_is_retired_with_the_last_copy_unless_that_is_given_up() {
     let mut view = cluster(3, 2);
-    let [first, second] = set(&view)[..] else { panic!("two members") };
+    let [first, second] = set(&view)[..] else { panic!("expected 2 ISR members") };
     // The retirement was proposed while the ISR had two members.
     let rulings = vec![Ruling { removed: vec![second], ..ruling(&view) }];
     apply(&mut view, Change::Rule { rulings });
@@ -264,7 +264,7 @@ fn nobody_is_retired_with_the_last_copy_unless_that_is_given_up() {
     let attempts = [retire(first), Change::Replace { disk: first, boot: Boot(1), by }];
     let refused = |view: &mut View| {
         attempts.iter().for_each(|change| apply(view, change.clone()));
-        assert!(view.nodes.contains_key(&first), "it alone has the partition");
+        assert!(view.nodes.contains_key(&first), "the node has the only complete replica");
     };
     refused(&mut view);
     // Giving up does not apply to a node that is running or has come back.
@@ -293,7 +293,7 @@ fn nobody_is_retired_with_the_last_copy_unless_that_is_given_up() {
 #[test]
 fn a_disk_that_is_replaced_leaves_the_number_as_it_is() {
     let mut view = cluster(3, 3);
-    let [first, second, third] = set(&view)[..] else { panic!("three members") };
+    let [first, second, third] = set(&view)[..] else { panic!("expected 3 ISR members") };
     let rulings = vec![Ruling { removed: vec![third], ..ruling(&view) }];
     apply(&mut view, Change::Rule { rulings });
     assert_eq!((one(&view).min_in_sync, set(&view)), (2, vec![first, second]));
@@ -330,7 +330,7 @@ fn the_replacement_of_a_disk_that_was_to_leave_is_one_change_to_its_partitions()
 fn less_replication_keeps_fewer() {
     let mut view = cluster(3, 3);
     let patch = ConfigPatch { replication: Some(1), ..ConfigPatch::default() };
-    let name: TopicName = "t".parse().expect("a name");
+    let name: TopicName = "t".parse().expect("valid name");
     apply(&mut view, Change::ConfigureTopic { name, patch, reset: false });
     assert_eq!((one(&view).min_in_sync, one(&view).version), (1, 2));
 }
@@ -444,8 +444,8 @@ proptest! {
 #[test]
 fn a_tail_that_ended_without_order_is_one_where_messages_are_answered_early_by_now() {
     let mut view = cluster(4, 3);
-    let [_, second, third] = set(&view)[..] else { panic!("three members") };
-    let fourth = (1..=4).map(DiskId).find(|disk| !set(&view).contains(disk)).expect("one of four");
+    let [_, second, third] = set(&view)[..] else { panic!("expected 3 ISR members") };
+    let fourth = (1..=4).map(DiskId).find(|disk| !set(&view).contains(disk)).expect("one spare node");
     adjust(&mut view, &[], &[third]);
     let rulings = vec![Ruling { placed: vec![fourth], ..ruling(&view) }];
     apply(&mut view, Change::Rule { rulings });

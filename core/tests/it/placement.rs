@@ -46,8 +46,8 @@ fn loads(owners: &Owners) -> BTreeMap<DiskId, u64> {
 
 fn carry(owners: &mut Owners, moves: &[Move]) {
     for Move { partition, from, to } in moves {
-        let at = owners.iter().position(|(id, _, _)| id == partition).expect("it is known");
-        let place = owners[at].2.iter().position(|disk| disk == from).expect("it is held");
+        let at = owners.iter().position(|(id, _, _)| id == partition).expect("known partition");
+        let place = owners[at].2.iter().position(|disk| disk == from).expect("source node has the replica");
         assert!(!owners[at].2.contains(to), "{to} holds {partition} already");
         owners[at].2[place] = *to;
     }
@@ -68,8 +68,8 @@ fn a_hundred_nodes_share_evenly_and_by_weight() {
     for node in &nodes {
         let share = u64::from(node.weight);
         let load = loads[&node.disk];
-        assert!(load <= share * 105 / 100 + 1, "{load} where {share} is the share");
-        assert!(load >= share * 70 / 100, "{load} where {share} is the share");
+        assert!(load <= share * 105 / 100 + 1, "load {load} for a share of {share}");
+        assert!(load >= share * 70 / 100, "load {load} for a share of {share}");
     }
 }
 
@@ -81,7 +81,7 @@ fn a_node_that_comes_gets_its_share_and_nothing_else_moves() {
     let moves = moves(&Candidates::new(after.clone()), &owners, &|_| true, 1_000);
     let new = after[9].disk;
     let to_new = moves.iter().filter(|step| step.to == new).count();
-    assert_eq!(to_new, 90, "its share");
+    assert_eq!(to_new, 90, "the new node gets its share");
     // Bounded-load placement leaves up to 5 % imbalance among the other nodes, which is also
     // corrected.
     assert!(moves.len() <= 90 + 45, "{} moves", moves.len());
@@ -99,7 +99,7 @@ fn a_node_that_goes_is_shared_among_the_others() {
     carry(&mut owners, &moves);
     assert!(loads(&owners).values().all(|load| (111..=112).contains(load)));
     let again = moves_again(&all[..9], &owners);
-    assert_eq!(again, [], "what is even stays");
+    assert_eq!(again, [], "a balanced placement needs no moves");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn copies_that_share_a_zone_part_where_another_zone_has_a_node() {
     };
     assert_eq!(crowded(&owners), 60);
     let found = moves_again(&all, &owners);
-    assert_eq!(found.len(), 60, "each is moved once");
+    assert_eq!(found.len(), 60, "each partition moves once");
     carry(&mut owners, &found);
     assert_eq!(crowded(&owners), 0, "{:?}", loads(&owners));
     assert!(moves_again(&all, &owners).iter().all(|step| step.to != all[6].disk));
@@ -131,16 +131,16 @@ fn of_too_many_owners_whoever_shares_a_zone_goes_first_and_then_the_fullest() {
     assert_eq!(
         places.surplus(&[disks[0], disks[1], disks[2]]),
         Some(0),
-        "the zone before the load"
+        "zone takes precedence over load"
     );
-    assert_eq!(places.surplus(&disks), Some(1), "the load");
+    assert_eq!(places.surplus(&disks), Some(1), "the most loaded node");
     assert_eq!(
         places.surplus(&[disks[3], disks[0], DiskId(99)]),
         Some(1),
-        "nobody knows a stranger"
+        "an unknown node is not chosen"
     );
     all.iter_mut().for_each(|node| (node.held, node.zone) = (4, String::new()));
-    assert_eq!(Candidates::new(all).surplus(&disks), Some(3), "the last");
+    assert_eq!(Candidates::new(all).surplus(&disks), Some(3), "the last node on a tie");
 }
 
 fn moves_again(nodes: &[Candidate], owners: &Owners) -> Vec<Move> {
@@ -188,7 +188,7 @@ proptest! {
         let bound = (total * 105).div_ceil(nodes.len() as u64 * 100);
         for (disk, load) in loads(&owners) {
             // Zone spread takes precedence, so the limit holds per zone.
-            prop_assert!(load <= bound + 1, "{} holds {} of {}, the bound is {}",
+            prop_assert!(load <= bound + 1, "{} holds {} of {}, above the limit of {}",
                 disk, load, total, bound);
         }
     }

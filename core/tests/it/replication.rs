@@ -153,7 +153,7 @@ impl Cluster {
     fn work(&mut self, span: Duration) {
         for _ in 0..span.as_millis() / TICK.as_millis() {
             self.tick();
-            self.check().expect("all is well");
+            self.check().expect("invariants hold");
         }
     }
 
@@ -195,8 +195,8 @@ impl Cluster {
     /// Checks that a new message is committed within three seconds.
     fn expect_progress(&mut self) -> Result<(), TestCaseError> {
         let before = self.laws.committed();
-        let leader = self.partition().led_by().expect("somebody leads");
-        let index = self.publish(self.position(leader)).expect("it leads");
+        let leader = self.partition().led_by().expect("has a leader");
+        let index = self.publish(self.position(leader)).expect("node is leader");
         self.work(Duration::from_secs(3));
         let after = self.laws.committed();
         prop_assert!(index.0 > before && after >= index.0, "{before}, {index}, {after}");
@@ -249,7 +249,7 @@ proptest! {
 fn a_follower_that_was_away_is_removed_comes_back_and_counts() {
     let mut cluster = Cluster::new(3, 3);
     cluster.heal(Duration::from_secs(1));
-    let [leader, second, _] = cluster.partition().replicas[..] else { panic!("three copies") };
+    let [leader, second, _] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
     let (at, away) = (cluster.position(leader), cluster.position(second));
     cluster.crash(away, 0);
     assert!(cluster.publish(at).is_some());
@@ -264,7 +264,7 @@ fn a_follower_that_was_away_is_removed_comes_back_and_counts() {
         assert_eq!(cluster.check(), Ok(()));
     }
     assert!(cluster.partition().member(second).is_none());
-    assert_eq!(cluster.laws.committed(), 2, "Start and the message, by two of three");
+    assert_eq!(cluster.laws.committed(), 2, "Start and the message, on two of three replicas");
     cluster.heal(Duration::from_secs(2));
     assert_eq!(cluster.partition().member(second), Some(Member::whole(second)));
     assert_eq!(cluster.nodes[away].hard.log.len(), 2);
@@ -289,8 +289,8 @@ fn a_leader_that_lacks_what_is_committed_is_found_out_and_made_whole() {
     }
     for at in (0..3).filter(|at| *at != leader) {
         let node = &cluster.nodes[at];
-        let run = node.run.as_ref().expect("it runs");
-        assert_eq!(node.hard.log.len(), 6, "nothing was cut");
+        let run = node.run.as_ref().expect("node is running");
+        assert_eq!(node.hard.log.len(), 6, "followers do not truncate");
         assert!(!run.replication.log_end(&run.replica).damaged);
     }
     let lacks = cluster.nodes[leader].disk;
@@ -302,7 +302,7 @@ fn a_leader_that_lacks_what_is_committed_is_found_out_and_made_whole() {
     cluster.work(Duration::from_secs(5));
     let partition = cluster.partition();
     assert!(partition.leader != lacks && partition.in_sync.len() == 3, "{partition:?}");
-    assert_eq!(cluster.laws.committed(), 7, "all that was, and the next Start");
+    assert_eq!(cluster.laws.committed(), 7, "all earlier entries and the next Start");
     assert_eq!(cluster.nodes[leader].hard.log.len(), 7);
 }
 
@@ -322,7 +322,7 @@ fn what_was_not_committed_is_cut_from_who_has_it_and_no_one_else_does() {
     assert_eq!(cluster.check(), Ok(()));
     let logs = [leader, second].map(|disk| cluster.nodes[cluster.position(disk)].hard.log.clone());
     assert_eq!(logs[0], logs[1]);
-    assert_eq!(cluster.nodes[old].hard.log, logs[0], "Start, and the Start of the next reign");
+    assert_eq!(cluster.nodes[old].hard.log, logs[0], "only the Start records of both epochs");
     assert_eq!((logs[0].len(), cluster.partition().in_sync.len()), (2, 3));
 }
 
@@ -385,14 +385,14 @@ fn a_set_that_waits_for_who_never_answers_takes_others_in() {
     cluster.work(Duration::from_secs(6));
     let after = cluster.partition();
     assert_eq!((after.in_sync.len(), after.frozen), (3, false), "{after:?}");
-    cluster.expect_progress().expect("it goes on");
+    cluster.expect_progress().expect("partition commits again");
 }
 
 #[test]
 fn what_was_said_of_a_copy_that_was_dropped_says_nothing_of_the_next() {
     let mut cluster = Cluster::new(3, 3);
     cluster.work(Duration::from_secs(1));
-    let [leader, second, third] = cluster.partition().replicas[..] else { panic!("three") };
+    let [leader, second, third] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
     let (first, at) = (cluster.position(leader), cluster.position(third));
     assert!((0..3).all(|_| cluster.publish(first).is_some()));
     cluster.work(Duration::from_secs(1));
@@ -403,7 +403,7 @@ fn what_was_said_of_a_copy_that_was_dropped_says_nothing_of_the_next() {
     (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
     cluster.sync(at, usize::MAX);
     let late = cluster.said_to(leader, third);
-    assert!(!late.is_empty(), "it has answered");
+    assert!(!late.is_empty(), "the replica has responded");
     for (placed, dropped) in [(vec![], vec![third]), (vec![third], vec![])] {
         let removed = cluster.partition().member(third).map(|member| member.disk);
         let rulings = vec![Ruling {
@@ -417,7 +417,7 @@ fn what_was_said_of_a_copy_that_was_dropped_says_nothing_of_the_next() {
     }
     cluster.packets.clear();
     (0..3).for_each(|at| cluster.show(at));
-    assert_eq!(cluster.nodes[at].hard.log.len(), 0, "a new copy");
+    assert_eq!(cluster.nodes[at].hard.log.len(), 0, "the new replica is empty");
     for packet in late.into_iter().flat_map(|packet| [packet.clone(), packet]) {
         cluster.packets.insert(0, packet);
         cluster.deliver(0, false);
@@ -460,14 +460,14 @@ fn a_leader_whose_disk_is_silent_gives_its_partition_up() {
     }
     let after = cluster.partition();
     assert!(after.leader != before.leader && after.epoch > before.epoch, "{after:?}");
-    assert!(cluster.laws.committed() > committed, "what waited is committed by the others");
+    assert!(cluster.laws.committed() > committed, "the others commit the pending entry");
 }
 
 #[test]
 fn a_member_that_lost_what_it_held_is_said_to_and_holds_it_again() {
     let mut cluster = Cluster::new(3, 3);
     cluster.work(Duration::from_secs(1));
-    let [leader, second, _] = cluster.partition().replicas[..] else { panic!("three copies") };
+    let [leader, second, _] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
     let (first, at) = (cluster.position(leader), cluster.position(second));
     assert!((0..5).all(|_| cluster.publish(first).is_some()));
     cluster.work(Duration::from_secs(1));
@@ -478,7 +478,7 @@ fn a_member_that_lost_what_it_held_is_said_to_and_holds_it_again() {
         (0..3).for_each(|at| cluster.show(at));
         cluster.flow();
     }
-    assert_eq!(cluster.damaged, [second], "it must not lead before it has everything again");
+    assert_eq!(cluster.damaged, [second], "it must not lead until it is repaired");
     assert_eq!(cluster.nodes[at].hard.log.len(), cluster.nodes[first].hard.log.len());
 }
 
@@ -488,7 +488,7 @@ fn how_far_it_is_committed_is_said_until_it_is_heard() {
     cluster.work(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
     cluster.loses_commits = true;
-    let last = cluster.publish(leader).expect("it leads");
+    let last = cluster.publish(leader).expect("node is leader");
     cluster.work(Duration::from_secs(1));
     let commits = |cluster: &Cluster| {
         let commit = |at: usize| cluster.nodes[at].run.as_ref().map(|run| run.replica.commit());
@@ -516,7 +516,7 @@ fn a_disk_that_does_not_read_once_is_asked_again() {
     [leader, away].into_iter().for_each(|at| cluster.restart(at));
     cluster.failing_reads = 3;
     cluster.work(Duration::from_secs(5));
-    assert_eq!((cluster.failing_reads, cluster.damaged.len()), (0, 0), "no entry is damaged");
+    assert_eq!((cluster.failing_reads, cluster.damaged.len()), (0, 0), "no corruption is reported");
     assert!(cluster.partition().in_sync.iter().all(Member::is_electable));
 }
 
@@ -531,15 +531,15 @@ fn a_copy_that_cannot_be_read_is_made_whole_by_the_next_leader() {
     cluster.nodes[leader].hard.log.insert(3, Bytes::from_static(b"rot"));
     let damage = Unreadable { partition: PARTITION, index: EntryIndex(3), reason: "rot".into() };
     cluster.act(leader, |replication, scene| replication.finds_damage(damage, scene));
-    assert_eq!(std::mem::take(&mut cluster.damaged), [before.leader], "another one is to lead");
-    assert!(cluster.publish(leader).is_some(), "it goes on until another one does");
+    assert_eq!(std::mem::take(&mut cluster.damaged), [before.leader], "the corrupt leader is reported");
+    assert!(cluster.publish(leader).is_some(), "it keeps leading until it is replaced");
     let next = before.members().find(|disk| *disk != before.leader);
     let removed = vec![before.leader];
     let rulings = vec![Ruling { leader: next, removed, ..cluster.ruling() }];
     cluster.agree(&Change::Rule { rulings });
     cluster.work(Duration::from_secs(5));
     assert_eq!(cluster.partition().member(before.leader), Some(Member::whole(before.leader)));
-    let next = cluster.position(next.expect("there are three"));
+    let next = cluster.position(next.expect("3 replicas"));
     assert_eq!(cluster.nodes[leader].hard.log, cluster.nodes[next].hard.log);
 }
 
@@ -547,7 +547,7 @@ fn a_copy_that_cannot_be_read_is_made_whole_by_the_next_leader() {
 fn a_damaged_log_gives_what_lies_behind_the_damage() {
     let mut cluster = Cluster::new(3, 3);
     cluster.work(Duration::from_secs(1));
-    let [holder, asker, _] = cluster.partition().replicas[..] else { panic!("three copies") };
+    let [holder, asker, _] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
     let leader = cluster.position(cluster.partition().leader);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
     cluster.work(Duration::from_secs(1));
@@ -585,5 +585,5 @@ fn an_entry_that_is_missing_is_damage_and_not_one_that_was_removed() {
         (0..3).for_each(|at| cluster.show(at));
         cluster.flow();
     }
-    assert_eq!(cluster.damaged.first(), Some(&leader), "another one is to lead");
+    assert_eq!(cluster.damaged.first(), Some(&leader), "the corrupt leader is reported");
 }

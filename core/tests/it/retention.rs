@@ -58,7 +58,7 @@ fn pass(node: &mut Node, span: Duration) {
 
 fn status(node: &Node) -> PartitionStatus {
     let mut all = node.shards.iter().flat_map(|shard| shard.status().partitions);
-    all.find(|partition| partition.topic == topic()).expect("the topic has a partition")
+    all.find(|partition| partition.topic == topic()).expect("topic has a partition")
 }
 
 /// Pulls and acknowledges; returns the offsets.
@@ -164,7 +164,7 @@ fn an_idle_partition_forgets_its_ids_after_two_minutes() {
     let idle = status(&node);
     assert_eq!(idle.window_ids, 0);
     pass(&mut node, HOUR);
-    assert_eq!(status(&node).commit, idle.commit, "one entry is enough");
+    assert_eq!(status(&node).commit, idle.commit, "expiry writes only one entry");
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn subscribing_again_without_the_filter_is_refused() {
     let mut node = subscribed(with_key_only());
     let requests = [subscribe(with_key_only()), subscribe(DeliveryAsked::default())];
     let [same, without] = errors(&mut node, requests);
-    assert_eq!(same, None, "the omitted ack_wait stays as it is");
+    assert_eq!(same, None, "an omitted ack_wait keeps its value");
     assert!(matches!(without, Some(Refused::SubscriptionDiffers(..))), "{without:?}");
 }
 
@@ -148,12 +148,12 @@ fn a_released_log_with_min_in_sync_above_replication_replays_unchanged() {
 fn the_prefix_search_finds_every_topic_that_a_pattern_matches() {
     let names = ["a", "a-b.c", "a.b", "a.b.c", "a.c", "ab.c", "b.b", "_dead.a"];
     let create = |name: &str| Change::CreateTopic {
-        name: name.parse().expect("a name"),
+        name: name.parse().expect("valid name"),
         config: TopicConfig::default(),
     };
     let view = view_after(names.map(create));
     for text in [">", "*", "a", "z", "a.*", "a.>", "*.b", "a.*.c", "a.b.>", "_dead.>"] {
-        let pattern: TopicPattern = text.parse().expect("a pattern");
+        let pattern: TopicPattern = text.parse().expect("valid pattern");
         let scanned: Vec<_> =
             view.topics.keys().filter(|name| pattern.matches(name)).cloned().collect();
         assert_eq!(view.topics_matching(&pattern), scanned, "{text}");

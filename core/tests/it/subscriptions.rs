@@ -43,7 +43,7 @@ fn a_subscription_is_there_after_an_outage_in_which_nobody_could_use_it() {
     assert_eq!(offsets(&mut node), [0]);
     node.pass(40 * SECOND);
     node.sync();
-    assert_eq!(offsets(&mut node), [0], "and it is used again");
+    assert_eq!(offsets(&mut node), [0], "the pull renewed the subscription");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_subscription_that_nobody_uses_is_removed() {
     for _ in 0..10 {
         node.pass(20 * SECOND);
         node.sync();
-        assert_eq!(offsets(&mut node), [0; 0], "it is there while it is used");
+        assert_eq!(offsets(&mut node), [0; 0], "a subscription in use does not expire");
     }
     for _ in 0..8 {
         node.pass(20 * SECOND);

@@ -6,7 +6,7 @@
 //! of Cargo.toml and in the `.clippy.toml` files instead.
 
 // These tests must read files, although core itself may not.
-#![expect(clippy::disallowed_methods, reason = "the checks read the tree")]
+#![expect(clippy::disallowed_methods, reason = "the checks read the source tree")]
 
 mod arrows;
 mod habits;

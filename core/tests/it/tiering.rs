@@ -64,7 +64,7 @@ fn read_from(node: &mut Node, mut from: Offset) -> Vec<Offset> {
 
 fn status(node: &Node) -> PartitionStatus {
     let mut all = node.shards.iter().flat_map(|shard| shard.status().partitions);
-    all.find(|one| one.topic == topic()).expect("the topic")
+    all.find(|one| one.topic == topic()).expect("topic exists")
 }
 
 fn all(count: u64) -> Vec<Offset> {
@@ -80,11 +80,11 @@ fn what_is_archived_leaves_the_disk_and_is_read_all_the_same() {
     let PartitionStatus { partition, disk, archive, .. } = status(&node);
     assert_eq!((archive.held.messages, archive.problem), (200, None));
     assert!(disk.messages < 20 && node.disk.objects.len() > 5, "{disk:?}");
-    assert!(node.disk.cuts[&partition] > EntryIndex(150), "the room is given back");
+    assert!(node.disk.cuts[&partition] > EntryIndex(150), "disk space is reclaimed");
     let (objects, log) = (node.disk.objects.len(), node.disk.logs[&partition].len());
     pass(&mut node, 300);
     let after = (node.disk.objects.len(), node.disk.logs[&partition].len());
-    assert_eq!(after, (objects, log), "what is said of the archive is not archived by itself");
+    assert_eq!(after, (objects, log), "archive control records do not trigger uploads");
     assert_eq!(read_from(&mut node, Offset(0)), all(200));
     assert_eq!(read_from(&mut node, Offset(77)), all(200)[77..]);
     publish(&mut node, 200..230);
@@ -93,7 +93,7 @@ fn what_is_archived_leaves_the_disk_and_is_read_all_the_same() {
     let (from, partition) = (FetchFrom::Time(WallTime(1_005_000)), 0);
     let (topic, count_max, wait) = (topic(), 5, Duration::ZERO);
     let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
-    let Some(Response::Fetched { records, .. }) = node.answers.remove(&id) else { panic!("none") };
+    let Some(Response::Fetched { records, .. }) = node.answers.remove(&id) else { panic!("no messages") };
     assert!(records[0].header().time >= WallTime(1_005_000));
     assert!(records[0].header().time < WallTime(1_005_200), "{:?}", records[0].header());
 }
@@ -146,7 +146,7 @@ fn a_leader_that_crashes_meanwhile_leaves_nothing_that_its_successor_relies_on()
         let log = node.disk.logs.values().map(Vec::len).max().unwrap_or_default();
         assert!(
             entries <= log,
-            "{entries} entries in objects, {log} in the log: something is left"
+            "{entries} entries in objects but {log} in the log: orphaned objects remain"
         );
     }
 }
@@ -217,14 +217,14 @@ fn a_subscription_begins_when_the_search_for_its_time_has_failed() {
     let id = node.subscribe_to(topic().into(), StartFrom::Time(WallTime(1_005_000)), delivery);
     node.sync();
     let Some((at, ShardEffect::Seek { read, partition, .. })) = node.held.pop() else {
-        panic!("nothing is sought")
+        panic!("expected a seek")
     };
     node.holds = None;
     let (index, reason) = (EntryIndex(0), "it is away".to_owned());
     let result = Err(Unreadable { partition, index, reason });
     node.shard(at, ShardInput::Sought { read, result });
     pass(&mut node, 3);
-    assert!(node.subscribed.contains_key(&id), "it has begun");
+    assert!(node.subscribed.contains_key(&id), "the subscription has started");
     assert!((40..60).contains(&node.pull()[0].0));
 }
 
@@ -238,7 +238,7 @@ fn what_is_not_retained_goes_from_the_store_after_a_while() {
     node.request(Request::Trim { topic, partition, below });
     node.sync();
     pass(&mut node, 50);
-    assert_eq!(node.disk.objects.len(), before, "somebody may be reading them");
+    assert_eq!(node.disk.objects.len(), before, "readers may still use the objects");
     assert_eq!(read_from(&mut node, Offset(0)), all(100)[90..]);
     pass(&mut node, 100);
     let after = node.disk.objects.len();
@@ -268,7 +268,7 @@ fn a_pinned_topic_stays_where_it_is_said_to() {
 fn quiet_partitions_take_turns() {
     let mut node = Node::start_with(Disk::default(), options());
     for number in 0..90 {
-        let topic = format!("quiet-{number}").parse().expect("a name");
+        let topic = format!("quiet-{number}").parse().expect("valid name");
         let (source, draft, terms) = (Source(1), draft("only"), Terms::default());
         node.request(Request::Publish(Submission { source, topic, draft, terms }));
         node.sync();
@@ -276,7 +276,7 @@ fn quiet_partitions_take_turns() {
     let shards = node.shards.len();
     pass(&mut node, 70);
     let some = node.disk.objects.len();
-    assert!((1..=12 * shards).contains(&some), "{some} objects after ten seconds of {shards}");
+    assert!((1..=12 * shards).contains(&some), "{some} objects after ten seconds on {shards} shards");
     pass(&mut node, 100);
     assert_eq!(node.disk.objects.len(), 90);
 }
@@ -320,7 +320,7 @@ fn of_each_key_the_newest_value_stays_and_subscribers_miss_nothing_else() {
     }
     publish_values(&mut node, &[("gone", ""), ("last", "1")]);
     let end = status(&node).end;
-    assert_eq!(read_from(&mut node, Offset(0)), all(end.0), "the disk has all of them");
+    assert_eq!(read_from(&mut node, Offset(0)), all(end.0), "nothing is compacted on disk");
     pass(&mut node, 300);
     let left = read_from(&mut node, Offset(0));
     assert_eq!(left, [end.0 - 5, end.0 - 4, end.0 - 3, end.0 - 1].map(Offset));
@@ -397,11 +397,11 @@ fn only_objects(disk: Disk) -> Disk {
 /// Restores the topic from the latest checkpoint that `cluster` uploaded for its only partition.
 fn restore(node: &mut Node, cluster: ClusterId) -> Inheritance {
     let kept = node.disk.kept.iter().filter(|(name, _)| name.starts_with(&cluster.to_string()));
-    let (name, state) = kept.last().expect("a state");
+    let (name, state) = kept.last().expect("checkpoint exists");
     let partition = name.split('/').nth(2).and_then(|id| u64::from_str_radix(id, 16).ok());
-    let home = Home { cluster, partition: PartitionId(partition.expect("a partition")) };
-    let origin = Origin::named(home, name).expect("it is called like that");
-    let left = Inheritance::read(origin, state).expect("it verifies");
+    let home = Home { cluster, partition: PartitionId(partition.expect("valid partition id")) };
+    let origin = Origin::named(home, name).expect("valid checkpoint name");
+    let left = Inheritance::read(origin, state).expect("checkpoint verifies");
     let (id, topics, from) = (subscription(), vec![topic().into()], StartFrom::Latest);
     let subscribers = vec![Subscriber { id, topics, from, delivery: Delivery::default() }];
     let (name, config, origins) = (topic(), TopicConfig::default(), vec![Some(origin)]);
@@ -429,7 +429,7 @@ fn a_topic_goes_on_in_another_cluster_with_what_was_archived() {
     let left = restore(&mut node, first);
     assert_eq!((left.start, left.end, left.lost), (Offset(0), Offset(100), 0));
     assert_eq!(read_from(&mut node, Offset(0)), all(100));
-    assert_eq!(node.pull()[0].0, 7, "what is acknowledged does not come again");
+    assert_eq!(node.pull()[0].0, 7, "acked messages are not redelivered");
     let again = node.publish("new");
     node.sync();
     assert_eq!(published(node.answers.get(&again)), Some((100, false)));
@@ -443,7 +443,7 @@ fn a_topic_goes_on_in_another_cluster_with_what_was_archived() {
     assert_eq!(read_from(&mut node, Offset(0)), all(201));
     let mut node = Node::start_with(only_objects(node.disk), options());
     assert_eq!(restore(&mut node, second).end, Offset(201));
-    assert_eq!(read_from(&mut node, Offset(50)), all(201)[50..], "from both of them");
+    assert_eq!(read_from(&mut node, Offset(50)), all(201)[50..], "read from both clusters' objects");
     let (topic, partition, below) = (topic(), 0, Offset(201));
     node.request(Request::Trim { topic, partition, below });
     node.sync();
@@ -459,7 +459,7 @@ fn who_subscribed_before_is_not_given_what_a_topic_is_restored_with() {
     pass(&mut node, 100);
     let first = node.disk.cluster;
     let mut node = Node::start_with(only_objects(node.disk), options());
-    let (id, topics) = (subscription(), vec![">".parse().expect("a pattern")]);
+    let (id, topics) = (subscription(), vec![">".parse().expect("valid pattern")]);
     let (from, delivery) = (StartFrom::Latest, DeliveryAsked::default());
     node.ask_control(ControlRequest::Subscribe { id, topics, from, delivery });
     node.sync();
@@ -508,7 +508,7 @@ fn what_was_never_archived_leaves_no_hole() {
     let mut node = Node::start_with(only_objects(node.disk), options());
     let left = restore(&mut node, first);
     assert_eq!((left.start, left.end, left.lost), (Offset(55), Offset(55), 5));
-    assert_eq!(node.pull(), [], "nothing is left for whoever subscribed");
+    assert_eq!(node.pull(), [], "nothing is left to deliver");
     publish(&mut node, 60..63);
     let offsets: Vec<u64> = node.pull().iter().map(|(offset, ..)| *offset).collect();
     assert_eq!(
@@ -532,7 +532,7 @@ fn a_damaged_log_is_not_replaced_by_what_it_began_with() {
     publish(&mut node, 50..60);
     let partition = status(&node).partition;
     let mut disk = node.disk;
-    let state = disk.states.get_mut(&partition).expect("a state");
+    let state = disk.states.get_mut(&partition).expect("checkpoint exists");
     let mut bytes = state.to_vec();
     bytes[3] ^= 1;
     *state = bytes.into();
@@ -540,5 +540,5 @@ fn a_damaged_log_is_not_replaced_by_what_it_began_with() {
     let mut node = Node::start_with(disk, options());
     pass(&mut node, 100);
     assert!(status(&node).damaged.is_some());
-    assert_eq!(node.disk.logs[&partition], log, "it is as it was");
+    assert_eq!(node.disk.logs[&partition], log, "the log is unchanged");
 }

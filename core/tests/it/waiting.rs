@@ -99,12 +99,12 @@ fn what_waits_for_a_topic_that_is_deleted_is_refused() {
     node.sync();
     assert_eq!(published(node.answers.get(&under_way)), Some((1, false)));
     let answer = &node.answers[&next];
-    assert!(matches!(answer, Response::Unknown), "it was on its way to the disk: {answer:?}");
+    assert!(matches!(answer, Response::Unknown), "the write was in flight: {answer:?}");
     let refused = |answer: &Response| matches!(answer, Response::Refused(Refused::NotReady));
     assert!(refused(&node.answers[&alone]), "{:?}", node.answers[&alone]);
     match &node.answers[&batch] {
         Response::Batch(outcomes) => assert!(outcomes.iter().all(refused), "{outcomes:?}"),
-        other => panic!("a batch was answered with {other:?}"),
+        other => panic!("unexpected batch response: {other:?}"),
     }
     assert_eq!(waiting(&node), 0);
     assert_eq!(node.read_all(), [""; 0]);
@@ -121,7 +121,7 @@ fn what_waits_when_the_disk_fills_up_is_refused_and_repeats_are_known() {
     let full = |node: &Node, id| {
         matches!(node.answers.get(&id), Some(Response::Refused(Refused::DiskFull)))
     };
-    assert!(full(&node, at_once), "a full disk lets nobody wait");
+    assert!(full(&node, at_once), "a full disk rejects without queueing");
     node.sync();
     assert_eq!(published(node.answers.get(&under_way)), Some((1, false)));
     assert!(full(&node, new), "{:?}", node.answers.get(&new));
@@ -166,14 +166,14 @@ fn a_crash_forgets_what_waits_and_answers_nothing() {
 fn two_subscriptions_that_pull_by_turns_hear_of_every_topic() {
     let mut node = Node::start(Disk::default());
     let topics: Vec<TopicName> =
-        (0..4).map(|at| format!("t.{at}").parse().expect("a name")).collect();
+        (0..4).map(|at| format!("t.{at}").parse().expect("valid name")).collect();
     for (topic, at) in topics.iter().cycle().zip(0..80) {
         let (draft, terms) = (draft(&format!("m-{at}")), Terms::default());
         let (source, topic) = (Source(1), topic.clone());
         node.request(Request::Publish(Submission { source, topic, draft, terms }));
     }
     node.sync();
-    let subscriptions = ["a", "b"].map(|id| id.parse::<SubscriptionId>().expect("a name"));
+    let subscriptions = ["a", "b"].map(|id| id.parse::<SubscriptionId>().expect("valid name"));
     for id in &subscriptions {
         let (id, topics) = (id.clone(), topics.iter().cloned().map(Into::into).collect());
         let (from, delivery) = (StartFrom::Earliest, DeliveryAsked::default());
@@ -189,7 +189,7 @@ fn two_subscriptions_that_pull_by_turns_hear_of_every_topic() {
                 Some(Response::Pulled(messages)) => {
                     heard.extend(messages.into_iter().map(|message| message.topic));
                 }
-                other => panic!("a pull without wait is answered at once: {other:?}"),
+                other => panic!("expected an immediate pull response, got {other:?}"),
             }
         }
     }

@@ -74,7 +74,7 @@ impl Disk {
         let log = self.logs.get(&id).map_or(&[][..], |log| log);
         let cut = self.cuts.get(&id).copied().unwrap_or_default();
         let readable = log.iter().take(below.0 as usize - 1).filter(|entry| !entry.is_empty());
-        let open = move |bytes: &Bytes| Record::open(id, bytes.clone()).expect("it was written");
+        let open = move |bytes: &Bytes| Record::open(id, bytes.clone()).expect("record verifies");
         readable.map(open).skip_while(move |record| record.header().index < cut)
     }
 }
@@ -226,7 +226,7 @@ impl Node {
                 }
                 ControlEffect::Send { .. }
                 | ControlEffect::Reconfigure(_)
-                | ControlEffect::Halt(_) => panic!("a lone node does not {effect:?}"),
+                | ControlEffect::Halt(_) => panic!("unexpected effect on a single node: {effect:?}"),
             }
         }
     }
@@ -276,7 +276,7 @@ impl Node {
             }
             ShardEffect::Recall { read, home, segment, wanted, .. } => {
                 let name = segment.name(home.cluster, home.partition);
-                let records = self.disk.objects.get(&name).expect("what is named is there");
+                let records = self.disk.objects.get(&name).expect("segment exists");
                 let input = match wanted {
                     Recalled::Messages { from, count_max, .. } => {
                         let is_wanted = |record: &&Record| {
@@ -306,13 +306,13 @@ impl Node {
                 self.shard(to, ShardInput::Received { from: at, message });
             }
             ShardEffect::Reply { id, response } => {
-                assert!(self.answers.insert(id, response).is_none(), "two answers to {id}");
+                assert!(self.answers.insert(id, response).is_none(), "two responses to {id}");
             }
             ShardEffect::Answer { .. }
             | ShardEffect::Call { .. }
             | ShardEffect::Tell { .. }
             | ShardEffect::Scan { .. } => {
-                panic!("a lone node has nobody to talk to: {effect:?}")
+                panic!("unexpected effect on a single node: {effect:?}")
             }
             ShardEffect::Report(report) => {
                 self.control(ControlInput::Reported { from: at, report });
@@ -436,7 +436,7 @@ impl Node {
                     (offset, message.token.attempt, message.token)
                 })
                 .collect(),
-            other => panic!("a pull without wait is answered at once: {other:?}"),
+            other => panic!("expected an immediate pull response, got {other:?}"),
         }
     }
 
@@ -454,11 +454,11 @@ impl Node {
                 .iter()
                 .map(|record| match record.body() {
                     Ok(Body::Message(draft)) => draft.envelope.id.to_string(),
-                    other => panic!("a fetch gives messages: {other:?}"),
+                    other => panic!("expected a message, got {other:?}"),
                 })
                 .collect(),
             Some(Response::Refused(Refused::NoTopic(_))) => Vec::new(),
-            other => panic!("a fetch without wait is answered at once: {other:?}"),
+            other => panic!("expected an immediate fetch response, got {other:?}"),
         }
     }
 }
@@ -467,16 +467,16 @@ impl Node {
 pub(crate) fn draft(id: &str) -> Draft {
     let (key, content_type, headers) = (None, None, Vec::new());
     let envelope =
-        Envelope { id: id.parse().expect("an id"), key, sequence: None, content_type, headers };
+        Envelope { id: id.parse().expect("valid id"), key, sequence: None, content_type, headers };
     Draft { envelope, payload: Bytes::from(id.to_owned()) }
 }
 
 pub(crate) fn topic() -> TopicName {
-    "orders".parse().expect("a name")
+    "orders".parse().expect("valid name")
 }
 
 pub(crate) fn subscription() -> SubscriptionId {
-    "billing".parse().expect("a name")
+    "billing".parse().expect("valid name")
 }
 
 pub(crate) fn published(response: Option<&Response>) -> Option<(u64, bool)> {

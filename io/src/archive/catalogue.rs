@@ -71,7 +71,7 @@ impl Copier {
                 if (leads || looks > LOOKS_MAX)
                     && let Err(error) = self.agree().await
                 {
-                    tracing::warn!(%error, "the nodes have not agreed yet on where they archive");
+                    tracing::warn!(%error, "failed to commit the cluster's object store; will retry");
                     pause = LOOK;
                 }
                 continue;
@@ -82,7 +82,7 @@ impl Copier {
                 continue;
             }
             if let Err(error) = self.sign(cluster).await {
-                tracing::warn!(%error, "the node is not seen in the object store yet");
+                tracing::warn!(%error, "failed to write the node marker to the object store; will retry");
             }
             if !leads {
                 continue;
@@ -90,7 +90,7 @@ impl Copier {
             if !is_same {
                 match self.archivist.keep_metadata(cluster, &view).await {
                     Ok(()) => kept = Some(view.clone()),
-                    Err(error) => tracing::warn!(%error, "the metadata are not archived yet"),
+                    Err(error) => tracing::warn!(%error, "failed to upload the metadata backup; will retry"),
                 }
             }
             // Collect one partition per pass, so that metadata uploads are not delayed.

@@ -71,7 +71,7 @@ impl Archivist {
             // No entry will reference these segments, and the next attempt uses new names.
             let names = put.iter().map(|one| one.name(home.cluster, home.partition));
             if let Err(error) = self.remove(names.collect()).await {
-                tracing::warn!(%error, "what was made in vain is left there");
+                tracing::warn!(%error, "failed to delete the segments of an aborted compaction");
             }
             return Err(why);
         }

@@ -116,7 +116,7 @@ impl Archivist {
                 Err(Unread::Away(why)) => return Err(why),
                 Err(Unread::Damaged(why)) => {
                     self.still_belongs(home.cluster).await?;
-                    tracing::warn!(%why, "it is put there anew");
+                    tracing::warn!(%why, "segment is missing or corrupt; uploading it again");
                     return self.renew((storage, begins), (home, made), segment).await;
                 }
             }

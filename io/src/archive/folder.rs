@@ -66,7 +66,7 @@ fn is_there(folder: &Path) -> io::Result<()> {
         return Ok(());
     }
     let folder = folder.display();
-    Err(io::Error::other(format!("there is no folder {folder}: is its disk mounted?")))
+    Err(io::Error::other(format!("folder {folder} does not exist: is its disk mounted?")))
 }
 
 impl Objects for Folder {

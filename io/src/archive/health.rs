@@ -88,7 +88,7 @@ impl Archivist {
             }
         };
         let result = timeout(PROBE_TIMEOUT, read).await;
-        let result = result.unwrap_or_else(|_| Err(format!("no answer within {PROBE_TIMEOUT:?}")));
+        let result = result.unwrap_or_else(|_| Err(format!("no response within {PROBE_TIMEOUT:?}")));
         let mut results = self.health.results();
         (results.probed_at, results.probe_failure) = (Some(Instant::now()), result.err());
         self.health.is_probing.set(false);

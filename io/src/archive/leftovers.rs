@@ -39,13 +39,13 @@ impl Cleaner {
             self.listed = Instant::now();
             match at.leftovers(cluster, view).await {
                 Ok(found) => self.found = found,
-                Err(error) => tracing::warn!(%error, "what deleted topics left is not known"),
+                Err(error) => tracing::warn!(%error, "failed to list the objects of deleted topics"),
             }
         }
         if let Some(partition) = self.found.pop_first() {
-            tracing::info!(%partition, "removing what a deleted topic has left");
+            tracing::info!(%partition, "deleting the objects of a deleted topic");
             if let Err(error) = at.abandon(Home { cluster, partition }).await {
-                tracing::warn!(%error, "what a deleted topic has left is still there");
+                tracing::warn!(%error, "failed to delete the objects of a deleted topic");
             }
         }
     }
@@ -57,7 +57,7 @@ impl Archivist {
         // Delete states before the segments that they reference, so that no restore sees a gap.
         for prefix in [Origin::prefix(home), Segment::prefix(home.cluster, home.partition)] {
             let all = self.all(&prefix).await;
-            self.remove(all.map_err(|error| format!("the object store: {error}"))?).await?;
+            self.remove(all.map_err(|error| format!("object store request failed: {error}"))?).await?;
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Archivist {
         let mut left = BTreeSet::new();
         for folder in [Segment::folder(cluster), Origin::folder(cluster)] {
             let found = self.folders(&folder).await;
-            let found = found.map_err(|error| format!("the object store: {error}"))?;
+            let found = found.map_err(|error| format!("object store request failed: {error}"))?;
             let numbers = found.iter().filter_map(|name| u64::from_str_radix(name, 16).ok());
             let is_left = |id: &PartitionId| view.has_deleted(*id) && !view.spares(*id);
             left.extend(numbers.map(PartitionId).filter(is_left));

@@ -63,7 +63,7 @@ impl Archivist {
     /// Fails if the object store is unavailable.
     pub async fn clusters(&self) -> Result<BTreeSet<ClusterId>, String> {
         let found = self.folders("").await;
-        let found = found.map_err(|error| format!("the object store: {error}"))?;
+        let found = found.map_err(|error| format!("object store request failed: {error}"))?;
         Ok(found.iter().filter_map(|owner| owner.parse().ok()).collect())
     }
 
@@ -75,7 +75,7 @@ impl Archivist {
     pub async fn metadata(&self, cluster: ClusterId) -> Result<Option<View>, Unread> {
         let names = self.listed(&catalogue::prefix(cluster)).await?;
         let names = names.into_iter().rev().map(|name| (name, ()));
-        let what = format!("which says what the cluster {cluster} had");
+        let what = format!("the metadata backup of cluster {cluster}");
         self.newest(names, METADATA_BYTES_MAX, &what, |(), bytes| View::restore(bytes)).await
     }
 
@@ -111,7 +111,7 @@ impl Archivist {
         view: &View,
         partition: PartitionId,
     ) -> Result<Option<Inheritance>, Unread> {
-        let no_cluster = || Unread::Damaged("the metadata are those of no cluster".to_owned());
+        let no_cluster = || Unread::Damaged("the metadata backup has no cluster ID".to_owned());
         let cluster = view.cluster.ok_or_else(no_cluster)?;
         let origin = view.partitions.get(&partition).and_then(|held| held.origin);
         self.inheritance(Home { cluster, partition }, origin).await
@@ -135,7 +135,7 @@ impl Archivist {
             }
             let origins = names.iter().rev().filter_map(|name| Origin::named(home, name));
             let origins = origins.map(|origin| (origin.name(), origin));
-            let what = "without which the partition begins empty";
+            let what = "the partition's archived state; without it the partition starts empty";
             let found = self.newest(origins, STATE_BYTES_MAX, what, Inheritance::read).await?;
             if found.is_some() {
                 return Ok(found);
@@ -146,7 +146,7 @@ impl Archivist {
 
     async fn listed(&self, prefix: &str) -> Result<Vec<String>, Unread> {
         let names = self.all(prefix).await;
-        names.map_err(|error| Unread::Away(format!("the object store: {error}")))
+        names.map_err(|error| Unread::Away(format!("object store request failed: {error}")))
     }
 
     /// Returns the first of `objects` that decodes, or `None` if there are none. If all are
@@ -160,13 +160,13 @@ impl Archivist {
     ) -> Result<Option<T>, Unread> {
         let mut damage = None;
         for (name, key) in objects {
-            let failed = |error| Unread::Away(format!("the object {name}: {error}"));
+            let failed = |error| Unread::Away(format!("failed to read the object {name}: {error}"));
             let bytes = self.whole(&name, bytes_max).await.map_err(failed)?;
             match read(key, &bytes) {
                 Ok(found) => return Ok(Some(found)),
                 Err(error) => {
-                    tracing::warn!(name, %error, "an object that does not verify");
-                    let why = || format!("the object {name}, {what}, does not verify: {error}");
+                    tracing::warn!(name, %error, "skipping corrupt object");
+                    let why = || format!("the object {name} ({what}) is corrupt: {error}");
                     damage.get_or_insert_with(why);
                 }
             }
@@ -199,7 +199,7 @@ impl Archivist {
             true => Ok(Checked { messages, bytes: segment.object_bytes }),
             false => {
                 let name = Place { home, segment }.name();
-                let why = format!("the object {name} has {messages} messages, not {expected}");
+                let why = format!("the object {name} has {messages} messages, expected {expected}");
                 Err(Unread::Damaged(why))
             }
         }

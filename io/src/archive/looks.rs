@@ -38,7 +38,7 @@ impl Archivist {
         match self.within(self.objects.get(name, 0..1)).await {
             Ok(_) => Ok(true),
             Err(ObjectError::Absent) => Ok(false),
-            Err(error) => Err(format!("the object {name}: {error}")),
+            Err(error) => Err(format!("failed to look up the object {name}: {error}")),
         }
     }
 }

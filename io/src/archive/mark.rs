@@ -18,10 +18,8 @@ use super::looks::Look;
 /// The content of a marker object. Only its name matters.
 const CONTENT: Bytes = Bytes::from_static(b"a cluster archives here\n");
 
-const NOT_AGREED: &str = "the nodes have not agreed yet on where they archive";
-const ANOTHER: &str = "this node has another object store than its cluster, or that was emptied: \
-                       give it the one of the others, or copy all objects there; if they are lost \
-                       for good, `sprawlctl archive adopt`";
+const NOT_AGREED: &str = "the cluster has not chosen its object store yet";
+const ANOTHER: &str = "this node uses another object store than its cluster, or the store was emptied: configure the same store as on the other nodes, or copy all objects into this one; if they are permanently lost, run `sprawlctl archive adopt`";
 
 /// Cached result of the latest store marker lookup.
 #[derive(Debug, Default)]
@@ -73,14 +71,14 @@ impl Archivist {
         (disk, boot): (DiskId, Boot),
     ) -> Result<Option<ControlRequest>, String> {
         let view = self.view();
-        let cluster = view.cluster.ok_or("the node belongs to no cluster yet")?;
+        let cluster = view.cluster.ok_or("the node has not joined a cluster yet")?;
         if view.store.is_some() && self.still_belongs(cluster).await.is_ok() {
             return Ok(None);
         }
         let store = StoreMark { disk, boot, version: view.version };
         let name = store.name(cluster);
         let marked = self.send(&name, CONTENT).await;
-        marked.map_err(|error| format!("the object {name}: {error}"))?;
+        marked.map_err(|error| format!("failed to upload the object {name}: {error}"))?;
         Ok(Some(ControlRequest::Archive { store, instead_of: view.store }))
     }
 }

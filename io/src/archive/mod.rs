@@ -49,12 +49,12 @@ pub use self::library::{Checked, Legacy};
 use self::mark::Marked;
 use self::metered::Metered;
 pub use self::metered::Requests;
-use self::misses::Misses;
-use self::objects::{Awaited, LISTED_MAX, ObjectError, Objects};
-use self::segment::{FOOTER_BYTES, Index, Packed, Packer, unpack};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::archive::*;
+use self::misses::Misses;
+use self::objects::{Awaited, LISTED_MAX, ObjectError, Objects};
+use self::segment::{FOOTER_BYTES, Index, Packed, Packer, unpack};
 use crate::storage::{ReadError, Storage};
 
 /// Maximum number of partitions with object store work in progress.
@@ -225,7 +225,7 @@ impl Archivist {
     ) -> Result<ArchiveDone, String> {
         let is_awaited = matches!(work, ArchiveWork::Restore { .. });
         let turn = if is_awaited { &self.restorers } else { &self.workers }.acquire();
-        let _turn = turn.await.expect("it is never closed");
+        let _turn = turn.await.expect("the semaphore is never closed");
         // A restore reads objects that another cluster may have written: skip the marker check.
         if !is_awaited {
             self.belongs(cluster).await?;
@@ -248,7 +248,7 @@ impl Archivist {
             }
             ArchiveWork::Sweep { epoch, named } => {
                 let swept = self.sweep((cluster, partition), epoch, &named).await;
-                swept.map_err(|error| format!("the object store: {error}"))?;
+                swept.map_err(|error| format!("object store request failed: {error}"))?;
                 Ok(ArchiveDone::Done)
             }
             ArchiveWork::Confirm { epoch, begins, segments, runs } => {
@@ -273,11 +273,11 @@ impl Archivist {
                     // The source's leader may have replaced that state before it learned of the
                     // restore.
                     let newer = self.all(&Origin::prefix(origin.home)).await;
-                    let newer = newer.map_err(|error| format!("the object store: {error}"))?.pop();
+                    let newer = newer.map_err(|error| format!("object store request failed: {error}"))?.pop();
                     name = newer.unwrap_or(name);
                     state = self.whole(&name, STATE_BYTES_MAX).await;
                 }
-                state.map(ArchiveDone::State).map_err(|error| format!("the object {name}: {error}"))
+                state.map(ArchiveDone::State).map_err(|error| format!("failed to read the object {name}: {error}"))
             }
             // Uploads that are still in flight are left to garbage collection.
             ArchiveWork::Abandon => {
@@ -290,7 +290,7 @@ impl Archivist {
     async fn remove(&self, names: Vec<String>) -> Result<(), String> {
         for name in names {
             let removed = self.within(self.objects.remove(&name)).await;
-            removed.map_err(|error| format!("the object {name}: {error}"))?;
+            removed.map_err(|error| format!("failed to delete the object {name}: {error}"))?;
         }
         Ok(())
     }
@@ -316,10 +316,10 @@ impl Archivist {
         let removed = match older {
             Ok(_) if planted(Bug::OldestStateRestored) => Ok(()),
             Ok(older) => self.remove(older).await,
-            Err(error) => Err(format!("the object store: {error}")),
+            Err(error) => Err(format!("object store request failed: {error}")),
         };
         if let Err(error) = removed {
-            tracing::warn!(%error, "what {name} takes the place of is left there");
+            tracing::warn!(%error, "failed to delete the objects superseded by {name}");
         }
         Ok(())
     }
@@ -363,7 +363,7 @@ impl Archivist {
         if content.len() as u64 == end {
             Ok(content)
         } else {
-            Err(ObjectError::Failed(format!("of {end} bytes {} came", content.len())))
+            Err(ObjectError::Failed(format!("object has {end} bytes, but only {} were read", content.len())))
         }
     }
 
@@ -378,7 +378,7 @@ impl Archivist {
         object: Bytes,
         tail: usize,
     ) -> Result<(), String> {
-        let failed = |error: ObjectError| format!("the object {name}: {error}");
+        let failed = |error: ObjectError| format!("failed to upload the object {name}: {error}");
         self.send(name, object.clone()).await.map_err(failed)?;
         self.still_belongs(cluster).await?;
         let (bytes, end) = (object.slice(tail..), object.len() as u64);
@@ -386,7 +386,7 @@ impl Archivist {
         if read == (bytes, end) {
             Ok(())
         } else {
-            Err(format!("the object {name} is not what was put there"))
+            Err(format!("the object {name} read back differs from what was uploaded"))
         }
     }
 
@@ -410,7 +410,7 @@ impl Archivist {
             let earlier = epoch.line()..epoch;
             let is_older = Segment::epoch_of(&name).is_some_and(|of| earlier.contains(&of));
             if is_older && !named.contains(&name) {
-                tracing::info!(name, "removing an object that nothing names");
+                tracing::info!(name, "deleting unreferenced segment");
                 self.within(self.objects.remove(&name)).await?;
             }
         }
@@ -475,7 +475,7 @@ impl Archivist {
         let (partition, end) = (place.home.partition, place.segment.object_bytes);
         let mut at = end.saturating_sub(TAIL_BYTES);
         let mut tail = self.part(name, at..end).await?;
-        let bad = |error| Unread::Damaged(format!("the object {name}: {error}"));
+        let bad = |error| Unread::Damaged(format!("failed to read the object {name}: {error}"));
         let begins = Index::begins(partition, &tail).map_err(bad)?;
         if begins < at {
             at = begins;
@@ -483,14 +483,14 @@ impl Archivist {
         }
         let skipped = usize::try_from(begins - at).unwrap_or(usize::MAX);
         let tail = tail.get(skipped..).filter(|tail| tail.len() >= FOOTER_BYTES);
-        let tail = tail.ok_or_else(|| Unread::Damaged(format!("the object {name} is cut off")))?;
+        let tail = tail.ok_or_else(|| Unread::Damaged(format!("the object {name} is truncated")))?;
         Index::open(partition, tail).map_err(bad)
     }
 
     /// Reads a byte range of an object. A short read is an error.
     async fn part(&self, name: &str, part: std::ops::Range<u64>) -> Result<Bytes, Unread> {
         let (wanted, until) = (part.end - part.start, part.end);
-        let why = |error| format!("the object {name}: {error}");
+        let why = |error| format!("failed to read the object {name}: {error}");
         let (bytes, end) = match self.within(self.objects.get(name, part)).await {
             Ok(read) => read,
             Err(error @ ObjectError::Absent) => return Err(Unread::Damaged(why(error))),
@@ -498,8 +498,8 @@ impl Archivist {
         };
         match bytes.len() as u64 == wanted {
             true => Ok(bytes),
-            false if end < until => Err(Unread::Damaged(format!("the object {name} is cut off"))),
-            false => Err(Unread::Away(format!("of the object {name} only a part came"))),
+            false if end < until => Err(Unread::Damaged(format!("the object {name} is truncated"))),
+            false => Err(Unread::Away(format!("incomplete response for the object {name}"))),
         }
     }
 
@@ -544,14 +544,14 @@ impl Archivist {
         let unpacked = rows.iter().map(|row| {
             let block = &all[(row.at - begin) as usize..][..row.bytes as usize];
             let records = unpack(place.home.partition, (row, is_compacted), block);
-            records.map_err(|error| Unread::Damaged(format!("the object {name}: {error}")))
+            records.map_err(|error| Unread::Damaged(format!("failed to read the object {name}: {error}")))
         });
         unpacked.collect()
     }
 }
 
 async fn answered<T>(span: Duration, awaited: Awaited<'_, T>) -> Result<T, ObjectError> {
-    let late = |_| ObjectError::Failed("it does not answer in time".to_owned());
+    let late = |_| ObjectError::Failed("request timed out".to_owned());
     tokio::time::timeout(span, awaited).await.map_err(late)?
 }
 
@@ -582,7 +582,7 @@ async fn pack<S: Storage>(
     loop {
         let part = storage.scan(partition, next, SCAN_BYTES).await?;
         if part.first().is_none_or(|(index, _)| *index != next) {
-            return Err(unreadable(next, "it is missing".to_owned()).into());
+            return Err(unreadable(next, "the entry is missing".to_owned()).into());
         }
         for (index, bytes) in part {
             if index >= below || index > first && packer.log_bytes() >= bytes_max {
@@ -591,7 +591,7 @@ async fn pack<S: Storage>(
             let record = Record::open(partition, bytes).map_err(|error| error.to_string());
             let record = record.and_then(|record| match record.header().index {
                 found if found == index && index == next => Ok(record),
-                found => Err(format!("entry {found} stands there")),
+                found => Err(format!("found entry {found} in its place")),
             });
             let record = record.map_err(|reason| unreadable(next, reason))?;
             next = next.next();

@@ -78,12 +78,11 @@ impl S3 {
 /// bucket.
 async fn found(region: Region, http: SharedHttpClient) -> SharedCredentialsProvider {
     let config = aws_config::defaults(BehaviorVersion::latest()).region(region).http_client(http);
-    let provider = config.load().await.credentials_provider().expect("there is one by default");
+    let provider = config.load().await.credentials_provider().expect("the default configuration has a credentials provider");
     if let Err(error) = provider.provide_credentials().await {
         tracing::warn!(
             %error,
-            "no keys for the bucket: give --s3-access-key and --s3-secret-key, or what Amazon's \
-             tools take (AWS_ACCESS_KEY_ID, a profile, a role of the machine)"
+            "no credentials for the bucket: set --s3-access-key and --s3-secret-key, or use a standard AWS source (AWS_ACCESS_KEY_ID, a profile or an instance role)"
         );
     }
     provider

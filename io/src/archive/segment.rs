@@ -22,9 +22,9 @@ const LEVEL: i32 = 3;
 /// An error from decoding a segment.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadSegment {
-    #[error("it is no segment of partition {0}, or of a newer version")]
+    #[error("not a segment of partition {0}, or written in a newer format")]
     Other(PartitionId),
-    #[error("it is damaged: {0}")]
+    #[error("corrupt segment: {0}")]
     Damaged(String),
 }
 
@@ -125,7 +125,7 @@ impl Packer {
         let at = self.object.len();
         self.object.resize(at + zstd_safe::compress_bound(self.block.len()), 0);
         let bytes = zstd_safe::compress(&mut self.object[at..], &self.block, LEVEL);
-        let bytes = bytes.expect("there is room for whatever comes of it");
+        let bytes = bytes.expect("the buffer has the size of compress_bound");
         self.object.truncate(at + bytes);
         let checksum = crc32c::crc32c(&self.object[at..]);
         let raw = self.block.len() as u32;
@@ -203,7 +203,7 @@ impl Index {
             || index.len() != half(footer, 8) as usize * ROW_BYTES
             || index.is_empty()
         {
-            return Err(damaged("the checksum of its index does not match"));
+            return Err(damaged("index checksum mismatch"));
         }
         let row = |bytes: &[u8]| Row {
             at: number(bytes, 0),
@@ -218,11 +218,11 @@ impl Index {
         let mut next = MAGIC.len() as u64 + 8;
         for row in &rows {
             if row.at != next {
-                return Err(damaged("its blocks do not follow one another"));
+                return Err(damaged("blocks are not contiguous"));
             }
             next += u64::from(row.bytes);
         }
-        if next == at { Ok(Self { rows }) } else { Err(damaged("its blocks end elsewhere")) }
+        if next == at { Ok(Self { rows }) } else { Err(damaged("the last block does not end where the index starts")) }
     }
 
     /// The number of the block that holds `offset`, if the segment has that message.
@@ -240,23 +240,23 @@ pub(super) fn unpack(
     block: &[u8],
 ) -> Result<Vec<Record>, BadSegment> {
     if crc32c::crc32c(block) != row.checksum {
-        return Err(damaged(format!("the checksum of its block at {} does not match", row.at)));
+        return Err(damaged(format!("checksum mismatch in the block at byte {}", row.at)));
     }
     let mut raw = vec![0; row.raw as usize];
     let bytes = zstd_safe::decompress(&mut raw[..], block);
     if bytes != Ok(raw.len()) {
-        return Err(damaged(format!("its block at {} does not unpack", row.at)));
+        return Err(damaged(format!("failed to decompress the block at byte {}", row.at)));
     }
     let (mut raw, mut records, mut next) = (Bytes::from(raw), Vec::new(), row.first);
     while !raw.is_empty() {
         let bytes = raw.first_chunk::<4>().map(|bytes| u32::from_le_bytes(*bytes) as usize);
         let bytes = bytes.filter(|bytes| *bytes <= raw.len() - 4);
-        let bytes = bytes.ok_or_else(|| damaged("an entry is longer than its block"))?;
+        let bytes = bytes.ok_or_else(|| damaged("an entry extends past the end of its block"))?;
         let record = Record::open(partition, raw.slice(4..4 + bytes));
         let record = record.map_err(|error| damaged(format!("entry {next}: {error}")))?;
         let index = record.header().index;
         if index < next || index > next && !is_compacted {
-            return Err(damaged(format!("entry {index} stands for {next}")));
+            return Err(damaged(format!("found entry {index}, expected {next}")));
         }
         records.push(record);
         (raw, next) = (raw.slice(4 + bytes..), index.next());
@@ -265,11 +265,11 @@ pub(super) fn unpack(
 }
 
 fn number(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 of more"))
+    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("slice has 8 bytes"))
 }
 
 fn half(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 of more"))
+    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("slice has 4 bytes"))
 }
 
 #[cfg(test)]
@@ -289,7 +289,7 @@ mod tests {
             is_message: true,
             timing: Timing::default(),
         };
-        let id = format!("id-{number}").parse().expect("an id");
+        let id = format!("id-{number}").parse().expect("valid ID");
         let (key, sequence, content_type, headers) = (None, None, None, Vec::new());
         let envelope = Envelope { id, key, sequence, content_type, headers };
         let payload = Bytes::from(vec![number as u8; 9_000]);
@@ -301,7 +301,7 @@ mod tests {
         let mut packer = Packer::new(PARTITION);
         let full = records.iter().filter(|record| packer.add(record)).count();
         assert_eq!(full, 3);
-        let packed = packer.finish((Epoch(4), 0)).expect("there is something");
+        let packed = packer.finish((Epoch(4), 0)).expect("segment is not empty");
         (records, packed.object, packed.segment, packed.tail)
     }
 
@@ -313,11 +313,11 @@ mod tests {
         assert_eq!((segment.from, segment.to), (WallTime(0), WallTime(990)));
         assert!(segment.object_bytes == object.len() as u64 && segment.log_bytes > 900_000);
         assert_eq!(Index::begins(PARTITION, &object).ok(), Some(tail));
-        let index = Index::open(PARTITION, &object[tail as usize..]).expect("it opens");
+        let index = Index::open(PARTITION, &object[tail as usize..]).expect("index decodes");
         let mut read = Vec::new();
         for row in &index.rows {
             let block = &object[row.at as usize..][..row.bytes as usize];
-            read.extend(unpack(PARTITION, (row, false), block).expect("it unpacks"));
+            read.extend(unpack(PARTITION, (row, false), block).expect("block decodes"));
         }
         assert_eq!(read, records);
         let holder = index.holder(Offset(60));
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn no_byte_can_change_unseen() {
         let (_, object, _, tail) = packed();
-        let index = Index::open(PARTITION, &object[tail as usize..]).expect("it opens");
+        let index = Index::open(PARTITION, &object[tail as usize..]).expect("index decodes");
         for at in (16..object.len()).step_by(7) {
             let mut bad = object.to_vec();
             bad[at] ^= 4;
@@ -337,7 +337,7 @@ mod tests {
                 let opened = Index::open(PARTITION, &bad[tail as usize..]);
                 opened.map_or(true, |opened| opened != index)
             } else {
-                let row = index.rows.iter().rfind(|row| row.at as usize <= at).expect("a block");
+                let row = index.rows.iter().rfind(|row| row.at as usize <= at).expect("byte is in a block");
                 let block = &bad[row.at as usize..][..row.bytes as usize];
                 unpack(PARTITION, (row, false), block).is_err()
             };

@@ -22,7 +22,7 @@ pub enum DirError {
     #[error("the data directory {0} is in use by another process")]
     InUse(PathBuf),
     /// The directory could not be created or locked.
-    #[error("the data directory {0}: {1}")]
+    #[error("cannot open the data directory {0}: {1}")]
     Io(PathBuf, io::Error),
 }
 

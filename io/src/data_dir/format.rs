@@ -24,7 +24,7 @@ const FORMAT_LEVELS: [u32; FORMAT as usize] = [BASE_LEVEL, SETTINGS_LEVEL];
 #[must_use]
 pub fn format_of_level(level: u32) -> u32 {
     let found = (1..).zip(FORMAT_LEVELS).find(|(_, highest)| level <= *highest);
-    found.expect("every stored form has a directory format").0
+    found.expect("every feature level has a directory format").0
 }
 
 /// The format that the contents of an identity file declare, if they are valid.

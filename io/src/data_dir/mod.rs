@@ -46,12 +46,11 @@ pub struct Identity {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file could not be read or replaced.
-    #[error("the identity file: {0}")]
+    #[error("cannot access the identity file: {0}")]
     Io(#[from] std::io::Error),
     /// The file is corrupt.
     #[error(
-        "the identity file is damaged ({0}): restore it from a copy, or start with an empty \
-         directory, which makes a new node"
+        "the identity file is damaged ({0}); restore it from a backup, or start with an empty data directory to create a new node"
     )]
     Damaged(String),
     /// The cluster has permanently rejected this directory.
@@ -59,15 +58,14 @@ pub enum IdentityError {
     Refused(String),
     /// The directory has a database but no identity file.
     #[error(
-        "the directory holds a database but no identity file: restore it from a copy, or start \
-         with an empty directory, which makes a new node"
+        "the data directory has a database but no identity file; restore the file from a backup, or start with an empty data directory to create a new node"
     )]
     Missing,
     /// A newer version of the program wrote the directory.
-    #[error("the directory has format {0}; this version reads formats up to {FORMAT}: upgrade it")]
+    #[error("the data directory has format {0}, but this version reads formats up to {FORMAT}; upgrade sprawl")]
     Newer(u32),
     /// The directory belongs to a node with a different name.
-    #[error("the directory belongs to node '{found}', not to '{given}'")]
+    #[error("the data directory belongs to node '{found}', not to '{given}'")]
     OtherNode {
         /// The name in the file.
         found: String,
@@ -142,7 +140,7 @@ fn born(name: &str, fresh: u128) -> Identity {
 /// Writes the fencing file, which prevents further starts from this directory.
 pub(crate) async fn fence<F: Files>(files: &F, why: &str) {
     if let Err(error) = files.replace(REFUSED_FILE, why.as_bytes()).await {
-        tracing::warn!(%error, "the file '{REFUSED_FILE}' is not written");
+        tracing::warn!(%error, "failed to write the fencing file '{REFUSED_FILE}'");
     }
 }
 
@@ -158,30 +156,30 @@ fn render(identity: &Identity, format: u32, ended: bool) -> String {
 
 fn parse(content: &[u8]) -> Result<(Identity, u32), IdentityError> {
     let damaged = |why: &str| IdentityError::Damaged(why.to_owned());
-    let text = std::str::from_utf8(content).map_err(|_| damaged("it is not text"))?;
-    let (body, checksum) = text.rsplit_once("checksum = ").ok_or(damaged("no checksum"))?;
+    let text = std::str::from_utf8(content).map_err(|_| damaged("not valid UTF-8"))?;
+    let (body, checksum) = text.rsplit_once("checksum = ").ok_or(damaged("missing checksum"))?;
     if checksum.trim_end() != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
-        return Err(damaged("its checksum does not match"));
+        return Err(damaged("checksum mismatch"));
     }
     let field = |key: &str| {
         let mut lines = body.lines().filter_map(|line| line.split_once(" = "));
         let found = lines.find(|(name, _)| *name == key).map(|(_, value)| value);
-        found.ok_or_else(|| IdentityError::Damaged(format!("it has no {key}")))
+        found.ok_or_else(|| IdentityError::Damaged(format!("missing field '{key}'")))
     };
-    let format = field("format")?.parse().map_err(|_| damaged("its format is no number"))?;
+    let format = field("format")?.parse().map_err(|_| damaged("'format' is not a number"))?;
     if !(FIRST_FORMAT..=FORMAT).contains(&format) {
         return Err(IdentityError::Newer(format));
     }
-    let disk = field("disk")?.parse().map_err(|_| damaged("its disk is no identity"))?;
-    let boot: u64 = field("boot")?.parse().map_err(|_| damaged("its boot is no number"))?;
+    let disk = field("disk")?.parse().map_err(|_| damaged("'disk' is not a valid disk id"))?;
+    let boot: u64 = field("boot")?.parse().map_err(|_| damaged("'boot' is not a number"))?;
     if boot >= NUMBER_MAX {
-        return Err(damaged("its boot is more than any node reaches"));
+        return Err(damaged("'boot' is out of range"));
     }
-    let name = unescape(field("name")?).ok_or(damaged("its name is not spelled right"))?;
+    let name = unescape(field("name")?).ok_or(damaged("'name' has an invalid escape sequence"))?;
     let clean = match field("ended")? {
         "in order" => true,
         "no" => false,
-        _ => return Err(damaged("how its last run ended is neither 'in order' nor 'no'")),
+        _ => return Err(damaged("'ended' must be 'in order' or 'no'")),
     };
     Ok((Identity { disk, boot: Boot(boot), name, clean }, format))
 }
@@ -234,10 +232,10 @@ mod tests {
         for at in 0..good.len() - 1 {
             let mut bad = good.clone();
             bad[at] ^= 1;
-            assert!(parse(&bad).is_err(), "a flip at {at}");
+            assert!(parse(&bad).is_err(), "bit flip at byte {at}");
         }
         for end in 0..good.len() - 1 {
-            assert!(parse(&good[..end]).is_err(), "cut at {end}");
+            assert!(parse(&good[..end]).is_err(), "truncated at byte {end}");
         }
     }
 

@@ -169,12 +169,12 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                 }
                 ControlEffect::Reconfigure(change) => self.group.reconfigure(change),
                 ControlEffect::Joined(joined) => {
-                    tracing::info!(node = joined.node.0, cluster = %joined.cluster, "registered");
+                    tracing::info!(node = joined.node.0, cluster = %joined.cluster, "registered with the cluster");
                     self.shown.registered.set(true);
                 }
                 ControlEffect::Tell(clock) => self.tell(&Told::Time(clock)),
                 ControlEffect::Halt(why) => {
-                    tracing::error!(%why, "the node may not go on");
+                    tracing::error!(%why, "halting the node");
                     self.shown.leaves.set(why == Halt::Retired);
                     self.shown.fence.set(why.is_final().then(|| why.to_string()));
                     let ended = Ended::Halted(why.to_string());
@@ -225,7 +225,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                 let peer = Peer { address, disk: Some(to), moves: run.is_none() };
                 self.network.tell(peer, Lane::Control, message);
             }
-            None => tracing::debug!(%to, "a message to a node that is not known is lost"),
+            None => tracing::debug!(%to, "dropped a control message to an unknown node"),
         }
     }
 
@@ -243,7 +243,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         match wire::decode(&incoming.body) {
             Ok(message) => Some(ControlInput::Heard { from, message }),
             Err(error) => {
-                tracing::debug!(%error, node = %from.0, "a message that nobody understands");
+                tracing::debug!(%error, node = %from.0, "failed to decode a control message");
                 None
             }
         }

@@ -78,7 +78,7 @@ impl DataLoop {
     }
 
     fn shards(&self) -> u16 {
-        u16::try_from(self.shards.len()).expect("shards are counted in u16")
+        u16::try_from(self.shards.len()).expect("the shard count fits in u16")
     }
 
     fn hand_over(&self, incoming: Incoming) {
@@ -87,11 +87,11 @@ impl DataLoop {
             (Ok(ask), Some(answer)) => (ask, answer),
             (Ok(_), None) => {
                 self.traffic.not_understood.more();
-                return tracing::debug!(node = %from, "a request without a way back");
+                return tracing::debug!(node = %from, "dropped a peer request that was sent as a one-way message");
             }
             (Err(error), _) => {
                 self.traffic.not_understood.more();
-                return tracing::debug!(%error, node = %from, "a request that nobody understands");
+                return tracing::debug!(%error, node = %from, "failed to decode a peer request");
             }
         };
         let view = self.face.read().unwrap_or_else(PoisonError::into_inner).clone();
@@ -111,7 +111,7 @@ impl DataLoop {
             Ok(messages) => messages,
             Err(error) => {
                 self.traffic.not_understood.more();
-                return tracing::debug!(%error, node = %from.disk, "replicas say what is nothing");
+                return tracing::debug!(%error, node = %from.disk, "failed to decode replication messages");
             }
         };
         let mut parts: BTreeMap<ShardId, Vec<(PartitionId, ReplicaMessage)>> = BTreeMap::new();

@@ -252,12 +252,12 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         let member = self.driven.machine.member(event.member);
         let name = member.map_or("", |member| member.about.name.as_str());
         match event.kind {
-            MemberEventKind::Failed => tracing::warn!(name, "a member does not answer: failed"),
+            MemberEventKind::Failed => tracing::warn!(name, "member is unresponsive; marked as failed"),
             MemberEventKind::Joined | MemberEventKind::Restarted | MemberEventKind::Left => {
-                tracing::info!(name, kind = ?event.kind, "a member")
+                tracing::info!(name, kind = ?event.kind, "member state changed")
             }
             MemberEventKind::Suspected | MemberEventKind::Refuted => {
-                tracing::debug!(name, kind = ?event.kind, "a member");
+                tracing::debug!(name, kind = ?event.kind, "member state changed");
             }
         }
         let mut next = Membership::clone(&self.shown.membership.follow().get());

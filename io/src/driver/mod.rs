@@ -81,7 +81,7 @@ impl<W> Awaited<W> {
 
     /// Removes and returns the responder of a request.
     fn take(&mut self, id: RequestId) -> W {
-        self.ways.remove(&id).expect("a request is answered once")
+        self.ways.remove(&id).expect("each request gets one response")
     }
 }
 

@@ -39,7 +39,7 @@ use crate::transport::Transport;
 use crate::writer::{Job, WriterHandle};
 
 /// The error for work that needs the object store on a node that has none.
-const NO_OBJECTS: &str = "it is in the object store, and this node has none configured";
+const NO_OBJECTS: &str = "the data is in the object store, but this node has none configured";
 
 /// The result of an asynchronous effect. There is at most one per effect in flight.
 pub(crate) enum Completion {
@@ -377,15 +377,15 @@ where
             let result = match asked.await {
                 Ok(answer) => wire::decode_answer(answer).map_err(|error| {
                     traffic.not_understood.more();
-                    tracing::debug!(%error, node = %to.1, "an answer that nobody understands");
+                    tracing::debug!(%error, node = %to.1, "failed to decode a peer response");
                     CallFailed::Unknown
                 }),
                 Err(CallError::NotDelivered(why)) => {
-                    tracing::debug!(%why, node = %to.1, "a request was not delivered");
+                    tracing::debug!(%why, node = %to.1, "peer request was not delivered");
                     Err(CallFailed::NotDelivered)
                 }
                 Err(CallError::Unknown(why)) => {
-                    tracing::debug!(%why, node = %to.1, "the outcome of a request is unknown");
+                    tracing::debug!(%why, node = %to.1, "outcome of peer request is unknown");
                     Err(CallFailed::Unknown)
                 }
             };
@@ -414,7 +414,7 @@ where
                 None => Err(NO_OBJECTS.to_owned()),
             };
             if let Err(error) = &result {
-                tracing::warn!(%error, partition = %place.1, "not archived; it is tried again");
+                tracing::warn!(%error, partition = %place.1, "object store operation failed; will retry");
             }
             // The shard stops only when the node does.
             let _ = completions.send(Completion::Archived(place.1, number, result));
@@ -492,7 +492,7 @@ fn whole(
                 records.push(record);
                 continue;
             }
-            Ok(record) => format!("it is entry {}", record.header().index),
+            Ok(record) => format!("found entry {} instead", record.header().index),
             Err(error) => error.to_string(),
         };
         return match records.is_empty() {

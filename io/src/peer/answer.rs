@@ -54,7 +54,7 @@ pub struct Answerer {
 
 impl std::fmt::Debug for Answerer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Answerer").field("lane", &self.lane).field("id", &self.id).finish()
+        f.debug_struct("Responder").field("lane", &self.lane).field("id", &self.id).finish()
     }
 }
 

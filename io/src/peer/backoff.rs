@@ -13,7 +13,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     pub(super) fn new(min: Duration, max: Duration) -> Self {
-        assert!(min <= max, "back-off from {min:?} to {max:?}");
+        assert!(min <= max, "minimum backoff {min:?} exceeds maximum {max:?}");
         Self { min, max, next: min }
     }
 

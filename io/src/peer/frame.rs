@@ -74,10 +74,10 @@ pub struct Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrame {
     /// The header is corrupt.
-    #[error("a frame's header does not match its checksum")]
+    #[error("frame header checksum mismatch")]
     Header,
     /// A kind or lane that this build does not know.
-    #[error("a frame of kind {kind} on lane {lane}")]
+    #[error("unknown frame kind or lane: kind {kind}, lane {lane}")]
     Unheard {
         /// The kind number.
         kind: u8,
@@ -85,16 +85,16 @@ pub enum BadFrame {
         lane: u8,
     },
     /// The body exceeds the lane's frame size limit.
-    #[error("a frame of {bytes} bytes")]
+    #[error("frame of {bytes} bytes exceeds the lane's limit")]
     TooLong {
         /// The size of the body.
         bytes: usize,
     },
     /// The body is corrupt.
-    #[error("a frame's body does not match its checksum")]
+    #[error("frame body checksum mismatch")]
     Body,
     /// The body could not be decompressed.
-    #[error("a frame's body does not unpack")]
+    #[error("failed to decompress the frame body")]
     Packed,
 }
 
@@ -119,7 +119,7 @@ impl Frame {
     pub fn put_header(&self, packed: Option<&Bytes>, to: &mut BytesMut) {
         let body = packed.unwrap_or(&self.body);
         let length = body.len();
-        assert!(length <= self.lane.body_bytes_max(), "a body of {length} bytes");
+        assert!(length <= self.lane.body_bytes_max(), "body of {length} bytes exceeds the lane's limit");
         let start = to.len();
         to.put_u32_le(length as u32);
         to.put_u8(self.kind as u8);

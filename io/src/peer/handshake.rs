@@ -76,7 +76,7 @@ where
             Reply::Refused(refusal) if sealed || harmless(refusal) => {
                 return Err(Failed::Refused(refusal));
             }
-            Reply::Refused(_) => return Err(Failed::Nonsense("a refusal without its seal")),
+            Reply::Refused(_) => return Err(Failed::Nonsense("refusal has an invalid MAC")),
             Reply::Welcome { .. } | Reply::Proof | Reply::Accepted if !sealed => {
                 return Err(self.refuse(Refusal::WrongKey).await);
             }
@@ -123,10 +123,10 @@ impl Side<'_> {
         send(writer, &said).await?;
         let mut talk = Talk { reader, writer, key: self.key, speaker: Speaker::Dialer, said };
         let Reply::Welcome { me: peer, version, .. } = talk.hear().await? else {
-            return Err(Failed::Nonsense("no welcome"));
+            return Err(Failed::Nonsense("expected a Welcome message"));
         };
         if !(self.versions.0..=self.versions.1).contains(&version) {
-            return Err(Failed::Nonsense("a version that was not offered"));
+            return Err(Failed::Nonsense("peer chose a protocol version that was not offered"));
         }
         if let Err(refusal) = self.judge(&peer) {
             return Err(talk.refuse(refusal).await);
@@ -135,7 +135,7 @@ impl Side<'_> {
         match talk.hear().await? {
             Reply::Accepted => Ok(peer),
             Reply::Refused(_) | Reply::Welcome { .. } | Reply::Proof => {
-                Err(Failed::Nonsense("not accepted"))
+                Err(Failed::Nonsense("expected an Accepted message"))
             }
         }
     }
@@ -165,7 +165,7 @@ impl Side<'_> {
         let nonce = self.dice.nonce();
         talk.say(&Reply::Welcome { me: self.me.clone(), version, nonce }).await?;
         let Reply::Proof = talk.hear().await? else {
-            return Err(Failed::Nonsense("no proof"));
+            return Err(Failed::Nonsense("expected a Proof message"));
         };
         if let Err(refusal) = self.judge(&hello.me) {
             return Err(talk.refuse(refusal).await);

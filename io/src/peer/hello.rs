@@ -82,22 +82,20 @@ impl std::fmt::Display for Refusal {
         match self {
             Self::NoCommonVersion { min, max } => write!(
                 f,
-                "no common version: the refusing node speaks {min} to {max}; upgrade the older one"
+                "no common protocol version: the refusing node supports {min} to {max}; upgrade the older node"
             ),
             Self::WrongKey => f.write_str(
-                "the cluster keys differ, or one side has none; give all nodes the same key",
+                "the cluster keys differ, or only one node has a key; set the same --cluster-key on all nodes",
             ),
             Self::OtherCluster(cluster) => {
-                write!(f, "the refusing node belongs to another cluster, {cluster}; look at seeds")
+                write!(f, "the refusing node belongs to another cluster ({cluster}); check --seeds")
             }
             Self::StaleBoot { known } => write!(
                 f,
-                "this data directory was copied or rolled back: the cluster has registered a \
-                 later start of it, start {known}; start with an empty directory"
+                "this data directory was copied or rolled back: the cluster has registered a later boot ({known}); start with an empty data directory"
             ),
             Self::Twin => f.write_str(
-                "this data directory was copied or rolled back: the cluster has registered another \
-                 start of it under the same number; start with an empty directory",
+                "this data directory was copied or rolled back: the cluster has registered another process with the same boot number; start with an empty data directory",
             ),
             Self::Full => f.write_str("the refusing node has too many connections"),
         }
@@ -157,16 +155,16 @@ pub(super) fn write_hello(hello: &Hello, versions: (u16, u16)) -> Vec<u8> {
 
 /// Splits the first message into the offered version range and the remaining bytes.
 pub(super) fn read_versions(parcel: &[u8]) -> Result<((u16, u16), &[u8]), Failed> {
-    let rest = parcel.strip_prefix(&MAGIC).ok_or(Failed::Nonsense("no node dialed"))?;
+    let rest = parcel.strip_prefix(&MAGIC).ok_or(Failed::Nonsense("not a sprawl peer handshake"))?;
     let Some((mut versions, rest)) = rest.split_at_checked(4) else {
-        return Err(Failed::Nonsense("a hello without versions"));
+        return Err(Failed::Nonsense("Hello message has no version range"));
     };
     Ok(((versions.get_u16_le(), versions.get_u16_le()), rest))
 }
 
 /// Decodes the part of the first message after the version range.
 pub(super) fn read_hello(rest: &[u8]) -> Result<Hello, Failed> {
-    let hello: Hello = wire::decode(rest).map_err(|_| Failed::Nonsense("a hello is malformed"))?;
+    let hello: Hello = wire::decode(rest).map_err(|_| Failed::Nonsense("malformed Hello message"))?;
     plausible(&hello.me)?;
     Ok(hello)
 }
@@ -174,8 +172,8 @@ pub(super) fn read_hello(rest: &[u8]) -> Result<Hello, Failed> {
 /// Splits a later message into the decoded reply, the authenticated bytes and the MAC.
 pub(super) fn read_reply(parcel: &[u8]) -> Result<(Reply, &[u8], &[u8]), Failed> {
     let split = parcel.len().checked_sub(SEAL_BYTES).map(|at| parcel.split_at(at));
-    let (said, seal) = split.ok_or(Failed::Nonsense("a reply without seal"))?;
-    let reply: Reply = wire::decode(said).map_err(|_| Failed::Nonsense("a malformed reply"))?;
+    let (said, seal) = split.ok_or(Failed::Nonsense("handshake reply has no MAC"))?;
+    let reply: Reply = wire::decode(said).map_err(|_| Failed::Nonsense("malformed handshake reply"))?;
     if let Reply::Welcome { me, .. } = &reply {
         plausible(me)?;
     }
@@ -184,7 +182,7 @@ pub(super) fn read_reply(parcel: &[u8]) -> Result<(Reply, &[u8], &[u8]), Failed>
 
 fn plausible(peer: &PeerIdentity) -> Result<(), Failed> {
     let fits = peer.name.len() <= NAME_BYTES_MAX;
-    if fits { Ok(()) } else { Err(Failed::Nonsense("a node's name is too long")) }
+    if fits { Ok(()) } else { Err(Failed::Nonsense("node name is too long")) }
 }
 
 /// Sends a handshake message in one write.
@@ -192,7 +190,7 @@ pub(super) async fn send<W>(to: &mut W, parcel: &[u8]) -> io::Result<()>
 where
     W: AsyncWrite + Unpin,
 {
-    assert!(parcel.len() <= PARCEL_BYTES_MAX, "a parcel of {} bytes", parcel.len());
+    assert!(parcel.len() <= PARCEL_BYTES_MAX, "handshake message of {} bytes is too long", parcel.len());
     let mut bytes = Vec::with_capacity(HEAD_BYTES + parcel.len());
     bytes.put_u32_le(parcel.len() as u32);
     bytes.put_u32_le(crc32c::crc32c(parcel));
@@ -211,12 +209,12 @@ where
     let mut fields = &head[..];
     let (length, checksum) = (fields.get_u32_le() as usize, fields.get_u32_le());
     if length > PARCEL_BYTES_MAX {
-        return Err(Failed::Nonsense("the first bytes are no handshake"));
+        return Err(Failed::Nonsense("not a sprawl peer handshake: invalid message length"));
     }
     let mut parcel = vec![0; length];
     from.read_exact(&mut parcel).await?;
     if crc32c::crc32c(&parcel) != checksum {
-        return Err(Failed::Nonsense("a parcel does not match its checksum"));
+        return Err(Failed::Nonsense("handshake message checksum mismatch"));
     }
     Ok(parcel)
 }
@@ -256,9 +254,9 @@ mod tests {
     #[test]
     fn parcels_are_read_as_they_were_written() {
         let parcel = write_hello(&hello(), (2, 5));
-        let (versions, rest) = read_versions(&parcel).expect("they stand there");
+        let (versions, rest) = read_versions(&parcel).expect("the versions decode");
         assert_eq!(versions, (2, 5));
-        assert_eq!(read_hello(rest).expect("it is a hello"), hello());
+        assert_eq!(read_hello(rest).expect("the hello decodes"), hello());
         let (me, nonce) = (identity(), [1; NONCE_BYTES]);
         for said in [
             Reply::Refused(Refusal::StaleBoot { known: Boot(4) }),
@@ -267,7 +265,7 @@ mod tests {
             Reply::Accepted,
         ] {
             let parcel = reply(&said);
-            let (read, sealed, seal) = read_reply(&parcel).expect("it is a reply");
+            let (read, sealed, seal) = read_reply(&parcel).expect("the reply decodes");
             assert_eq!((read, sealed.len() + seal.len()), (said, parcel.len()));
             assert_eq!(seal, [7; SEAL_BYTES]);
         }

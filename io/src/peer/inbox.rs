@@ -28,7 +28,7 @@ impl Inbound {
     ///
     /// If it was already taken.
     pub fn lane(&mut self, lane: Lane) -> mpsc::Receiver<Incoming> {
-        self.lanes[usize::from(lane.number())].take().expect("a lane has one receiver")
+        self.lanes[usize::from(lane.number())].take().expect("a lane's receiver is taken only once")
     }
 
     /// Takes the datagram receiver.
@@ -37,7 +37,7 @@ impl Inbound {
     ///
     /// If it was already taken.
     pub fn datagrams(&mut self) -> mpsc::Receiver<Datagram> {
-        self.datagrams.take().expect("datagrams have one receiver")
+        self.datagrams.take().expect("the datagram receiver is taken only once")
     }
 }
 
@@ -84,7 +84,7 @@ impl Inboxes {
         answer: Option<Answerer>,
     ) {
         let inbox = self.of(lane);
-        let bytes = u32::try_from(body.len()).expect("a lane's frames are shorter");
+        let bytes = u32::try_from(body.len()).expect("a frame's length fits in u32");
         let room = inbox.room.clone().acquire_many_owned(bytes).await;
         let _room = room.expect("the semaphore is never closed");
         // On error the message is dropped, and its responder notifies the requester.

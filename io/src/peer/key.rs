@@ -28,7 +28,7 @@ impl ClusterKey {
 
     /// Computes HMAC-SHA-256 (RFC 2104) over the sender's role, the transcript and the new message.
     fn mac(&self, speaker: Speaker, before: &[u8], now: &[u8]) -> Hmac<Sha256> {
-        let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(&self.0).expect("of any length");
+        let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(&self.0).expect("HMAC accepts keys of any length");
         // The role prevents an attacker without the key from reflecting a node's own messages.
         mac.update(&[speaker as u8]);
         mac.update(&(before.len() as u64).to_le_bytes());

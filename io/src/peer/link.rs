@@ -115,7 +115,7 @@ impl Link {
                 Kind::Unheard => Err(NotDelivered::NobodyListens.into()),
                 Kind::Outsider => Err(NotDelivered::Outsider.into()),
                 Kind::Tell | Kind::Ask | Kind::Alive => {
-                    return Ended::Nonsense("a request where answers come".to_owned());
+                    return Ended::Nonsense("received a request on an outbound connection".to_owned());
                 }
             };
             // Late responses are ignored.
@@ -166,7 +166,7 @@ async fn connect_again<S: Sockets>(hub: &Hub<S>, link: &Link) {
                 let ended = carry(hub, link, halves, &peer, &mut renewed).await;
                 link.calls.broken();
                 ended.count(&hub.counters);
-                tracing::debug!(to = %link.address, class = ?link.class, ?ended, "disconnected");
+                tracing::debug!(to = %link.address, class = ?link.class, ?ended, "outbound peer connection closed");
                 match ended {
                     Ended::Idle | Ended::Renewed => continue,
                     Ended::Closed
@@ -211,7 +211,7 @@ async fn meet<S: Sockets>(
         Ok(Err(failed)) => failed,
         Err(_) => {
             hub.counters.connect_failures.more();
-            let why = format!("no answer within {:?}", hub.pace.connect_max);
+            let why = format!("timed out after {:?}", hub.pace.connect_max);
             return Err(NotDelivered::Unreachable(why));
         }
     };
@@ -276,14 +276,14 @@ impl Said {
     fn connected(&mut self, link: &Link, peer: &PeerIdentity) {
         if self.0.take().is_some() {
             let Link { address, class, .. } = link;
-            tracing::info!(to = %address, ?class, node = %peer.disk, "a node is reached again");
+            tracing::info!(to = %address, ?class, node = %peer.disk, "reconnected to peer");
         }
     }
 
     fn failed(&mut self, link: &Link, why: &NotDelivered) {
         let why = why.to_string();
         if self.0.as_ref() != Some(&why) {
-            tracing::warn!(to = %link.address, class = ?link.class, why, "a node is not reached");
+            tracing::warn!(to = %link.address, class = ?link.class, why, "failed to connect to peer");
             self.0 = Some(why);
         }
     }

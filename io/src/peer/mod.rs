@@ -37,9 +37,6 @@ mod sockets;
 pub mod tcp;
 mod visitor;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::peer::*;
 pub use answer::{Answerer, Datagram, Incoming};
 pub use counters::{Counter, Counters};
 pub use hello::{PeerIdentity, Refusal};
@@ -51,6 +48,9 @@ pub use options::{Options, Pace};
 pub use peers::Peers;
 pub use runs::Runs;
 pub use sockets::{Halves, Sockets};
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::peer::*;
 
 /// Maximum datagram size in bytes, chosen to fit in one packet on common networks.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;
@@ -136,29 +136,29 @@ pub enum CallError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotDelivered {
     /// The connection attempt failed.
-    #[error("no connection: {0}")]
+    #[error("cannot connect: {0}")]
     Unreachable(String),
     /// The call timed out before the request was sent.
-    #[error("no connection came about in time")]
+    #[error("timed out before the request could be sent")]
     Expired,
     /// One of the two nodes rejected the handshake.
     #[error("{0}")]
     Refused(Refusal),
     /// A different node listens at the address.
-    #[error("node {0} listens there instead")]
+    #[error("a different node ({0}) listens at this address")]
     OtherNode(DiskId),
     /// The lane is for cluster members only. Either one of the nodes has no cluster, or this boot
     /// is unregistered and another boot of its directory is connected.
-    #[error("the lane is for registered members of one cluster")]
+    #[error("the lane is restricted to registered members of the same cluster")]
     Outsider,
     /// The peer has no receiver for this lane.
-    #[error("nobody there takes what comes on this lane")]
+    #[error("the peer has no receiver for this lane")]
     NobodyListens,
     /// The peer's send queue is full, or there are too many peers.
-    #[error("too much waits for this peer")]
+    #[error("the send queue for this peer is full")]
     Full,
     /// The body exceeds the lane's frame size limit.
-    #[error("{bytes} bytes, where the lane takes {bytes_max}")]
+    #[error("message of {bytes} bytes exceeds the lane's limit of {bytes_max}")]
     TooLong {
         /// The size of the body.
         bytes: usize,
@@ -166,7 +166,7 @@ pub enum NotDelivered {
         bytes_max: usize,
     },
     /// This node is shutting down.
-    #[error("this node is ending")]
+    #[error("this node is shutting down")]
     Closed,
 }
 
@@ -174,13 +174,13 @@ pub enum NotDelivered {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
     /// No response arrived in time.
-    #[error("no answer came in time")]
+    #[error("timed out waiting for the response")]
     TimedOut,
     /// The connection broke after the request was sent.
-    #[error("the connection broke")]
+    #[error("the connection was lost")]
     Broken,
     /// The handler dropped the request without responding, or the response was too long.
-    #[error("the peer gave no answer")]
+    #[error("the peer dropped the request without responding")]
     Unanswered,
 }
 

@@ -75,7 +75,7 @@ impl Outbox {
             batch.push(item);
         }
         queue.bytes -= bytes;
-        assert!(queue.bytes == 0 || !queue.items.is_empty(), "{} bytes of nothing", queue.bytes);
+        assert!(queue.bytes == 0 || !queue.items.is_empty(), "the queue is empty but accounts for {} bytes", queue.bytes);
     }
 
     /// Removes and returns all queued frames.
@@ -157,7 +157,7 @@ mod tests {
     fn a_closed_one_takes_nothing() {
         let outbox = Outbox::new(300);
         assert_eq!(outbox.push(ask(1, 1)), Ok(()));
-        assert!(!outbox.close_if_empty(), "something waits");
+        assert!(!outbox.close_if_empty(), "a frame is queued");
         assert_eq!(outbox.close().len(), 1);
         assert_eq!(outbox.push(ask(1, 1)), Err(NotTaken::Closed));
     }

@@ -44,7 +44,7 @@ impl<S: Sockets> Peers<S> {
     #[must_use]
     pub fn start(sockets: S, options: Options) -> (Self, Inbound) {
         let pace = &options.pace;
-        assert!(pace.alive_every * 2 <= pace.silence_max, "alive less often than {pace:?} bears");
+        assert!(pace.alive_every * 2 <= pace.silence_max, "alive_every must be at most half of silence_max: {pace:?}");
         let (hub, inbound, openings) = Hub::new(sockets, options);
         let hub = Arc::new(hub);
         tokio::spawn(visitor::receive(hub.clone()));

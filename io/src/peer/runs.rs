@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(runs.judge(&peer(1, 5, 50)), Ok(()));
         assert_eq!(runs.judge(&peer(1, 5, 51)), Err(Refusal::Twin));
         assert_eq!(runs.judge(&peer(1, 4, 40)), Err(Refusal::StaleBoot { known: Boot(5) }));
-        assert_eq!(runs.judge(&peer(2, 4, 40)), Ok(()), "nobody has registered it");
+        assert_eq!(runs.judge(&peer(2, 4, 40)), Ok(()), "the disk is not registered");
         assert!(runs.is_registered(&peer(1, 5, 50)));
         assert!(!runs.is_registered(&peer(1, 5, 51)) && !runs.is_registered(&peer(2, 4, 40)));
     }
@@ -99,8 +99,8 @@ mod tests {
     #[test]
     fn what_a_newer_run_says_of_itself_changes_nothing() {
         let runs = Runs { registered: [(DiskId(1), (Boot(5), 50))].into(), ..Runs::default() };
-        assert_eq!(runs.judge(&peer(1, 6, 60)), Ok(()), "it may ask to be registered");
+        assert_eq!(runs.judge(&peer(1, 6, 60)), Ok(()), "a newer boot may connect to register");
         assert!(!runs.is_registered(&peer(1, 6, 60)));
-        assert_eq!(runs.judge(&peer(1, 5, 50)), Ok(()), "the registered one stays it");
+        assert_eq!(runs.judge(&peer(1, 5, 50)), Ok(()), "the registered boot is still accepted");
     }
 }

@@ -139,7 +139,7 @@ pub(super) async fn receive<S: Sockets>(hub: Arc<Hub<S>>) {
         match accepted {
             Ok((from, halves)) => take_in(&hub, from, halves).await,
             Err(error) => {
-                tracing::debug!(%error, "a connection was not accepted");
+                tracing::debug!(%error, "failed to accept a peer connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
@@ -152,7 +152,7 @@ async fn take_in<S: Sockets>(hub: &Arc<Hub<S>>, from: SocketAddr, halves: Halves
     let (Ok(room), Ok(greeting)) = (room, greeting) else {
         hub.counters.turned_away.more();
         if hub.complain(from.ip(), "full") {
-            tracing::warn!(%from, "too many connections: a caller is turned away");
+            tracing::warn!(%from, "rejected a peer connection: too many connections");
         }
         let mut writer = halves.1;
         // The refusal fits in the socket buffer. If it is lost, the dialer still sees the
@@ -183,7 +183,7 @@ async fn attend<S: Sockets>(
     let caller = match timeout(hub.pace.connect_max, greeted).await {
         Ok(Ok(caller)) => caller,
         Ok(Err(failed)) => return complain(hub, from, &failed),
-        Err(_) => return complain(hub, from, &Failed::Nonsense("no handshake in time")),
+        Err(_) => return complain(hub, from, &Failed::Nonsense("handshake timed out")),
     };
     drop(greeting);
     hub.content(from.ip());
@@ -209,7 +209,7 @@ async fn attend<S: Sockets>(
     hub.counters.answers_dropped.add(outbox.close().len());
     ended.count(&hub.counters);
     let class = caller.class;
-    tracing::debug!(%from, node = %caller.peer.disk, ?class, ?ended, "a caller left");
+    tracing::debug!(%from, node = %caller.peer.disk, ?class, ?ended, "inbound peer connection closed");
 }
 
 /// Counts a failed handshake, and logs it once per address and reason.
@@ -234,7 +234,7 @@ fn complain<S: Sockets>(hub: &Hub<S>, from: SocketAddr, failed: &Failed) {
         }
     };
     if hub.complain(from.ip(), &why) {
-        tracing::warn!(%from, why, "a caller is sent away");
+        tracing::warn!(%from, why, "inbound peer handshake failed");
     }
 }
 
@@ -260,11 +260,11 @@ where
             Kind::Ask => Some(Answerer::new(outbox.clone(), hub.counters.clone(), (lane, id))),
             Kind::Tell => None,
             Kind::Answer | Kind::Unanswered | Kind::Unheard | Kind::Outsider | Kind::Alive => {
-                return Ended::Nonsense("an answer where requests come".to_owned());
+                return Ended::Nonsense("received a response on an inbound connection".to_owned());
             }
         };
         if lane.class() != caller.class {
-            return Ended::Nonsense(format!("lane {lane:?} on a connection for another"));
+            return Ended::Nonsense(format!("lane {lane:?} does not belong to this connection's class"));
         }
         let (mine, theirs) = (hub.cluster(), caller.peer.cluster);
         if mine.is_some() && theirs.is_some() && mine != theirs {

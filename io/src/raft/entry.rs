@@ -80,14 +80,14 @@ impl<N: Network> Newcomer<'_, N> {
                     }
                     Some(JoinAnswer::Elsewhere) | None => {
                         founding.turned_away(seed);
-                        let line = format!("{seed} is of a cluster that has no leader now");
+                        let line = format!("the cluster of seed {seed} currently has no leader");
                         self.waits.set(Some(line));
                     }
                 },
                 Verdict::Wait(why) => {
                     let line = told(&why, &resolved);
                     if self.waits.set(Some(line.clone())) && why == Waiting::Unresolved {
-                        tracing::warn!("waiting: {line}");
+                        tracing::warn!("waiting to join a cluster: {line}");
                     }
                 }
             }
@@ -211,7 +211,7 @@ fn decline_or(answer: &SeedAnswer, incoming: Incoming) {
         }
         (Ok(DoorAsk::Locate), Some(_)) => {}
         (Ok(_), None) | (Err(_), _) => {
-            tracing::debug!("somebody at the door says what nobody understands");
+            tracing::debug!("ignored a malformed request on the join lane");
         }
     }
 }
@@ -219,15 +219,15 @@ fn decline_or(answer: &SeedAnswer, incoming: Incoming) {
 fn told(why: &Waiting, resolved: &ResolvedSeeds) -> String {
     match why {
         Waiting::Unresolved => {
-            format!("these seeds do not resolve: {}", resolved.unresolved.join(", "))
+            format!("cannot resolve these seeds: {}", resolved.unresolved.join(", "))
         }
         Waiting::Silent(seeds) => {
             let seeds: Vec<String> = seeds.iter().map(SocketAddr::to_string).collect();
             format!("these seeds have not answered: {}", seeds.join(", "))
         }
         Waiting::Differs(seed) => {
-            format!("{seed} lists other seeds, or has not heard from all of its own")
+            format!("seed {seed} has a different seed list, or has not reached all of its seeds yet")
         }
-        Waiting::Lower(seed) => format!("{seed} is to found the cluster"),
+        Waiting::Lower(seed) => format!("seed {seed} is expected to bootstrap the cluster"),
     }
 }

@@ -71,7 +71,7 @@ mod tests {
     async fn reported(response: AppendEntriesResponse<Kinds>, second: Heartbeat) -> bool {
         let mut heartbeats = Heartbeats::default();
         let (respond, late) = oneshot::channel();
-        let call = async { Ok(late.await.expect("a response")) };
+        let call = async { Ok(late.await.expect("the response is sent")) };
         assert!(heartbeats.send((Vote::new_committed(4, 2), None), call).await.is_none());
         respond.send(response).expect("the heartbeat is in flight");
         heartbeats.send(second, std::future::pending()).await.is_some()

@@ -37,9 +37,9 @@ const SNAPSHOT_MS_MAX: u64 = 60_000;
 /// Maximum number of entries per append request. Fewer are sent if they do not fit in a frame.
 const REQUEST_ENTRIES_MAX: u64 = 32;
 
-const _: () = assert!(3 * HEARTBEAT_MS <= ELECTION_MS_MIN, "a lost heartbeat is no election");
-const _: () = assert!(PROBE_MS >= 2 * ELECTION_MS_MAX, "openraft asks for that much");
-const _: () = assert!(KEPT_PART > 1, "a snapshot shortens the log");
+const _: () = assert!(3 * HEARTBEAT_MS <= ELECTION_MS_MIN, "one lost heartbeat must not trigger an election");
+const _: () = assert!(PROBE_MS >= 2 * ELECTION_MS_MAX, "openraft requires at least two election timeouts");
+const _: () = assert!(KEPT_PART > 1, "a snapshot must shorten the log");
 
 /// The identity and address of a Raft member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

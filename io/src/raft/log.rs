@@ -74,7 +74,7 @@ impl Disk {
 
 /// The error for a writer that has stopped, after a disk failure or during shutdown.
 fn ended() -> io::Error {
-    io::Error::other("the node's disk takes nothing more")
+    io::Error::other("the disk writer has stopped")
 }
 
 impl Log {
@@ -185,8 +185,7 @@ impl RaftLogStorage<Kinds> for Log {
         {
             let mut held = self.held();
             if let Some(committed) = held.committed.filter(|committed| committed.index >= from) {
-                let why = "the group has another history than this node: what was agreed on here \
-                           is not there; start with an empty directory";
+                let why = "the cluster's metadata log conflicts with entries committed on this node; start with an empty data directory";
                 tracing::error!(from, committed = committed.index, why);
                 return Err(io::Error::other(why));
             }

@@ -126,7 +126,7 @@ impl<N: Network, C: Clock> Member<N, C> {
         let version = applied.view.version;
         let metadata = Metadata::new(applied, snapshot, decide, (disk.clone(), observed.clone()));
         let status = Signal::new(RaftStatus { applied: version, ..RaftStatus::default() });
-        let waits = Signal::new(Some("it has just started".to_owned()));
+        let waits = Signal::new(Some("the node has just started".to_owned()));
         let group = Group {
             proposals: propose,
             changes: change,
@@ -165,7 +165,7 @@ impl<N: Network, C: Clock> Member<N, C> {
             // An earlier reason, such as a disk failure, takes precedence.
             && self.stop.set_where(Option::is_none, Some(Ended::Halted(why.clone())))
         {
-            tracing::error!(why, "the node halts");
+            tracing::error!(why, "halting the node");
         }
     }
 
@@ -282,7 +282,7 @@ impl<N: Network, C: Clock> Member<N, C> {
         match asked {
             Ok(_) => Err(JoinRefused::Copied(address).to_string()),
             Err(error) => {
-                tracing::info!(%address, %error, "the node has moved: nobody is where it was");
+                tracing::info!(%address, %error, "node address changed; no response at the previous address");
                 Ok(())
             }
         }
@@ -328,7 +328,7 @@ impl<N: Network, C: Clock> Member<N, C> {
             Ok(DoorAsk::Locate) => answer.answer(self.search.discovery.on_locate(&incoming.from)),
             // If the queue is full, the joining node retries.
             Ok(DoorAsk::Join(said)) => drop(self.visitors.try_send(Visitor { said, answer })),
-            Err(error) => tracing::debug!(%error, "nobody understands what is said at the door"),
+            Err(error) => tracing::debug!(%error, "failed to decode a request on the join lane"),
         }
     }
 
@@ -421,8 +421,8 @@ fn finish_change(raft: &Raft) -> JoinHandle<()> {
         // With an empty change, openraft performs just the remaining step.
         let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
         match raft.change_membership(nobody, true).await {
-            Ok(_) => tracing::info!("a change of the voters that was half done is finished"),
-            Err(error) => tracing::debug!(%error, "a change of the voters is not finished"),
+            Ok(_) => tracing::info!("completed an interrupted Raft voter change"),
+            Err(error) => tracing::debug!(%error, "failed to complete an interrupted Raft voter change"),
         }
     })
 }
@@ -442,8 +442,8 @@ async fn hand_over(raft: Raft) {
     };
     let Some(successor) = successor else { return };
     match raft.trigger().transfer_leader(successor).await {
-        Ok(()) => tracing::info!(successor, "this node hands the lead on"),
-        Err(error) => tracing::debug!(%error, successor, "the lead is not handed on"),
+        Ok(()) => tracing::info!(successor, "transferring Raft leadership"),
+        Err(error) => tracing::debug!(%error, successor, "failed to transfer Raft leadership"),
     }
 }
 
@@ -467,8 +467,8 @@ fn reconfigure(raft: &Raft, change: RaftChange) -> JoinHandle<()> {
             RaftChange::HandOver => return hand_over(raft).await,
         };
         match changed {
-            Ok(_) => tracing::info!(?change, "the group that agrees has changed"),
-            Err(error) => tracing::debug!(%error, ?change, "the group has not changed"),
+            Ok(_) => tracing::info!(?change, "Raft membership changed"),
+            Err(error) => tracing::debug!(%error, ?change, "failed to change Raft membership"),
         }
     })
 }
@@ -476,7 +476,7 @@ fn reconfigure(raft: &Raft, change: RaftChange) -> JoinHandle<()> {
 /// Describes why openraft stopped.
 fn fate(raft: &Raft) -> String {
     let why = match &raft.metrics().borrow_watched().running_state {
-        Ok(()) => "it ended without a reason".to_owned(),
+        Ok(()) => "Raft stopped without an error".to_owned(),
         Err(fatal) => fatal.to_string(),
     };
     format!("consensus on the metadata failed: {why}")

@@ -95,7 +95,7 @@ impl Group {
     /// Proposes a change. It either appears in `decisions` or is silently lost.
     pub(crate) fn propose(&self, change: Change, only_here: bool) {
         if self.proposals.try_send(Proposal { change, only_here }).is_err() {
-            tracing::warn!("too many changes wait for a leader: one is dropped");
+            tracing::warn!("dropped a metadata change: too many are waiting for a Raft leader");
         }
     }
 

@@ -186,7 +186,7 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
         let (own, sent) = (rank(&request), Instant::now());
         let response = self.canvass(request.vote, &Ask::PreVote(request)).await?;
         if response.vote_granted && self.rivals.should_yield(own, sent, Instant::now()) {
-            return Err(RPCError::Network(NetworkError::from_string("a better candidate runs")));
+            return Err(RPCError::Network(NetworkError::from_string("yielding to a better candidate")));
         }
         Ok(response)
     }
@@ -235,7 +235,7 @@ impl<N: Network> Route<N> {
             match answer {
                 Some(answer) => return Ok(answer),
                 None if end == whole.len() => {
-                    let why = "the last piece of a snapshot was not taken as the last";
+                    let why = "the peer expected more data after the last snapshot chunk";
                     return Err(RPCError::Network(NetworkError::from_string(why)));
                 }
                 None => at = end,
@@ -274,16 +274,16 @@ impl Arriving {
     pub(super) fn take(&mut self, piece: Piece) -> Told<Option<(Vote, Snapshot)>> {
         let Piece { vote, meta, at, total, bytes } = piece;
         if total > SNAPSHOT_BYTES_MAX {
-            return Err(format!("a snapshot of {total} bytes is more than is taken"));
+            return Err(format!("snapshot of {total} bytes exceeds the limit of {SNAPSHOT_BYTES_MAX}"));
         }
         let of = Some((vote, meta.clone(), total));
         if at == 0 {
             *self = Self { of, bytes: Vec::new() };
         } else if self.of != of || self.bytes.len() as u64 != at {
-            return Err("a piece of a snapshot does not follow the one before".to_owned());
+            return Err("snapshot chunk is out of sequence".to_owned());
         }
         if self.bytes.len() as u64 + bytes.len() as u64 > total {
-            return Err("a snapshot is longer than it was said to be".to_owned());
+            return Err("snapshot is longer than its declared size".to_owned());
         }
         self.bytes.extend_from_slice(&bytes);
         if (self.bytes.len() as u64) < total {

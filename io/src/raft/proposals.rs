@@ -103,12 +103,12 @@ pub(super) async fn propose(raft: &Raft, agreed: Agreed) -> Proposed {
         Ok(Ok(_)) => Proposed::Agreed,
         Ok(Err(ClientWriteError::ForwardToLeader(_))) => Proposed::NotLeader,
         Ok(Err(error)) => {
-            tracing::debug!(%error, "nobody knows whether a change is agreed on");
+            tracing::debug!(%error, "outcome of a proposal is unknown");
             Proposed::Unknown
         }
         Err(error) => {
             let error: Fatal<Kinds> = error;
-            tracing::debug!(%error, "nobody knows whether a change is agreed on");
+            tracing::debug!(%error, "outcome of a proposal is unknown");
             Proposed::Unknown
         }
     }

@@ -45,21 +45,20 @@ pub enum RecoverError {
     #[error(transparent)]
     Metadata(#[from] BadMetadata),
     /// The directory has never belonged to a cluster.
-    #[error("the directory belongs to no cluster: start the node with seeds")]
+    #[error("the data directory belongs to no cluster; start the node with --seeds")]
     NoCluster,
     /// This node is not a member according to its own metadata.
-    #[error("this node was retired from its cluster, or never knew that it had joined it")]
+    #[error("this node was retired from its cluster, or never finished joining it")]
     Retired,
     /// No node has the given name.
-    #[error("no node of the cluster is called '{0}'")]
+    #[error("the cluster has no node named '{0}'")]
     Nobody(String),
     /// All nodes are kept, so there is nothing to recover from.
-    #[error("no other node is lost: start this one")]
+    #[error("no other node is lost; start this node normally")]
     NothingLost,
     /// The remaining nodes still have a quorum.
     #[error(
-        "the nodes that stay have a majority of the votes ({alive} of {voters}): start them, and \
-         they agree. Nodes that never come back: sprawlctl cluster decommission NODE"
+        "the remaining nodes still have a majority of the votes ({alive} of {voters}); start them normally, and remove lost nodes with: sprawlctl cluster decommission NODE"
     )]
     Majority {
         /// The number of remaining voters.
@@ -68,7 +67,7 @@ pub enum RecoverError {
         voters: usize,
     },
     /// The recovery write failed.
-    #[error("nothing may be believed of the disk now: {0}")]
+    #[error("recovery write failed; the state on disk is unknown: {0}")]
     Commit(#[from] CommitError),
 }
 
@@ -180,7 +179,7 @@ fn writes(
         .map(|(disk, node)| (node.id.0, Place { disk: *disk, address: node.address }))
         .collect();
     let group = openraft::Membership::new(vec![BTreeSet::from([me])], places);
-    let group = group.expect("the one voter has its place among them");
+    let group = group.expect("the only voter is among the members");
     let mut writes = vec![entry(EntryPayload::Membership(group))];
     let lost = view.nodes.keys().copied().filter(|disk| !stay.contains(disk)).collect();
     writes.push(entry(EntryPayload::Normal(Agreed(Change::Succeed { lost }))));

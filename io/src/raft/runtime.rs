@@ -18,7 +18,7 @@ pub(crate) struct Runtime;
 
 /// The error of an expired timeout.
 #[derive(Debug, thiserror::Error)]
-#[error("the time has passed")]
+#[error("timed out")]
 pub(crate) struct Elapsed;
 
 pin_project_lite::pin_project! {
@@ -102,7 +102,7 @@ impl AsyncRuntime for Runtime {
     where
         F: Future<Output = T>,
     {
-        panic!("openraft runs within the node's runtime, which is not entered anew")
+        panic!("block_on is not supported: openraft already runs inside the node's runtime")
     }
 
     /// Overrides openraft's default, which starts a thread outside the simulator's control.

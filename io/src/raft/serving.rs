@@ -32,7 +32,7 @@ impl Serving {
     /// Handles a request in a new task. For an append request, returns the sending leader's vote.
     pub(super) fn request(&self, incoming: Incoming) -> Option<Vote> {
         let (Ok(ask), Some(answer)) = (wire::decode::<Ask>(&incoming.body), incoming.answer) else {
-            tracing::debug!("a member asks what nobody understands");
+            tracing::debug!("ignored a malformed Raft request");
             return None;
         };
         if let Ask::PreVote(request) = &ask {
@@ -65,7 +65,7 @@ impl Serving {
                     let proposed: Told<_> = Ok(propose(&raft, agreed).await);
                     told(proposed)
                 }
-                Ask::Piece(_) => told::<(), _>(Err("pieces have a lane of their own")),
+                Ask::Piece(_) => told::<(), _>(Err("snapshot chunks must use the snapshot lane")),
             };
             answer.answer(told);
         });
@@ -76,7 +76,7 @@ impl Serving {
     pub(super) fn piece(&mut self, incoming: Incoming) {
         match (wire::decode::<Ask>(&incoming.body), incoming.answer) {
             (Ok(Ask::Piece(piece)), Some(answer)) => self.take(piece, answer),
-            _ => tracing::debug!("what comes as a piece of a snapshot is none"),
+            _ => tracing::debug!("ignored a malformed snapshot chunk"),
         }
     }
 

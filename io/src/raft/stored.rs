@@ -32,8 +32,7 @@ pub enum BadMetadata {
     Read(#[from] ReadError),
     /// A value is corrupt or missing.
     #[error(
-        "the metadata are damaged: {what}: {why}. Nothing was changed; a node of a cluster is \
-         replaced by one with an empty directory, a lone node is restored from a copy"
+        "the metadata are damaged: {what}: {why}. Nothing was changed. Replace a cluster node by starting it with an empty data directory; restore a single node from a backup"
     )]
     Damaged {
         /// The affected value.
@@ -89,8 +88,8 @@ impl Stored {
         let mut stored = Self {
             membership: read(storage, Cell::Membership, "the membership").await?,
             vote: read(storage, Cell::Vote, "the vote").await?,
-            committed: read(storage, Cell::Committed, "the committed place").await?,
-            purged: read(storage, Cell::Purged, "the purged place").await?,
+            committed: read(storage, Cell::Committed, "the commit index").await?,
+            purged: read(storage, Cell::Purged, "the purge index").await?,
             log: log(storage).await?,
             snapshot: snapshot(storage).await?,
         };
@@ -111,7 +110,7 @@ impl Stored {
     fn check(&self) -> Result<(), BadMetadata> {
         let covered = self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
         if self.purged > covered {
-            return Err(damaged("the log", "its beginning was purged, and no snapshot covers it"));
+            return Err(damaged("the log", "purged entries are not covered by a snapshot"));
         }
         let mut next = self.purged.map_or(0, |purged| purged.index + 1);
         for &index in self.log.keys() {
@@ -122,10 +121,10 @@ impl Stored {
         }
         let end = covered.map_or(0, |covered| covered.index + 1).max(next);
         if self.committed.is_some_and(|committed| committed.index >= end) {
-            return Err(damaged("the log", &format!("it ends at {end}, and more was committed")));
+            return Err(damaged("the log", &format!("it ends at index {end}, before the commit index")));
         }
         if self.membership.is_none() && (end > 0 || self.vote.is_some()) {
-            return Err(damaged("the membership", "it is missing, and there is a log or a vote"));
+            return Err(damaged("the membership", "it is missing although a log or vote exists"));
         }
         Ok(())
     }
@@ -226,11 +225,11 @@ fn seal(place: u32, frame: &[u8]) -> Bytes {
 /// Verifies a value's checksum, and returns its frame.
 fn open(place: u32, bytes: &[u8]) -> Result<&[u8], String> {
     let (checksum, frame) =
-        bytes.split_first_chunk::<CHECKSUM_BYTES>().ok_or("it is too short".to_owned())?;
+        bytes.split_first_chunk::<CHECKSUM_BYTES>().ok_or("value is too short".to_owned())?;
     if u32::from_le_bytes(*checksum) == crc32c::crc32c_append(place, frame) {
         Ok(frame)
     } else {
-        Err("its checksum does not match".to_owned())
+        Err("checksum mismatch".to_owned())
     }
 }
 
@@ -250,7 +249,7 @@ pub(super) fn write_cell<T: Serialize>(cell: Cell, value: &T) -> MetadataWrite {
 pub(super) fn write_snapshot(StoredSnapshot { meta, view }: &StoredSnapshot) -> MetadataWrite {
     let head = wire::encode(meta);
     let mut bytes = BytesMut::with_capacity(CHECKSUM_BYTES + head.len() + view.len());
-    bytes.put_u32_le(u32::try_from(head.len()).expect("a frame has a bound far below"));
+    bytes.put_u32_le(u32::try_from(head.len()).expect("a frame's length fits in u32"));
     bytes.put_slice(&head);
     bytes.put_slice(view);
     MetadataWrite::Cell(Cell::Snapshot, seal(place(kind(Cell::Snapshot), 0), &bytes))
@@ -262,7 +261,7 @@ pub(super) fn read_entry(ChangeIndex(index): ChangeIndex, bytes: &[u8]) -> Resul
     let entry: Entry = wire::decode(frame).map_err(|error| error.to_string())?;
     match entry.log_id.index {
         own if own == index => Ok(entry),
-        other => Err(format!("it is entry {other}")),
+        other => Err(format!("found entry {other} instead")),
     }
 }
 
@@ -293,9 +292,9 @@ async fn snapshot<S: Storage>(storage: &S) -> Result<Option<StoredSnapshot>, Bad
 
 fn read_snapshot(bytes: &Bytes) -> Result<StoredSnapshot, String> {
     let body = open(place(kind(Cell::Snapshot), 0), bytes)?;
-    let (length, rest) = body.split_first_chunk::<4>().ok_or("it is too short")?;
+    let (length, rest) = body.split_first_chunk::<4>().ok_or("value is too short")?;
     let length = u32::from_le_bytes(*length) as usize;
-    let (head, view) = rest.split_at_checked(length).ok_or("it is cut off")?;
+    let (head, view) = rest.split_at_checked(length).ok_or("value is truncated")?;
     let meta = wire::decode(head).map_err(|error| error.to_string())?;
     Ok(StoredSnapshot { meta, view: bytes.slice_ref(view) })
 }
@@ -387,8 +386,8 @@ mod tests {
         for at in 0..sealed.len() {
             let mut bytes = sealed.to_vec();
             bytes[at] ^= 1;
-            assert!(open(place(ENTRY, 7), &bytes).is_err(), "a flip at {at}");
-            assert!(open(place(ENTRY, 7), &sealed[..at]).is_err(), "cut at {at}");
+            assert!(open(place(ENTRY, 7), &bytes).is_err(), "bit flip at byte {at}");
+            assert!(open(place(ENTRY, 7), &sealed[..at]).is_err(), "truncated at byte {at}");
         }
     }
 }

@@ -61,7 +61,7 @@ mod tests {
         assert!(ticks.are_needed(&following(4, 2)));
         ticks.hear(Vote::new_committed(4, 2));
         assert!(!ticks.are_needed(&following(4, 2)));
-        assert!(ticks.are_needed(&following(5, 2)), "that was a deposed leader");
+        assert!(ticks.are_needed(&following(5, 2)), "the message came from a deposed leader");
         assert!(ticks.are_needed(&RaftStatus { leader: None, ..following(4, 2) }));
         assert!(ticks.are_needed(&RaftStatus { voters: [NodeId(1)].into(), ..following(4, 2) }));
         ticks.miss().await;

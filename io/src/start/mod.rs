@@ -84,20 +84,20 @@ pub enum StartError {
     #[error(transparent)]
     Metadata(#[from] BadMetadata),
     /// A partition's log could not be read.
-    #[error("recovery stopped: {0}")]
+    #[error("recovery failed: {0}")]
     Recovery(#[from] ReadError),
     /// The disk holds a partition that is not in the metadata log, so that log is incomplete.
-    #[error("the metadata log is damaged: it does not know partition {0}, which the disk holds")]
+    #[error("the metadata log is damaged: partition {0} is on disk but not in the log")]
     UnknownPartition(PartitionId),
     /// A seed did not resolve. A node without a cluster must contact every seed, or two clusters
     /// could form.
-    #[error("the seed {0} has no address, and the node belongs to no cluster yet")]
+    #[error("cannot resolve seed {0}; all seeds must resolve until the node has joined a cluster")]
     LostSeed(String),
     /// The node name or zone is too long to send to other nodes.
-    #[error("a name has up to {MEMBER_NAME_BYTES_MAX} bytes, a zone up to {ZONE_BYTES_MAX}")]
+    #[error("node name or zone is too long; the limits are {MEMBER_NAME_BYTES_MAX} bytes for a name and {ZONE_BYTES_MAX} for a zone")]
     Texts,
     /// The number of shards is out of range.
-    #[error("a node has 1 to {SHARDS_MAX} shards, not {0}")]
+    #[error("the number of shards must be 1 to {SHARDS_MAX}, not {0}")]
     Shards(u16),
     /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
@@ -188,7 +188,7 @@ where
 fn cluster_origin(now: Now, newest: WallTime, view: &View) -> Now {
     if is_far_ahead(newest, now.wall) {
         let ahead_s = (newest.0 - now.wall.0) / 1_000;
-        tracing::warn!(ahead_s, "stored entries are ahead of the clock: it is wrong, or it was");
+        tracing::warn!(ahead_s, "stored entries have timestamps in the future; the system clock is wrong, or was wrong earlier");
     }
     Now { wall: start_time(now.wall, newest, view.nodes.len()), ..now }
 }
@@ -199,7 +199,7 @@ fn check_seeds(lost: &[String], cluster: Option<ClusterId>) -> Result<(), StartE
         if cluster.is_none() {
             return Err(StartError::LostSeed(seed.clone()));
         }
-        tracing::warn!(seed, "a seed has no address: the node does without it");
+        tracing::warn!(seed, "failed to resolve seed; continuing without it");
     }
     Ok(())
 }
@@ -210,7 +210,7 @@ fn registration(identity: &Identity, options: &Options) -> Registration {
     Registration {
         disk: identity.disk,
         boot: identity.boot,
-        run: u64::from_be_bytes(*options.entropy.last_chunk().expect("32 bytes")),
+        run: u64::from_be_bytes(*options.entropy.last_chunk().expect("the entropy has 32 bytes")),
         name: identity.name.clone(),
         address,
         http,
@@ -238,7 +238,7 @@ fn peers(said: &Registration, cluster: Option<ClusterId>, options: &Options) -> 
 /// The disk id and the cluster id that a first start uses.
 fn identities(entropy: &[u8; 32]) -> (u128, ClusterId) {
     let (disk, cluster) = entropy.split_at(16);
-    let number = |bytes: &[u8]| u128::from_be_bytes(bytes.try_into().expect("16 of 32 bytes"));
+    let number = |bytes: &[u8]| u128::from_be_bytes(bytes.try_into().expect("each half has 16 bytes"));
     (number(disk), ClusterId(number(cluster)))
 }
 
@@ -283,7 +283,7 @@ async fn recover<S: Storage>(
         }
         let replica = recovery.finish();
         if let Some(unreadable) = replica.damaged() {
-            tracing::error!(%unreadable, "stored data is damaged; its partition is not served");
+            tracing::error!(%unreadable, "stored data is corrupt; the partition will not be served");
         }
         let accepted = storage.accepted(partition).await?.unwrap_or_default();
         replicas.entry(shard_of(partition, shards)).or_default().push((replica, accepted));
@@ -436,7 +436,7 @@ where
 
 /// Derives the RNG seed of a shard.
 fn draws(entropy: &[u8; 32], number: u16) -> u64 {
-    let first = u64::from_le_bytes(*entropy.first_chunk().expect("32 bytes"));
+    let first = u64::from_le_bytes(*entropy.first_chunk().expect("the entropy has 32 bytes"));
     first.wrapping_add(u64::from(number))
 }
 

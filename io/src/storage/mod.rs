@@ -6,15 +6,15 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::storage::*;
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Store};
 use sprawl_core::error::Unreadable;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::level::Versioned;
 use sprawl_core::time::WallTime;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::storage::*;
 
 #[cfg(not(madsim))]
 pub mod rocks;
@@ -341,8 +341,7 @@ pub trait Disk: Send + Sync + 'static {
 pub enum OpenError {
     /// The database lacks writes that are known to have been synced.
     #[error(
-        "the database is damaged: it holds writes up to {found}, but {noted} were synced; \
-         {} are missing. Restore the directory from a copy; nothing was changed", noted - found
+        "the database is corrupt: it holds writes up to {found}, but {noted} were synced, so {} are missing; restore the data directory from a backup (nothing was changed)", noted - found
     )]
     Truncated {
         /// The sequence number of the last write in the database.
@@ -351,6 +350,6 @@ pub enum OpenError {
         noted: u64,
     },
     /// Any other failure.
-    #[error("the database does not open: {0}")]
+    #[error("failed to open the database: {0}")]
     Failed(String),
 }

@@ -91,7 +91,7 @@ mod tests {
 
     /// Asserts that the deadline expires, and not before `at`.
     async fn goes_off(mut alarm: Alarm, at: Instant) -> Alarm {
-        timeout(Duration::from_secs(60), &mut alarm).await.expect("it goes off");
+        timeout(Duration::from_secs(60), &mut alarm).await.expect("the deadline expires");
         assert!(Instant::now() >= at);
         alarm
     }
@@ -121,7 +121,7 @@ mod tests {
             }
             Alarm::at(after(200)).await;
         });
-        timeout(Duration::from_secs(60), busy).await.expect("it goes off").expect("it ends");
+        timeout(Duration::from_secs(60), busy).await.expect("the deadline expires").expect("the task finishes");
     }
 
     #[tokio::test]
@@ -129,6 +129,6 @@ mod tests {
         let at = after(20);
         let mut alarm = Alarm::at(at);
         touch(&mut alarm).await;
-        tokio::spawn(goes_off(alarm, at)).await.expect("it ends");
+        tokio::spawn(goes_off(alarm, at)).await.expect("the task finishes");
     }
 }

@@ -92,7 +92,7 @@ mod tests {
 
     impl Wake for Woken {
         fn wake(self: Arc<Self>) {
-            self.1.lock().expect("nobody panics").push(self.0);
+            self.1.lock().expect("the lock is not poisoned").push(self.0);
         }
     }
 
@@ -118,7 +118,7 @@ mod tests {
         bell.ring();
         bell.leave(&mut listeners[1]);
         bell.ring();
-        assert_eq!(*woken.lock().expect("nobody panics"), [3, 1, 2, 3, 2]);
+        assert_eq!(*woken.lock().expect("the lock is not poisoned"), [3, 1, 2, 3, 2]);
     }
 
     #[test]

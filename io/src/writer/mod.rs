@@ -103,7 +103,7 @@ impl<S: Storage> Syncer<S> {
             match self.storage.sync().await {
                 Ok(()) => {}
                 Err(CommitError::Failed(reason)) => return fail(&self.stop, reason),
-                Err(CommitError::NoSpace) => return fail(&self.stop, "no room to sync".to_owned()),
+                Err(CommitError::NoSpace) => return fail(&self.stop, "no space left on disk to sync".to_owned()),
             }
             batches.drain(..).flatten().for_each(|tell| tell());
         }
@@ -113,7 +113,7 @@ impl<S: Storage> Syncer<S> {
 }
 
 fn fail(stop: &Signal<Option<Ended>>, reason: String) {
-    tracing::error!(reason, "the disk failed; nothing more is acknowledged");
+    tracing::error!(reason, "disk failed; no further writes will be acknowledged");
     stop.set(Some(Ended::DiskFailed(reason)));
 }
 
@@ -257,7 +257,7 @@ impl<D: Disk> Writer<D> {
         match self.directory.allow(|| batch.level()).await {
             Ok(()) => self.storage.write(batch).await,
             Err(error) if error.kind() == ErrorKind::StorageFull => Err(CommitError::NoSpace),
-            Err(error) => Err(CommitError::Failed(format!("the identity file: {error}"))),
+            Err(error) => Err(CommitError::Failed(format!("cannot update the identity file: {error}"))),
         }
     }
 
@@ -285,7 +285,7 @@ impl<D: Disk> Writer<D> {
                 }
                 self.is_new = false;
             }
-            Err(error) => tracing::warn!(%error, "cannot tell how full the disk is"),
+            Err(error) => tracing::warn!(%error, "failed to read disk usage"),
         }
     }
 
@@ -293,8 +293,8 @@ impl<D: Disk> Writer<D> {
         self.is_full = space == DiskSpace::Full;
         if self.space.set(space) {
             match space {
-                DiskSpace::Full => tracing::error!("the disk is full: publishes are refused"),
-                DiskSpace::Free => tracing::info!("the disk takes writes again"),
+                DiskSpace::Full => tracing::error!("disk is full; rejecting publishes"),
+                DiskSpace::Free => tracing::info!("disk has free space again; accepting publishes"),
             }
         }
     }

@@ -189,7 +189,7 @@ mod tests {
 
     fn tell(told: &Told, name: &'static str) -> Tell {
         let told = told.clone();
-        Box::new(move || told.lock().expect("nobody panics").push(name))
+        Box::new(move || told.lock().expect("the lock is not poisoned").push(name))
     }
 
     fn stores(told: &Told, partition: u64, name: &'static str) -> Job {
@@ -219,7 +219,7 @@ mod tests {
             stored.extend(of(&job));
             job.done.into_iter().for_each(|tell| tell());
         }
-        (stored, std::mem::take(&mut told.lock().expect("nobody panics")))
+        (stored, std::mem::take(&mut told.lock().expect("the lock is not poisoned")))
     }
 
     #[test]
@@ -245,12 +245,12 @@ mod tests {
         let of = |stores| Job::stores(stores, tell(&told, "one"));
         assert!(!of(vec![unawaited(1), unawaited(2)]).is_awaited());
         assert!(of(vec![unawaited(1), Store::of(PartitionId(2))]).is_awaited());
-        assert!(of(Vec::new()).is_awaited(), "who stores nothing waits for what came before");
+        assert!(of(Vec::new()).is_awaited(), "an empty job is a barrier");
         assert!(Job::erases(vec![PartitionId(1)]).is_awaited());
         assert!(step(&told, 1, "a change").is_awaited());
         let bytes = Bytes::from(vec![0; LARGE_BYTES]);
         let checkpoint = Some(Checkpoint { applied: EntryIndex(1), from: EntryIndex(1), bytes });
-        assert!(of(vec![Store { checkpoint, ..unawaited(1) }]).is_awaited(), "it is large");
+        assert!(of(vec![Store { checkpoint, ..unawaited(1) }]).is_awaited(), "a large job is written immediately");
     }
 
     #[test]
@@ -258,7 +258,7 @@ mod tests {
         let (mut queue, told) = (Queue::default(), Told::default());
         queue.push(stores(&told, 1, "stuck"));
         queue.push(stores(&told, 2, "stuck too"));
-        let first = queue.next().expect("the first one");
+        let first = queue.next().expect("a job is queued");
         queue.put_back(first);
         queue.push(step(&told, 1, "a change"));
         queue.push(stores(&told, 3, "behind"));
@@ -282,11 +282,11 @@ mod tests {
         };
         queue.push(stores(&told, 1, "stuck"));
         queue.push(stores(&told, 2, "outdated"));
-        let first = queue.next().expect("the first one");
+        let first = queue.next().expect("a job is queued");
         queue.put_back(first);
         queue.push(Job::stores(vec![replaces], tell(&told, "replaced")));
         queue.push(stores(&told, 2, "goes on"));
-        assert_eq!(write(&mut queue, &told), (vec![2], vec![]), "nobody is told too early");
+        assert_eq!(write(&mut queue, &told), (vec![2], vec![]), "no callback runs early");
         assert_eq!(write(&mut queue, &told), (vec![], vec![]));
         queue.try_all();
         let rest = vec!["stuck", "outdated", "replaced", "goes on"];
@@ -297,7 +297,7 @@ mod tests {
     fn a_state_that_cuts_a_log_goes_past_what_is_of_others() {
         let (mut queue, told) = (Queue::default(), Told::default());
         queue.push(stores(&told, 1, "stuck"));
-        let first = queue.next().expect("the first one");
+        let first = queue.next().expect("a job is queued");
         queue.put_back(first);
         queue.push(cuts(&told, 2, "cut"));
         queue.push(cuts(&told, 1, "behind what is stuck"));
@@ -318,7 +318,7 @@ mod tests {
             }
             queue.try_all();
         }
-        let change = queue.next().expect("it stands first");
+        let change = queue.next().expect("the metadata job is first");
         queue.put_back(change);
         queue.push(cuts(&told, 2, "cut"));
         assert_eq!(write(&mut queue, &told), (vec![2], vec![]));
@@ -328,7 +328,7 @@ mod tests {
     fn steps_of_the_metadata_keep_their_order_and_erasures_pass_them() {
         let (mut queue, told) = (Queue::default(), Told::default());
         queue.push(step(&told, 1, "first"));
-        let first = queue.next().expect("the first one");
+        let first = queue.next().expect("a job is queued");
         queue.put_back(first);
         queue.push(stores(&told, 5, "behind"));
         queue.push(step(&told, 2, "second"));

@@ -16,7 +16,7 @@ struct Folders {
 
 impl Folders {
     fn open(&self) -> DataDir {
-        DataDir::open(self.current.path(), RocksOptions::default()).expect("nobody else has it")
+        DataDir::open(self.current.path(), RocksOptions::default()).expect("directory is not locked")
     }
 }
 
@@ -49,13 +49,13 @@ impl Bench for Folders {
         let families = ["default", "log", "state", "metadata"];
         let path = self.current.path().join("db");
         let db = rocksdb::DB::open_cf(&rocksdb::Options::default(), path, families);
-        let db = db.expect("the database opens");
-        let log = db.cf_handle("log").expect("there is a log");
+        let db = db.expect("open database");
+        let log = db.cf_handle("log").expect("log column family");
         let key = [partition.0.to_be_bytes(), index.0.to_be_bytes()].concat();
-        let mut entry = db.get_cf(log, &key).expect("it reads").expect("it is there");
+        let mut entry = db.get_cf(log, &key).expect("read entry").expect("entry exists");
         let middle = entry.len() / 2;
         entry[middle] ^= 1 << 3;
-        db.put_cf(log, key, entry).expect("it is written");
+        db.put_cf(log, key, entry).expect("write entry");
         drop(db);
         self.open()
     }

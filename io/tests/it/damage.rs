@@ -21,7 +21,7 @@ const COMMITS: u64 = 100;
 const PLACES: usize = 24;
 
 pub(crate) fn message(partition: PartitionId, number: u64) -> Record {
-    let id = format!("{partition}-{number}").parse().expect("an id");
+    let id = format!("{partition}-{number}").parse().expect("valid ID");
     let envelope =
         Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
     // Incompressible, so that file sizes match the data written.
@@ -35,14 +35,14 @@ pub(crate) fn message(partition: PartitionId, number: u64) -> Record {
 }
 
 fn open_dir(path: &Path) -> DataDir {
-    DataDir::open(path, RocksOptions::default()).expect("nobody else has it")
+    DataDir::open(path, RocksOptions::default()).expect("directory is not locked")
 }
 
 /// Creates an identity and a database with data, and leaves the database open.
 async fn written(path: &Path) -> RocksStorage {
     let dir = open_dir(path);
-    enter(&dir).await.expect("a new node");
-    let storage = dir.open().await.expect("an empty database");
+    enter(&dir).await.expect("create identity");
+    let storage = dir.open().await.expect("open database");
     for number in 0..COMMITS {
         let store = |partition| {
             let partition = PartitionId(partition);
@@ -50,7 +50,7 @@ async fn written(path: &Path) -> RocksStorage {
             Store { records, ..Store::of(partition) }
         };
         let stores = (1..=PARTITIONS).map(store).collect();
-        storage.commit(&Batch { stores, ..Batch::default() }).await.expect("a commit");
+        storage.commit(&Batch { stores, ..Batch::default() }).await.expect("commit");
     }
     storage
 }
@@ -67,9 +67,9 @@ fn everything(partition: u64) -> ReadRange {
 
 /// Asserts that all committed messages are readable.
 async fn whole(path: &Path) {
-    let storage = open_dir(path).open().await.expect("the database opens");
+    let storage = open_dir(path).open().await.expect("open database");
     for partition in 1..=PARTITIONS {
-        let found = storage.read(everything(partition)).await.expect("it reads");
+        let found = storage.read(everything(partition)).await.expect("read");
         assert_eq!(found.len() as u64, COMMITS, "partition {partition}");
     }
 }
@@ -78,12 +78,12 @@ async fn whole(path: &Path) {
 async fn refused(path: &Path, what: &str) -> OpenError {
     let dir = open_dir(path);
     let before = folder::content(path);
-    let error = dir.open().await.err().unwrap_or_else(|| panic!("{what}: it opened"));
-    assert!(!error.to_string().contains('\n'), "{what}: more than a line: {error}");
+    let error = dir.open().await.err().unwrap_or_else(|| panic!("{what}: open succeeded"));
+    assert!(!error.to_string().contains('\n'), "{what}: multi-line error: {error}");
     let after = folder::content(path);
     let changed = after.iter().find(|(path, bytes)| before.get(*path) != Some(bytes));
     assert!(changed.is_none(), "{what}: {:?} was changed", changed.map(|(path, _)| path));
-    assert_eq!(after.len(), before.len(), "{what}: a file is gone");
+    assert_eq!(after.len(), before.len(), "{what}: a file was deleted");
     error
 }
 
@@ -107,14 +107,14 @@ async fn a_killed_process_leaves_everything_that_was_committed() {
 async fn a_flipped_bit_anywhere_in_the_log_is_noticed() {
     let image = killed().await;
     let log = folder::largest(image.path(), "log");
-    let length = fs::metadata(&log).expect("it is there").len() as usize;
+    let length = fs::metadata(&log).expect("file exists").len() as usize;
     for place in 0..PLACES {
         let copy = folder::image(image.path());
         let at = length * place / PLACES;
         folder::flip(&folder::largest(copy.path(), "log"), at);
-        match refused(copy.path(), &format!("a flip at {at} of {length}")).await {
+        match refused(copy.path(), &format!("bit flip at {at} of {length}")).await {
             OpenError::Truncated { found, noted } => assert!(found < noted, "{found} {noted}"),
-            OpenError::Failed(why) => assert!(!why.is_empty(), "the database says why"),
+            OpenError::Failed(why) => assert!(!why.is_empty(), "the error has a message"),
         }
     }
     whole(image.path()).await;
@@ -124,13 +124,13 @@ async fn a_flipped_bit_anywhere_in_the_log_is_noticed() {
 async fn a_log_that_was_cut_is_noticed() {
     let image = killed().await;
     let log = folder::largest(image.path(), "log");
-    let length = fs::metadata(&log).expect("it is there").len();
+    let length = fs::metadata(&log).expect("file exists").len();
     for place in 0..PLACES as u64 {
         let copy = folder::image(image.path());
         let file = OpenOptions::new().write(true).open(folder::largest(copy.path(), "log"));
         let keep = length * place / PLACES as u64;
-        file.and_then(|file| file.set_len(keep)).expect("it is cut");
-        let error = refused(copy.path(), &format!("cut at {keep} of {length}")).await;
+        file.and_then(|file| file.set_len(keep)).expect("truncate file");
+        let error = refused(copy.path(), &format!("truncated to {keep} of {length}")).await;
         assert!(matches!(error, OpenError::Truncated { .. }), "{error}");
     }
 }
@@ -142,17 +142,17 @@ async fn a_lost_file_is_never_an_empty_database() {
         let copy = folder::image(image.path());
         let path = copy.path().join(name);
         let gone = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        gone.expect("it was there");
+        gone.expect("delete");
         copy
     };
     for name in ["db", "db/CURRENT", "db.synced"] {
         refused(lost(name).path(), name).await;
     }
     let log = folder::largest(image.path(), "log");
-    let log = log.strip_prefix(image.path()).expect("inside").to_owned();
-    refused(lost(&log.to_string_lossy()).path(), "the log").await;
+    let log = log.strip_prefix(image.path()).expect("path is in the directory").to_owned();
+    refused(lost(&log.to_string_lossy()).path(), "the WAL").await;
     let manifests = folder::content(&image.path().join("db")).into_keys();
-    let manifest = manifests.map(|path| path.file_name().expect("a name").to_owned());
+    let manifest = manifests.map(|path| path.file_name().expect("file name").to_owned());
     let manifest = manifest.map(|name| name.to_string_lossy().into_owned());
     for name in manifest.filter(|name| name.starts_with("MANIFEST")) {
         refused(lost(&format!("db/{name}")).path(), &name).await;
@@ -164,17 +164,17 @@ async fn a_lost_file_is_never_an_empty_database() {
     assert!(matches!(entered, Err(IdentityError::Missing)), "{entered:?}");
     let mut after = folder::content(copy.path());
     after.retain(|path, _| before.contains_key(path));
-    assert_eq!(after, before, "the directory is as it was");
+    assert_eq!(after, before, "the directory is unchanged");
 }
 
 #[tokio::test]
 async fn a_damaged_note_of_the_last_sync_is_noticed() {
     let image = killed().await;
-    let length = fs::metadata(image.path().join("db.synced")).expect("it is there").len();
+    let length = fs::metadata(image.path().join("db.synced")).expect("file exists").len();
     for at in 0..length as usize {
         let copy = folder::image(image.path());
         folder::flip(&copy.path().join("db.synced"), at);
-        refused(copy.path(), &format!("a flip at {at} of the note")).await;
+        refused(copy.path(), &format!("bit flip at {at} of the sync marker")).await;
     }
 }
 
@@ -189,12 +189,12 @@ async fn a_flipped_bit_in_a_table_is_an_error_and_no_byte_of_it_is_served() {
     for place in 0..PLACES {
         let copy = folder::image(folder.path());
         let table = folder::largest(copy.path(), "sst");
-        let length = fs::metadata(&table).expect("it is there").len() as usize;
+        let length = fs::metadata(&table).expect("file exists").len() as usize;
         folder::flip(&table, length * place / PLACES);
         let storage = match open_dir(copy.path()).open().await {
             Ok(storage) => storage,
             Err(error) => {
-                assert!(!error.to_string().contains('\n'), "more than a line: {error}");
+                assert!(!error.to_string().contains('\n'), "multi-line error: {error}");
                 refusals += 1;
                 continue;
             }
@@ -203,8 +203,8 @@ async fn a_flipped_bit_in_a_table_is_an_error_and_no_byte_of_it_is_served() {
             served += read_beside_damage(&storage, partition, &mut refusals).await;
         }
     }
-    assert!(refusals >= PLACES, "only {refusals} of {PLACES} flips were noticed");
-    assert!(served > 0, "what is not damaged is served");
+    assert!(refusals >= PLACES, "only {refusals} of {PLACES} bit flips were detected");
+    assert!(served > 0, "intact messages are still served");
 }
 
 /// Reads a partition message by message, and checks each one that is served. Returns their number.
@@ -223,10 +223,10 @@ async fn read_beside_damage(storage: &RocksStorage, partition: u64, refusals: &m
                 assert_eq!(unreadable.partition, PartitionId(partition));
                 let index = unreadable.index;
                 assert!((1..=number + 1).contains(&index.0), "{unreadable} for {number}");
-                assert!(!unreadable.to_string().contains('\n'), "more than a line");
+                assert!(!unreadable.to_string().contains('\n'), "multi-line error");
                 *refusals += 1;
             }
-            Err(ReadError::Failed(why)) => panic!("the entry is not named: {why}"),
+            Err(ReadError::Failed(why)) => panic!("the error does not name an entry: {why}"),
         }
     }
     served
@@ -236,25 +236,25 @@ async fn read_beside_damage(storage: &RocksStorage, partition: u64, refusals: &m
 #[tokio::test]
 async fn a_first_start_that_was_cut_short_starts_again() {
     let begun = folder::empty();
-    enter(&open_dir(begun.path())).await.expect("a new node");
+    enter(&open_dir(begun.path())).await.expect("create identity");
 
     let bare = folder::image(begun.path());
-    fs::create_dir(bare.path().join("db")).expect("made");
+    fs::create_dir(bare.path().join("db")).expect("create directory");
 
     let without_current = folder::image(begun.path());
-    drop(open_dir(begun.path()).open().await.expect("an empty database"));
-    fs::create_dir(without_current.path().join("db")).expect("made");
+    drop(open_dir(begun.path()).open().await.expect("open database"));
+    fs::create_dir(without_current.path().join("db")).expect("create directory");
     for name in ["db.synced", "db/IDENTITY"] {
-        fs::copy(begun.path().join(name), without_current.path().join(name)).expect("copied");
+        fs::copy(begun.path().join(name), without_current.path().join(name)).expect("copy file");
     }
 
     let without_families = folder::image(without_current.path());
     let mut opts = rocksdb::Options::default();
     opts.create_if_missing(true);
-    drop(rocksdb::DB::open(&opts, without_families.path().join("db")).expect("made"));
+    drop(rocksdb::DB::open(&opts, without_families.path().join("db")).expect("create database"));
 
     for folder in [begun, bare, without_current, without_families] {
-        enter(&open_dir(folder.path())).await.expect("the node that was begun");
+        enter(&open_dir(folder.path())).await.expect("load identity");
         drop(written(folder.path()).await);
         whole(folder.path()).await;
     }

@@ -43,7 +43,7 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         let unmounted = Command::new("umount").arg("-l").arg(self.folder.path()).status();
-        assert!(unmounted.is_ok_and(|status| status.success()), "the small disk is unmounted");
+        assert!(unmounted.is_ok_and(|status| status.success()), "failed to unmount the tmpfs");
     }
 }
 
@@ -65,8 +65,8 @@ fn batch(number: u64) -> Batch {
 }
 
 async fn open(path: &Path) -> RocksStorage {
-    let dir = DataDir::open(path, RocksOptions::default()).expect("nobody else has it");
-    dir.open().await.expect("the database opens")
+    let dir = DataDir::open(path, RocksOptions::default()).expect("directory is not locked");
+    dir.open().await.expect("open database")
 }
 
 /// Commits batches from `next` on until the disk is full. Returns the number of the rejected batch.
@@ -75,15 +75,15 @@ async fn fill(storage: &RocksStorage, mut next: u64) -> u64 {
         match storage.commit(&batch(next)).await {
             Ok(()) => next += 1,
             Err(CommitError::NoSpace) => return next,
-            Err(CommitError::Failed(why)) => panic!("a full disk is not a failed one: {why}"),
+            Err(CommitError::Failed(why)) => panic!("a full disk was reported as failed: {why}"),
         }
     }
-    panic!("the disk takes more than its size");
+    panic!("the disk accepted more than its size");
 }
 
 /// Asserts that the metadata log holds exactly the entries below `end`.
 async fn holds(storage: &RocksStorage, end: u64) {
-    let found = storage.changes(ChangeIndex(1), usize::MAX).await.expect("it reads");
+    let found = storage.changes(ChangeIndex(1), usize::MAX).await.expect("read");
     assert_eq!(found.len() as u64, end - 1);
     assert!(found.into_iter().zip(1..).all(|(found, number)| found == change(number)));
 }
@@ -95,7 +95,7 @@ async fn a_full_disk_refuses_whole_batches_and_takes_them_again_when_there_is_ro
         return;
     };
     let (data, ballast) = (disk.path("data"), disk.path("ballast"));
-    fs::write(&ballast, vec![7; BALLAST_BYTES]).expect("there is room");
+    fs::write(&ballast, vec![7; BALLAST_BYTES]).expect("write ballast");
     let storage = open(&data).await;
     let first = fill(&storage, 1).await;
     let bytes = first as usize * CHANGE_BYTES;
@@ -105,9 +105,9 @@ async fn a_full_disk_refuses_whole_batches_and_takes_them_again_when_there_is_ro
     assert!(matches!(again, Err(CommitError::NoSpace)), "{again:?}");
     holds(&storage, first).await;
 
-    fs::remove_file(&ballast).expect("it was there");
+    fs::remove_file(&ballast).expect("delete ballast");
     let second = fill(&storage, first).await;
-    assert!(second > first, "nothing fits in the room that became free");
+    assert!(second > first, "no batch fit in the freed space");
     holds(&storage, second).await;
     drop(storage);
 
@@ -125,12 +125,12 @@ async fn a_bound_counts_what_the_node_itself_takes() {
     let folder = folder::empty();
     let bound = 4 << 20;
     let options = RocksOptions { disk_max_bytes: Some(bound) };
-    let dir = DataDir::open(folder.path(), options).expect("nobody else has it");
-    let storage = dir.open().await.expect("the database opens");
+    let dir = DataDir::open(folder.path(), options).expect("directory is not locked");
+    let storage = dir.open().await.expect("open database");
     for number in 1..=128 {
-        storage.commit(&batch(number)).await.expect("the disk itself has room");
+        storage.commit(&batch(number)).await.expect("the file system has space");
     }
-    let usage = storage.usage().await.expect("there is a disk");
+    let usage = storage.usage().await.expect("disk usage");
     assert_eq!(usage.capacity, bound);
     assert!(usage.used >= 128 * CHANGE_BYTES as u64, "{usage:?}");
 }
@@ -138,7 +138,7 @@ async fn a_bound_counts_what_the_node_itself_takes() {
 /// A write of one 64 KiB log entry.
 fn entry(number: u64) -> Store {
     let partition = PartitionId(7);
-    let id = number.to_string().parse().expect("an id");
+    let id = number.to_string().parse().expect("valid ID");
     let envelope =
         Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
     let body = Body::Message(Draft { envelope, payload: change(number).1 });
@@ -163,7 +163,7 @@ async fn a_state_replaces_a_log_on_a_full_disk_and_what_it_took_is_free() {
     while store(&storage, entry(next)).await.is_ok() {
         next += 1;
     }
-    let before = storage.usage().await.expect("there is a disk").used;
+    let before = storage.usage().await.expect("disk usage").used;
     let (applied, from) = (EntryIndex(next), EntryIndex(next + 1));
     let state = Checkpoint { applied, from, bytes: Bytes::from_static(b"a state") };
     let replaces = Store {
@@ -172,13 +172,13 @@ async fn a_state_replaces_a_log_on_a_full_disk_and_what_it_took_is_free() {
         cut: Some(from),
         ..Store::of(PartitionId(7))
     };
-    store(&storage, replaces).await.expect("room is kept for it");
+    store(&storage, replaces).await.expect("the reserve has space for a snapshot");
     storage.reclaim(Reclaim::Deleted, Arc::new(|_, _| {})).await;
-    let after = storage.usage().await.expect("there is a disk").used;
-    assert!(after < before / 2, "{after} of {before} bytes are still taken");
-    store(&storage, entry(next + 1)).await.expect("there is room");
+    let after = storage.usage().await.expect("disk usage").used;
+    assert!(after < before / 2, "{after} of {before} bytes are still in use");
+    store(&storage, entry(next + 1)).await.expect("space was freed");
     drop(storage);
     let storage = open(&disk.path("data")).await;
-    let found = storage.scan(PartitionId(7), EntryIndex(0), usize::MAX).await.expect("it reads");
+    let found = storage.scan(PartitionId(7), EntryIndex(0), usize::MAX).await.expect("scan");
     assert_eq!(found.iter().map(|(index, _)| index.0).collect::<Vec<_>>(), [next + 1]);
 }

@@ -34,15 +34,15 @@ fn options(shards: u16) -> Options {
 }
 
 async fn node(path: &Path, shards: u16) -> Result<NodeHandle, StartError> {
-    let dir = DataDir::open(path, RocksOptions::default()).expect("the directory is free");
+    let dir = DataDir::open(path, RocksOptions::default()).expect("directory is not locked");
     let sockets = TcpSockets::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await;
-    let sockets = sockets.expect("a free port");
+    let sockets = sockets.expect("bind");
     start_here(dir, sockets, options(shards)).await
 }
 
 fn draft(id: &str) -> Draft {
     let envelope = Envelope {
-        id: id.parse().expect("an id"),
+        id: id.parse().expect("valid ID"),
         key: None,
         sequence: None,
         content_type: None,
@@ -56,7 +56,7 @@ async fn publish(node: &NodeHandle, id: &str) -> (u64, bool) {
 }
 
 async fn publish_to(node: &NodeHandle, topic: &str, draft: Draft) -> (u64, bool) {
-    let (topic, terms) = (topic.parse().expect("a name"), Terms::default());
+    let (topic, terms) = (topic.parse().expect("valid topic name"), Terms::default());
     let submission = Submission { source: Source(1), topic, draft, terms };
     match node.request(Request::Publish(submission)).await {
         Response::Published { offset, duplicate, .. } => (offset.0, duplicate),
@@ -65,7 +65,7 @@ async fn publish_to(node: &NodeHandle, topic: &str, draft: Draft) -> (u64, bool)
 }
 
 async fn fetch(node: &NodeHandle, topic: &str) -> Response {
-    let (topic, from) = (topic.parse().expect("a name"), FetchFrom::Offset(Offset(0)));
+    let (topic, from) = (topic.parse().expect("valid topic name"), FetchFrom::Offset(Offset(0)));
     let (partition, count_max, wait) = (0, 1_000, Duration::from_secs(30));
     node.request(Request::Fetch { topic, partition, from, count_max, wait }).await
 }
@@ -85,8 +85,8 @@ async fn ids(node: &NodeHandle) -> Vec<String> {
 
 #[tokio::test]
 async fn what_was_published_is_there_after_a_restart_with_other_shards() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let node_1 = node(dir.path(), 1).await.expect("a node starts");
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let node_1 = node(dir.path(), 1).await.expect("node starts");
     assert_eq!(node_1.identity().boot.0, 1);
     for number in 0..20 {
         assert_eq!(publish(&node_1, &format!("m{number}")).await, (number, false));
@@ -95,7 +95,7 @@ async fn what_was_published_is_there_after_a_restart_with_other_shards() {
     assert!(matches!(busy, Err(DirError::InUse(_))), "{busy:?}");
     assert_eq!(node_1.shutdown().await, Ended::Shutdown);
 
-    let node_2 = node(dir.path(), 4).await.expect("it starts again");
+    let node_2 = node(dir.path(), 4).await.expect("node restarts");
     assert_eq!(node_2.identity().boot.0, 2);
     let mut found = ids_when_serving(&node_2).await;
     assert_eq!(found.len(), 20);
@@ -110,7 +110,7 @@ async fn what_was_published_is_there_after_a_restart_with_other_shards() {
 async fn ids_when_serving(node: &NodeHandle) -> Vec<String> {
     let serving = async {
         loop {
-            let all = node.describe().await.expect("the shards answer");
+            let all = node.describe().await.expect("the shards respond");
             let mut partitions = all.iter().flat_map(|shard| &shard.partitions);
             if partitions.any(|partition| partition.serving) {
                 return;
@@ -118,7 +118,7 @@ async fn ids_when_serving(node: &NodeHandle) -> Vec<String> {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), serving).await.expect("it serves");
+    tokio::time::timeout(Duration::from_secs(60), serving).await.expect("a partition serves in time");
     ids(node).await
 }
 
@@ -126,7 +126,7 @@ async fn ids_when_serving(node: &NodeHandle) -> Vec<String> {
 #[tokio::test]
 async fn a_damaged_partition_is_refused_and_the_others_are_served() {
     let dir = folder::empty();
-    let first = node(dir.path(), 2).await.expect("a node starts");
+    let first = node(dir.path(), 2).await.expect("node starts");
     for number in 0..200 {
         for topic in ["first", "orders"] {
             let mut large = draft(&format!("{topic}-{number}"));
@@ -139,11 +139,11 @@ async fn a_damaged_partition_is_refused_and_the_others_are_served() {
     assert_eq!(first.shutdown().await, Ended::Shutdown);
     folder::flip(&folder::largest(dir.path(), "sst"), 100);
 
-    let again = node(dir.path(), 2).await.expect("it starts again");
+    let again = node(dir.path(), 2).await.expect("node restarts");
     assert_eq!(ids_when_serving(&again).await.len(), 200);
     match fetch(&again, "first").await {
         Response::Refused(refused @ Refused::Damaged(_)) => {
-            assert!(!refused.to_string().contains('\n'), "more than a line: {refused}");
+            assert!(!refused.to_string().contains('\n'), "multi-line error: {refused}");
         }
         other => panic!("{other:?}"),
     }

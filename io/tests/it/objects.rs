@@ -10,17 +10,17 @@ use sprawl_io::archive::s3::S3;
 use sprawl_io::testing::object_store::check;
 
 fn variable(name: &str) -> Option<String> {
-    var_os(name).map(|value| value.into_string().expect("it is UTF-8"))
+    var_os(name).map(|value| value.into_string().expect("variable is UTF-8"))
 }
 
 #[tokio::test]
 async fn a_folder_is_an_object_store() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = Folder::open(folder.path()).expect("it is there");
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let store = Folder::open(folder.path()).expect("open folder");
     check(&store, "test/").await;
     // Simulate an unmounted disk: every operation must fail, rather than report a missing object.
     let path = folder.path().to_owned();
-    folder.close().expect("it is removed");
+    folder.close().expect("delete folder");
     let name = "test/unknown";
     let failures = [
         store.put(name, Bytes::new()).await.err(),
@@ -37,7 +37,7 @@ async fn a_folder_is_an_object_store() {
 #[tokio::test]
 async fn a_bucket_is_an_object_store() {
     let Some(endpoint) = variable("MINIO_ENDPOINT") else {
-        return println!("MINIO_ENDPOINT names no service: only a folder is checked");
+        return println!("MINIO_ENDPOINT is not set: only the folder store is tested");
     };
     let text = |name, default: &str| variable(name).unwrap_or_else(|| default.to_owned());
     let keys = S3Keys {

@@ -20,7 +20,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Starts a peer endpoint with short timeouts.
 async fn node(disk: u8, change: impl FnOnce(&mut Options)) -> (Peers<TcpSockets>, Inbound) {
-    node_at(disk, TcpSockets::bind(anywhere()).await.expect("a port is free"), change).await
+    node_at(disk, TcpSockets::bind(anywhere()).await.expect("bind"), change).await
 }
 
 async fn node_at(
@@ -81,7 +81,7 @@ impl Bench for Loopback {
     type Sockets = TcpSockets;
 
     async fn fresh(&mut self) -> TcpSockets {
-        TcpSockets::bind(anywhere()).await.expect("a port is free")
+        TcpSockets::bind(anywhere()).await.expect("bind")
     }
 
     async fn again(&mut self, at: SocketAddr) -> TcpSockets {
@@ -107,8 +107,8 @@ async fn they_do_so_on_several_threads() {
 
 #[tokio::test]
 async fn one_port_serves_both() {
-    let sockets = TcpSockets::bind(anywhere()).await.expect("a port is free");
+    let sockets = TcpSockets::bind(anywhere()).await.expect("bind");
     let again = TcpSockets::bind(sprawl_io::peer::Sockets::local(&sockets)).await;
-    let error = again.expect_err("the port is taken");
+    let error = again.expect_err("the port is in use");
     assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse);
 }

@@ -23,7 +23,7 @@ struct Records(Mutex<Vec<SocketAddr>>);
 
 impl Resolver for Records {
     fn resolve<'a>(&'a self, _: &'a str, _: u16) -> Lookup<'a> {
-        let found = Some(self.0.lock().expect("no panic").clone()).filter(|all| !all.is_empty());
+        let found = Some(self.0.lock().expect("lock is not poisoned").clone()).filter(|all| !all.is_empty());
         Box::pin(async { found.ok_or_else(|| io::Error::other("no such name")) })
     }
 }
@@ -31,8 +31,8 @@ impl Resolver for Records {
 /// Starts a node on a new port.
 async fn start(root: &Path, number: u8, records: &Arc<Records>) -> (NodeHandle, SocketAddr) {
     let name = format!("n{number}");
-    let dir = DataDir::open(&root.join(&name), RocksOptions::default()).expect("a directory");
-    let sockets = TcpSockets::bind(([127, 0, 0, 1], 0).into()).await.expect("a port");
+    let dir = DataDir::open(&root.join(&name), RocksOptions::default()).expect("open data directory");
+    let sockets = TcpSockets::bind(([127, 0, 0, 1], 0).into()).await.expect("bind");
     let address = sockets.local();
     let seed = SeedName { host: "sprawl".to_owned(), port: 1, resolver: records.clone() };
     let options = Options {
@@ -43,16 +43,16 @@ async fn start(root: &Path, number: u8, records: &Arc<Records>) -> (NodeHandle, 
         archive: None,
         entropy: [number; 32],
     };
-    (start_here(dir, sockets, options).await.expect("it starts"), address)
+    (start_here(dir, sockets, options).await.expect("node starts"), address)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_wait_for_their_seed_name_and_follow_it() {
-    let root = tempfile::tempdir().expect("a folder");
+    let root = tempfile::tempdir().expect("create temp dir");
     let records = Arc::new(Records::default());
     let (a, b) = (start(root.path(), 1, &records).await, start(root.path(), 2, &records).await);
-    assert!(!a.0.settled(Duration::from_millis(500)).await, "it must not bootstrap alone");
-    *records.0.lock().expect("no panic") = vec![a.1, b.1];
+    assert!(!a.0.settled(Duration::from_millis(500)).await, "the node must not bootstrap alone");
+    *records.0.lock().expect("lock is not poisoned") = vec![a.1, b.1];
     assert!(a.0.settled(LIMIT).await && b.0.settled(LIMIT).await);
     let cluster = a.0.view().cluster;
     assert_eq!(b.0.view().cluster, cluster);
@@ -61,7 +61,7 @@ async fn nodes_wait_for_their_seed_name_and_follow_it() {
 
     // The name still resolves to the old addresses when the nodes restart at new ones.
     let (a, b) = (start(root.path(), 1, &records).await, start(root.path(), 2, &records).await);
-    *records.0.lock().expect("no panic") = vec![a.1, b.1];
+    *records.0.lock().expect("lock is not poisoned") = vec![a.1, b.1];
     assert!(a.0.settled(LIMIT).await && b.0.settled(LIMIT).await);
     assert_eq!(b.0.view().cluster, cluster);
     b.0.shutdown().await;

@@ -28,23 +28,23 @@ async fn store(storage: &RocksStorage, index: u64, cut: u64) {
         cut: Some(from),
         ..Store::of(PARTITION)
     };
-    storage.write(&Batch { stores: vec![store], ..Batch::default() }).await.expect("a write");
+    storage.write(&Batch { stores: vec![store], ..Batch::default() }).await.expect("write");
 }
 
 async fn indexes(storage: &RocksStorage) -> Vec<u64> {
-    let entries = storage.scan(PARTITION, EntryIndex(0), usize::MAX).await.expect("a scan");
+    let entries = storage.scan(PARTITION, EntryIndex(0), usize::MAX).await.expect("scan");
     entries.iter().map(|(index, _)| index.0).collect()
 }
 
 #[tokio::test]
 async fn trims_delete_exactly_the_entries_below_them_across_restarts() {
-    let folder = tempfile::tempdir().expect("a directory");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let path = folder.path().join("db");
     let storage = open(&path);
     for index in 1..=TRIMS {
         store(&storage, index, index).await;
     }
-    storage.sync().await.expect("a sync");
+    storage.sync().await.expect("sync");
     // Dropping it without closing leaves the write-ahead log to be replayed.
     drop(storage);
 
@@ -59,11 +59,11 @@ async fn trims_delete_exactly_the_entries_below_them_across_restarts() {
 
 #[tokio::test]
 async fn a_log_full_of_nested_deletions_is_replayed_in_bounded_memtables() {
-    let folder = tempfile::tempdir().expect("a directory");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let path = folder.path().join("db");
     let storage = open(&path);
     store(&storage, TRIMS + 1, 1).await;
-    storage.sync().await.expect("a sync");
+    storage.sync().await.expect("sync");
     storage.close().await;
 
     // Release 0.1.0 deleted from index 0 at every trim.
@@ -71,16 +71,16 @@ async fn a_log_full_of_nested_deletions_is_replayed_in_bounded_memtables() {
     let log = db.cf_handle("log").expect("the log's column family");
     let key = |index: u64| [PARTITION.0.to_be_bytes(), index.to_be_bytes()].concat();
     for index in 1..=TRIMS {
-        db.put_cf(log, key(index), b"trimmed").expect("a write");
-        db.delete_range_cf(log, key(0), key(index + 1)).expect("a deletion");
+        db.put_cf(log, key(index), b"trimmed").expect("write");
+        db.delete_range_cf(log, key(0), key(index + 1)).expect("delete range");
     }
-    db.flush_wal(true).expect("a sync");
+    db.flush_wal(true).expect("sync");
     drop(db);
 
     let storage = open(&path);
     assert_eq!(indexes(&storage).await, [TRIMS + 1]);
     storage.close().await;
-    let info_log = std::fs::read_to_string(path.join("LOG")).expect("RocksDB's own log");
+    let info_log = std::fs::read_to_string(path.join("LOG")).expect("read RocksDB's info log");
     let flushes = info_log.matches("table_file_creation").count();
     assert!(flushes >= 10, "the replay wrote only {flushes} tables");
 }

@@ -56,14 +56,14 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let node = Node::start_with(&folder.join("other"), &flags)?;
     let beside = runtime()?.block_on(load.publish(&node.address, SPAN))?;
     drop(node);
-    println!("| what | msg/s | ratio |\n|---|---|---|");
-    println!("| published, nothing is archived | {published:.0} | 1 |");
-    println!("| archived | {archived:.0} | {:.2} |", archived / published);
-    println!("| published while it is archived | {beside:.0} | {:.2} |", beside / published);
+    println!("| operation | msg/s | ratio |\n|---|---|---|");
+    println!("| publish, archiving off | {published:.0} | 1 |");
+    println!("| archive | {archived:.0} | {:.2} |", archived / published);
+    println!("| publish while archiving | {beside:.0} | {:.2} |", beside / published);
     for (how, disk, cloud) in
-        [("", disk.0, cloud.0), (" one by one, here and there", disk.1, cloud.1)]
+        [("", disk.0, cloud.0), (", random single messages", disk.1, cloud.1)]
     {
-        println!("| read from the disk{how} | {disk:.0} | 1 |");
+        println!("| read from disk{how} | {disk:.0} | 1 |");
         println!("| read from the object store{how} | {cloud:.0} | {:.2} |", cloud / disk);
     }
     publish_beside(folder, &small, &flags)?;
@@ -76,7 +76,7 @@ pub(crate) fn store(objects: &Path) -> anyhow::Result<[&str; 4]> {
         return Ok(["--storage-type", "s3", "--s3-bucket", BUCKET]);
     }
     std::fs::create_dir_all(objects)?;
-    let objects = objects.to_str().context("a path in UTF-8")?;
+    let objects = objects.to_str().context("path is not valid UTF-8")?;
     Ok(["--storage-type", "folder", "--archive-folder", objects])
 }
 
@@ -98,10 +98,10 @@ fn publish_beside(folder: &Path, alone: &[&str], archiving: &[&str]) -> anyhow::
     let (node, nodes) = start("peak", alone)?;
     let rate = runtime.block_on(latency::peak(&nodes, load, false))? / 2.0;
     drop(node);
-    println!("\n| {rate:.0} msg/s, archived is | stored: p50, ms | p99 | p99.9 | longest |");
+    println!("\n| archiving, at {rate:.0} msg/s | ack: p50, ms | p99 | p99.9 | max |");
     println!("|---|---|---|---|---|");
     for round in 0..ROUNDS {
-        for (what, flags) in [("nothing", alone), ("what is a second old", archiving)] {
+        for (what, flags) in [("off", alone), ("after 1 s", archiving)] {
             let (_running, nodes) = start(&format!("{what} {round}"), flags)?;
             let found = runtime.block_on(latency::open(&nodes, load, rate, false))?;
             println!("| {what} {} |", latency::percentiles(&found.stored));
@@ -122,7 +122,7 @@ pub(crate) async fn archived(node: &Node) -> anyhow::Result<f64> {
         if count("cloud") > 0 && count("disk") == 0 {
             return Ok(count("cloud") as f64 / began.elapsed().as_secs_f64());
         }
-        anyhow::ensure!(began.elapsed() < ARCHIVED_MAX, "not archived in time: {shown}");
+        anyhow::ensure!(began.elapsed() < ARCHIVED_MAX, "timed out waiting for archiving: {shown}");
         tokio::time::sleep(LOOK).await;
     }
 }
@@ -132,15 +132,15 @@ pub(crate) fn sources() -> anyhow::Result<Vec<u8>> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
     let mut text = Vec::new();
-    gather(&home.context("a home")?.join("registry/src"), &mut text)?;
-    anyhow::ensure!(!text.is_empty(), "there are no sources of dependencies");
+    gather(&home.context("neither CARGO_HOME nor HOME is set")?.join("registry/src"), &mut text)?;
+    anyhow::ensure!(!text.is_empty(), "no dependency sources found in the Cargo registry");
     Ok(text)
 }
 
 /// Prints the compression ratio and speed of several Zstandard levels.
 fn compress() -> anyhow::Result<()> {
     let text = sources()?;
-    println!("\n| level | of the size | MB/s | processor, ratio |\n|---|---|---|---|");
+    println!("\n| level | compressed size, ratio | MB/s | CPU, ratio |\n|---|---|---|---|");
     let mut reference = None;
     for level in [1, 3, 6, 9] {
         let (began, mut bytes) = (Instant::now(), 0);

@@ -24,8 +24,7 @@ const REST: Duration = Duration::from_secs(2);
 /// Prints the table. `only` restricts it to one batch size.
 pub(crate) fn run(folder: &Path, only: Option<usize>) -> anyhow::Result<()> {
     println!(
-        "| batch | append + fdatasync, msg/s | in process | ratio | HTTP, a request each | ratio \
-         | HTTP, a request a batch | ratio | read back |"
+        "| batch | append + fdatasync, msg/s | in process | ratio | HTTP, request per message | ratio | HTTP, request per batch | ratio | read back |"
     );
     println!("|---|---|---|---|---|---|---|---|---|");
     for batch in [1, 16, 32, 64, 128, 1024] {
@@ -47,7 +46,7 @@ pub(crate) fn run(folder: &Path, only: Option<usize>) -> anyhow::Result<()> {
         );
     }
     let (start, idle) = idle(&folder.join("idle"))?;
-    println!("\nfrom the start of the process to its first answer: {} ms", start.as_millis());
+    println!("\nprocess start to first response: {} ms", start.as_millis());
     println!("resident memory of an idle node: {:.1} MB", idle as f64 / 1e6);
     Ok(())
 }
@@ -79,9 +78,9 @@ pub(crate) async fn read(address: &str, span: Duration) -> anyhow::Result<f64> {
                     let after = tail.split_once(name)?.1;
                     after.split(|c: char| !c.is_ascii_digit()).next()?.parse::<u64>().ok()
                 };
-                let next = number("\"next_offset\":").context("a page says where to go on")?;
+                let next = number("\"next_offset\":").context("response lacks next_offset")?;
                 count += next - offset;
-                let end = number("\"end_offset\":").context("a page says where the end is")?;
+                let end = number("\"end_offset\":").context("response lacks end_offset")?;
                 offset = if next == end { 0 } else { next };
             }
             anyhow::Ok(count)
@@ -98,7 +97,7 @@ pub(crate) async fn read(address: &str, span: Duration) -> anyhow::Result<f64> {
 pub(crate) async fn pick(address: &str, span: Duration) -> anyhow::Result<f64> {
     let mut connection = Connection::open(address).await?;
     let topic: Value = serde_json::from_slice(connection.exchange(&get("/topics/topic-0")).await?)?;
-    let end = topic["partitions"][0]["end_offset"].as_u64().context("it says where it ends")?;
+    let end = topic["partitions"][0]["end_offset"].as_u64().context("response lacks end_offset")?;
     let began = Instant::now();
     let pickers = (0..READ_CONNECTIONS as u64).map(|picker| {
         let address = address.to_owned();

@@ -82,9 +82,9 @@ impl Connection {
         };
         let body = self.body;
         let head = String::from_utf8_lossy(&self.answer[..body]).to_ascii_lowercase();
-        self.status = head.get(9..12).context("an answer says its status")?.parse()?;
+        self.status = head.get(9..12).context("response has no status")?.parse()?;
         let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-        let len: usize = len.context("an answer says its length")?.trim().parse()?;
+        let len: usize = len.context("response has no content-length")?.trim().parse()?;
         while self.answer.len() < body + len {
             self.read().await?;
         }
@@ -108,7 +108,7 @@ impl Connection {
         let Answer { status, body } = self.answered();
         if status != 200 {
             let start = String::from_utf8_lossy(&body[..body.len().min(1_000)]);
-            bail!("a request ended with {status}: {start}");
+            bail!("request failed with status {status}: {start}");
         }
         Ok(body)
     }
@@ -116,7 +116,7 @@ impl Connection {
     async fn read(&mut self) -> anyhow::Result<()> {
         if self.stream.read_buf(&mut self.answer).await? == 0 {
             let start = &self.answer[..self.answer.len().min(1_000)];
-            bail!("the answer ended early: {:?}", String::from_utf8_lossy(start));
+            bail!("connection closed in the middle of a response: {:?}", String::from_utf8_lossy(start));
         }
         Ok(())
     }

@@ -30,10 +30,9 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let objects = folder.join("objects");
     let flags = [&QUIET[..], &store(&objects)?, &["--segment-age", "1s"]].concat();
     let link = runtime()?.block_on(link(&objects, &text))?;
-    println!("the link, by plain puts one after the other: {:.0} MB/s\n", link / 1e6);
+    println!("link bandwidth, by sequential raw puts: {:.0} MB/s\n", link / 1e6);
     println!(
-        "| topics | put | get | list | remove | sent, of the payloads' bytes | read, of these \
-         | archived, msg/s | sent, of the link |\n|---|---|---|---|---|---|---|---|---|"
+        "| topics | put | get | list | remove | bytes sent / payload | bytes read / payload | archived, msg/s | link utilization |\n|---|---|---|---|---|---|---|---|---|"
     );
     for topics in [1, 100, 10_000] {
         let data = folder.join(format!("data-{topics}"));

@@ -70,7 +70,7 @@ struct Message {
 /// Prints the results. Fails if a message arrived early or not at all.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let mut node = Node::start(folder)?;
-    let port = node.address.rsplit(':').next().context("an address has a port")?.to_owned();
+    let port = node.address.rsplit(':').next().context("address has no port")?.to_owned();
     runtime()?.block_on(async {
         node.ready().await?;
         let run = Arc::new(Run {
@@ -89,7 +89,7 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
         let mut outages = Vec::new();
         for kill in KILLS {
             tokio::time::sleep_until((run.began + kill).into()).await;
-            eprintln!("{} received; the node is killed", lock(&run.received).len());
+            eprintln!("{} received; killing the node", lock(&run.received).len());
             let down = Instant::now();
             drop(node);
             node = Node::start_at(folder, &port)?;
@@ -190,7 +190,7 @@ fn report(run: &Run, outages: &[(Instant, Instant)]) -> anyhow::Result<()> {
     let (mut early, mut again) = (0, 0);
     for (&number, receipt) in received.iter() {
         let Receipt { at, deliver_at, times } = *receipt;
-        let sent = *sent.get(number).context("only what was sent can come")?;
+        let sent = *sent.get(number).context("received a message that was never sent")?;
         early += usize::from(at < deliver_at || at < sent + delay(number));
         again += usize::from(times > 1);
         let span = at.saturating_duration_since(deliver_at);
@@ -202,17 +202,17 @@ fn report(run: &Run, outages: &[(Instant, Instant)]) -> anyhow::Result<()> {
         .iter()
         .map(|(down, up)| format!("{} ms", up.duration_since(*down).as_millis()))
         .collect();
-    println!("the node was killed {} times, and down for {}", outages.len(), down.join(", "));
-    println!("\n| messages | early | missing | more than once |\n|---|---|---|---|");
+    println!("the node was killed {} times; downtime: {}", outages.len(), down.join(", "));
+    println!("\n| messages | early | missing | redelivered |\n|---|---|---|---|");
     println!("| {MESSAGES} | {early} | {missing} | {again} |");
-    println!("\n| late by, ms | p50 | p99 | longest |\n|---|---|---|---|");
-    for (name, spans) in [("while the node was up", &late), ("with the time it was down", &whole)] {
+    println!("\n| lateness, ms | p50 | p99 | max |\n|---|---|---|---|");
+    for (name, spans) in [("excluding downtime", &late), ("including downtime", &whole)] {
         let millis = |share: f64| spans.value_at_quantile(share) as f64 / 1e3;
         let longest = spans.max() as f64 / 1e3;
         println!("| {name} | {:.2} | {:.2} | {longest:.2} |", millis(0.5), millis(0.99));
     }
     if early + missing > 0 {
-        bail!("{early} messages came early and {missing} did not come");
+        bail!("{early} messages arrived early and {missing} are missing");
     }
     Ok(())
 }

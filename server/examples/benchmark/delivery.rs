@@ -73,7 +73,7 @@ async fn receive<R: Reader>(
         {
             let due = due.lock().unwrap_or_else(PoisonError::into_inner);
             for id in &ids {
-                let request = id.rsplit_once('-').context("an id has three parts")?.0;
+                let request = id.rsplit_once('-').context("malformed message ID")?.0;
                 if let Some(moment) = due.get(request) {
                     latencies.record(at.duration_since(*moment).as_micros() as u64)?;
                 }

@@ -25,7 +25,7 @@ struct Taken {
 
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     println!(
-        "| nodes | processor, % of a core | wakeups/s | TCP bytes/s sent | datagrams/s sent |"
+        "| nodes | CPU, % of a core | wakeups/s | TCP bytes/s sent | datagrams/s sent |"
     );
     println!("|---|---|---|---|---|");
     for count in [1, 3, 10] {
@@ -33,7 +33,7 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
         let of = |what: fn(&Taken) -> f64| {
             let values = || each.iter().map(what);
             let mean = values().sum::<f64>() / count as f64;
-            format!("{mean:.1} (most {:.1})", values().fold(0.0, f64::max))
+            format!("{mean:.1} (max {:.1})", values().fold(0.0, f64::max))
         };
         let processor = of(|taken| taken.processor * 100.0);
         let (wakeups, sent) = (of(|taken| taken.wakeups), of(|taken| taken.sent));
@@ -72,8 +72,8 @@ async fn taken(node: &Node) -> anyhow::Result<Taken> {
     let counted = |event: &str| {
         let label = format!("what=\"{event}\"");
         let mut lines = text.lines().filter(|line| line.starts_with("sprawl_peer_events"));
-        let line = lines.find(|line| line.contains(&label)).context("a counter of the network")?;
-        let value = line.rsplit(' ').next().context("its value")?;
+        let line = lines.find(|line| line.contains(&label)).context("peer event counter not found")?;
+        let value = line.rsplit(' ').next().context("counter has no value")?;
         anyhow::Ok(value.parse::<f64>()?)
     };
     Ok(Taken {

@@ -93,7 +93,7 @@ impl JetStream {
             "INFO" | "+OK" | "PONG" => {}
             "PING" => self.send("PONG\r\n").await?,
             "MSG" | "HMSG" => {
-                let len: usize = words.last().context("a length")?.parse()?;
+                let len: usize = words.last().context("message line has no length")?.parse()?;
                 let reply = (words.len() == 5).then(|| words[3].to_owned());
                 let bears_headers = words[0] == "HMSG";
                 self.payload.resize(len + 2, 0);
@@ -101,7 +101,7 @@ impl JetStream {
                 let message = Arrival::Message(reply);
                 return Ok(Some(if bears_headers { Arrival::Status } else { message }));
             }
-            _ => bail!("the server said {line}"),
+            _ => bail!("unexpected line from the server: {line}"),
         }
         Ok(None)
     }
@@ -143,7 +143,7 @@ impl JetStream {
         self.receive().await?;
         let answer = &self.payload;
         if !answer.windows(6).any(|part| part == b"\"seq\":") {
-            bail!("not stored: {}", String::from_utf8_lossy(answer));
+            bail!("publish was not acknowledged: {}", String::from_utf8_lossy(answer));
         }
         Ok(())
     }
@@ -185,7 +185,7 @@ impl JetStream {
         let mut count = 0;
         let mut consumer = self.consume(stream).await?;
         while Instant::now() < until {
-            let reply = self.receive().await?.context("a message of a stream says its place")?;
+            let reply = self.receive().await?.context("stream message has no reply subject")?;
             // Skip late messages of finished consumers.
             let mut words = reply.split('.').skip(3);
             if words.next() != Some(consumer.name.as_str()) {
@@ -211,7 +211,7 @@ impl JetStream {
             "inactive_threshold": idle_max, "mem_storage": true,
         } });
         let answer = self.ask(&format!("CONSUMER.CREATE.{stream}"), &config).await?;
-        let name = answer["name"].as_str().context("a consumer has a name")?.to_owned();
+        let name = answer["name"].as_str().context("response has no consumer name")?.to_owned();
         for _ in 0..PULLS {
             self.pull(stream, &name).await?;
         }
@@ -259,7 +259,7 @@ impl DurableConsumer {
             match self.client.take().await? {
                 None => {}
                 Some(Arrival::Message(reply)) => {
-                    self.replies.push(reply.context("a message says where its answer goes")?);
+                    self.replies.push(reply.context("message has no ack subject")?);
                     let text = std::str::from_utf8(&self.client.payload)?;
                     ids.extend(text.split(' ').next().map(str::to_owned));
                     self.wanted = self.wanted.saturating_sub(1);

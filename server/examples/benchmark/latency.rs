@@ -42,8 +42,7 @@ pub(crate) fn table<T, S: System>(
     start: impl Fn(&str) -> anyhow::Result<(T, S)>,
 ) -> anyhow::Result<()> {
     println!(
-        "| messages a request | peak, msg/s | asked, msg/s | subscribed | stored: p50, ms | p99 \
-         | p99.9 | longest | delivered: p50, ms | p99 | p99.9 | longest | behind | sent again |"
+        "| messages per request | peak, msg/s | offered, msg/s | subscribed | ack: p50, ms | p99 | p99.9 | max | delivery: p50, ms | p99 | p99.9 | max | behind | retries |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|---|---|---|---|");
     for batch in [1, 16] {
@@ -52,7 +51,7 @@ pub(crate) fn table<T, S: System>(
         let runtime = runtime()?;
         for is_subscribed in [false, true] {
             let peak = runtime.block_on(peak(&system, load, is_subscribed))?;
-            eprintln!("{peak:.0} msg/s at most; half of that for {} s", OPEN_SPAN.as_secs());
+            eprintln!("peak is {peak:.0} msg/s; running at half of that for {} s", OPEN_SPAN.as_secs());
             let rate = peak / 2.0;
             let found = runtime.block_on(open(&system, load, rate, is_subscribed))?;
             let stored = percentiles(&found.stored);

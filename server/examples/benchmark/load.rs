@@ -127,7 +127,7 @@ impl Requests {
                  \"payload\":\"{}\"}}",
                 self.payload
             )
-            .expect("memory takes it");
+            .expect("writing to a Vec cannot fail");
         }
         let path = if self.load.batch == 1 { "/publish" } else { "/publish/batch" };
         post(path, &self.body)

@@ -64,7 +64,7 @@ fn main() -> anyhow::Result<()> {
     measure(folder.path(), &what)?;
     match connection::take_retries() {
         0 => {}
-        retries => println!("\nrequests sent again after a 503, in no table: {retries}"),
+        retries => println!("\nrequests retried after a 503, not counted in any table: {retries}"),
     }
     Ok(())
 }
@@ -97,8 +97,7 @@ fn measure(folder: &std::path::Path, what: &str) -> anyhow::Result<()> {
         batch => match batch.parse() {
             Ok(batch) => batches::run(folder, Some(batch)),
             Err(_) => anyhow::bail!(
-                "'{what}' is none of batches, nats, topics, trio, sizes, latency, delays, \
-                 overload, archive, cost, idle"
+                "unknown suite '{what}'; expected batches, nats, topics, trio, sizes, latency, delays, overload, archive, cost or idle"
             ),
         },
     }

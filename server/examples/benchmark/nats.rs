@@ -34,7 +34,7 @@ pub(crate) struct Server {
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(10_000);
     let mut tried = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed)).take(10_000);
-    tried.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).context("a free port")
+    tried.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).context("no free port found")
 }
 
 /// Builds a server configuration. `line` is added to its `jetstream` block.
@@ -47,7 +47,7 @@ pub(crate) fn config(folder: &Path, port: u16, line: Option<&str>) -> String {
 pub(crate) fn program() -> Option<PathBuf> {
     let program = std::env::var_os("NATS_SERVER").unwrap_or_else(|| DEBIAN.into());
     let Ok(version) = Command::new(&program).arg("--version").output() else {
-        println!("there is no nats-server: apt-get install nats-server, or name it: NATS_SERVER=");
+        println!("nats-server not found: run apt-get install nats-server, or set NATS_SERVER to its path");
         return None;
     };
     println!("{}\n", String::from_utf8_lossy(&version.stdout).trim());
@@ -58,9 +58,7 @@ pub(crate) fn program() -> Option<PathBuf> {
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let Some(program) = program() else { return Ok(()) };
     println!(
-        "| batch | append + fdatasync, msg/s | JetStream, its default | JetStream, sync always \
-         | this node | of append | of JetStream's default | of JetStream, sync always \
-         | read: JetStream | read: this node | ratio |"
+        "| batch | append + fdatasync, msg/s | JetStream, default | JetStream, sync always | Sprawl | vs append | vs JetStream default | vs JetStream sync always | read: JetStream | read: Sprawl | ratio |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|---|");
     for batch in [1, 16, 128, 1024] {
@@ -72,7 +70,7 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
         let (node, node_read) = batches::batched(&folder.join(format!("node-{batch}")), batch)?;
         let (always, of_always) = match always {
             Some((rate, _)) => (format!("{rate:.0}"), format!("{:.2}", node / rate)),
-            None => ("not in this version".to_owned(), "–".to_owned()),
+            None => ("unsupported by this version".to_owned(), "–".to_owned()),
         };
         println!(
             "| {batch} | {reference:.0} | {lazy:.0} | {always} | {node:.0} | {:.2} | {:.2} \
@@ -110,7 +108,7 @@ impl Server {
         text: &str,
     ) -> anyhow::Result<Option<Self>> {
         std::fs::create_dir_all(folder)?;
-        let port = text.lines().find_map(|line| line.strip_prefix("port: ")).context("a port")?;
+        let port = text.lines().find_map(|line| line.strip_prefix("port: ")).context("configuration has no port")?;
         let config = folder.join("nats.conf");
         std::fs::write(&config, text)?;
         let mut command = Command::new(program);
@@ -152,7 +150,7 @@ pub(crate) async fn with_stream(
         match tokio::time::timeout(ANSWER_MAX, client.create(stream, replicas)).await {
             Ok(Ok(())) => return Ok(client),
             Ok(Err(error)) => anyhow::ensure!(began.elapsed() < START_MAX, "{error}"),
-            Err(_) => anyhow::ensure!(began.elapsed() < START_MAX, "it makes no stream"),
+            Err(_) => anyhow::ensure!(began.elapsed() < START_MAX, "timed out creating stream {stream}"),
         }
         tokio::time::sleep(START_INTERVAL).await;
     }

@@ -39,20 +39,20 @@ impl Node {
     /// Starts a node with the given flags.
     pub(crate) fn start_with(folder: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let here = std::env::current_exe()?;
-        let release = here.parent().and_then(Path::parent).context("target/release/examples")?;
+        let release = here.parent().and_then(Path::parent).context("the benchmark must run from target/release/examples")?;
         let mut child = Command::new(release.join("sprawl"))
             .args(flags)
             .arg("--data-dir")
             .arg(folder)
             .stdout(Stdio::piped())
             .spawn()
-            .context("target/release/sprawl: cargo build --release makes it")?;
+            .context("failed to start target/release/sprawl; run cargo build --release first")?;
         let mut line = String::new();
-        let out = child.stdout.take().context("its output was piped")?;
+        let out = child.stdout.take().context("stdout is not piped")?;
         BufReader::new(out).read_line(&mut line)?;
         let after = line.split_once("http://").map(|(_, after)| after);
         let address = after.and_then(|after| after.split([' ', ',', '\n', '/']).next());
-        let address = address.context("its first line names the address")?.to_owned();
+        let address = address.context("the node's first line of output has no address")?.to_owned();
         Ok(Self { child, address })
     }
 
@@ -73,7 +73,7 @@ impl Node {
         let began = Instant::now();
         for node in &nodes {
             while node.members().await? < count {
-                anyhow::ensure!(began.elapsed() < SETTLE_MAX, "{count} nodes are no cluster");
+                anyhow::ensure!(began.elapsed() < SETTLE_MAX, "timed out waiting for {count} nodes to form a cluster");
                 tokio::time::sleep(SETTLE_INTERVAL).await;
             }
         }
@@ -103,7 +103,7 @@ impl Node {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
         let resident = resident.and_then(|line| line.trim().strip_suffix(" kB"));
-        let kib: u64 = resident.context("the system says what is resident")?.trim().parse()?;
+        let kib: u64 = resident.context("VmRSS not found in /proc")?.trim().parse()?;
         Ok(kib * 1024)
     }
 }
@@ -115,7 +115,7 @@ impl Node {
     /// CPU time used so far, in seconds. Less sensitive to other processes than a rate.
     pub(crate) fn processor(&self) -> anyhow::Result<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
-        let (_, after_name) = stat.rsplit_once(')').context("the system says its name")?;
+        let (_, after_name) = stat.rsplit_once(')').context("malformed stat file in /proc")?;
         let ticks: Result<Vec<f64>, _> =
             after_name.split_whitespace().skip(11).take(2).map(str::parse).collect();
         Ok(ticks?.into_iter().sum::<f64>() / TICKS)
@@ -128,7 +128,7 @@ impl Node {
             // The thread may have just exited.
             let Ok(status) = std::fs::read_to_string(task?.path().join("status")) else { continue };
             let line = status.lines().find_map(|l| l.strip_prefix("voluntary_ctxt_switches:"));
-            wakeups += line.context("the system counts them")?.trim().parse::<f64>()?;
+            wakeups += line.context("voluntary_ctxt_switches not found in /proc")?.trim().parse::<f64>()?;
         }
         Ok(wakeups)
     }

@@ -36,9 +36,9 @@ pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
         let address = node.address.clone();
         let filled = fill(&address).await?;
         subscribe(&address).await?;
-        println!("a backlog of {filled} messages: {} MB resident", node.resident()? / 1_000_000);
+        println!("backlog of {filled} messages: {} MB resident", node.resident()? / 1_000_000);
         let peak = Load::of(16, BATCH).publish(&address, SPAN / 2).await?;
-        println!("alone, a client gets {peak:.0} msg/s");
+        println!("single client without contention: {peak:.0} msg/s");
         overload(&node, peak).await
     })
 }
@@ -95,7 +95,7 @@ async fn overload(node: &Arc<Node>, peak: f64) -> anyhow::Result<()> {
         task.await??;
     }
     let seconds = began.elapsed().as_secs_f64();
-    println!("\n| client | asked, msg/s | of its share | stored of asked | slowest publish, ms |");
+    println!("\n| client | offered, msg/s | stored / fair share | stored / offered | slowest publish, ms |");
     println!("|---|---|---|---|---|");
     let mut all = 0;
     for (name, tally) in clients {
@@ -110,8 +110,8 @@ async fn overload(node: &Arc<Node>, peak: f64) -> anyhow::Result<()> {
             tally.slowest_us.load(Ordering::Relaxed) / 1_000,
         );
     }
-    println!("\nstored in all, of what one client gets alone: {:.2}", all as f64 / seconds / peak);
-    println!("resident memory at most: {} MB", most / 1_000_000);
+    println!("\ntotal stored / single-client peak: {:.2}", all as f64 / seconds / peak);
+    println!("peak resident memory: {} MB", most / 1_000_000);
     Ok(())
 }
 

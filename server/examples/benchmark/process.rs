@@ -54,7 +54,7 @@ pub(crate) fn rate(folder: &Path, batch: usize, span: Duration) -> anyhow::Resul
                     let submission = Submission { source, topic, draft, terms: Terms::default() };
                     match node.request(Request::Publish(submission)).await {
                         Response::Published { .. } => published.fetch_add(1, Ordering::Relaxed),
-                        other => bail!("a publish ended with {other:?}"),
+                        other => bail!("publish failed: {other:?}"),
                     };
                 }
                 Ok(())

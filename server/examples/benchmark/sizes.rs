@@ -19,8 +19,7 @@ const MANY: usize = 64;
 /// Prints the table.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     println!(
-        "| payload | batch | append + fdatasync, msg/s | MB/s | HTTP, a request a batch, msg/s \
-         | MB/s | ratio | HTTP, a body each, msg/s | MB/s | ratio to append one by one |"
+        "| payload | batch | append + fdatasync, msg/s | MB/s | HTTP, request per batch, msg/s | MB/s | ratio | HTTP, raw body per message, msg/s | MB/s | vs unbatched append |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|");
     for (name, bytes) in [

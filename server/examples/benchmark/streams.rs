@@ -85,7 +85,7 @@ impl Writer for StreamWriter {
             anyhow::Ok(())
         };
         let stored = tokio::time::timeout(RETRY_MAX, stored).await;
-        stored.context("JetStream does not acknowledge a publish")?
+        stored.context("timed out waiting for JetStream to acknowledge a publish")?
     }
 }
 

@@ -21,11 +21,9 @@ const TRIES_MAX: usize = 100;
 /// Prints the table.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
     let reference = append::rate(folder, BATCH, PAYLOAD_BYTES, SPAN)?;
-    println!("append + fdatasync of batches of {BATCH}: {reference:.0} msg/s\n");
+    println!("append + fdatasync with batches of {BATCH}: {reference:.0} msg/s\n");
     println!(
-        "| topics | made in, s | resident then, MB | publish, msg/s | of append | of one topic's \
-         | processor, µs a message | resident then, MB | ready again after a kill, ms \
-         | resident then, MB |"
+        "| topics | creation, s | RSS after, MB | publish, msg/s | vs append | vs one topic | CPU, µs per message | RSS after, MB | ready after a kill, ms | RSS after, MB |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|");
     let mut one = None;
@@ -76,11 +74,11 @@ async fn make(address: &str, topics: usize) -> anyhow::Result<()> {
         while connection.converse(&request).await?.status != 200 {
             tries += 1;
             if tries == TRIES_MAX {
-                bail!("some of {topics} topics were not made");
+                bail!("failed to create some of the {topics} topics");
             }
         }
         if topics > BATCH {
-            eprint!("\r{} of {topics} topics made", at * BATCH + some.len());
+            eprint!("\r{} of {topics} topics created", at * BATCH + some.len());
         }
     }
     if topics > BATCH {

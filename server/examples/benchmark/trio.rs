@@ -26,9 +26,7 @@ pub(crate) fn rates(
     batches: &[usize],
 ) -> anyhow::Result<()> {
     println!(
-        "| batch | append + fdatasync, msg/s | JetStream R3, its default | fsync | of append | of \
-         JetStream's | replicated | of append | of JetStream's | read: JetStream | read: a node \
-         | ratio |"
+        "| batch | append + fdatasync, msg/s | JetStream R3, default | fsync | vs append | vs JetStream | replicated | vs append | vs JetStream | read: JetStream | read: Sprawl | ratio |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|---|---|");
     for &batch in batches {
@@ -49,7 +47,7 @@ pub(crate) fn rates(
     }
     match take_retries() {
         0 => {}
-        retries => println!("\nrequests sent again after a 503: {retries}"),
+        retries => println!("\nrequests retried after a 503: {retries}"),
     }
     Ok(())
 }
@@ -57,7 +55,7 @@ pub(crate) fn rates(
 /// Prints latency at half of peak throughput.
 pub(crate) fn latencies(folder: &Path, program: Option<&Path>) -> anyhow::Result<()> {
     for level in LEVELS {
-        println!("\nThree nodes, {level}, at half of what they take:\n");
+        println!("\nThree nodes, {level}, at half of peak throughput:\n");
         latency::table(|name| {
             let folder = folder.join(format!("{level}-{name}"));
             let (nodes, addresses) = runtime()?.block_on(started(&folder, level))?;
@@ -66,8 +64,7 @@ pub(crate) fn latencies(folder: &Path, program: Option<&Path>) -> anyhow::Result
     }
     let Some(program) = program else { return Ok(()) };
     println!(
-        "\nThree servers of JetStream R3, its default (not synced before it acknowledges), at \
-         half of what they take:\n"
+        "\nThree JetStream servers, R3, default settings (no sync before the acknowledgement), at half of peak throughput:\n"
     );
     latency::table(|name| {
         let folder = folder.join(format!("servers-{name}"));
@@ -110,7 +107,7 @@ fn jetstream(program: &Path, folder: &Path, batch: usize) -> anyhow::Result<(f64
         let (_running, addresses) = servers(program, folder).await?;
         let published = nats::publish(&addresses, batch, COPIES).await?;
         if published == 0.0 {
-            bail!("the three servers stored nothing");
+            bail!("the JetStream cluster stored no messages");
         }
         Ok((published, nats::read(&addresses[0]).await?))
     })

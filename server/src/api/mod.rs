@@ -15,13 +15,13 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use self::monitoring::http_metrics::Traffic;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::api::*;
 use crate::origins::AllowedOrigins;
 use crate::problem::{Kind, Problem};
 use crate::service::quota::ConnectionPermit;
 use crate::service::{Caller, Protocol, Service};
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::api::*;
 
 mod cluster;
 mod codec;
@@ -154,18 +154,18 @@ fn answering(
 
 async fn no_endpoint(request: HttpRequest) -> Problem {
     let path = request.uri().path();
-    Problem::new(Kind::NoEndpoint, format!("there is no endpoint '{path}'; / lists them all"))
+    Problem::new(Kind::NoEndpoint, format!("there is no endpoint '{path}'; GET / lists all endpoints"))
 }
 
 async fn no_health_page(request: HttpRequest) -> Problem {
     let path = request.uri().path();
-    let detail = format!("there is no '{path}' at the port for health; it has /health and below");
+    let detail = format!("'{path}' is not served on the health port, which has only /health and the paths below it");
     Problem::new(Kind::NoEndpoint, detail)
 }
 
 async fn no_method(request: HttpRequest) -> Problem {
     let (method, path) = (request.method(), request.uri().path());
-    let detail = format!("'{path}' does not take {method}; the header Allow says what it takes");
+    let detail = format!("'{path}' does not support {method}; the Allow header lists the supported methods");
     Problem::new(Kind::Method, detail)
 }
 
@@ -189,7 +189,7 @@ async fn count(
     let route = route.as_ref().map_or("none", MatchedPath::as_str);
     let (status, took) = (response.status().as_u16(), began.elapsed());
     state.traffic.count(route, status, took);
-    tracing::debug!(%method, route, status, micros = took.as_micros() as u64, "answered");
+    tracing::debug!(%method, route, status, micros = took.as_micros() as u64, "request completed");
     response
 }
 

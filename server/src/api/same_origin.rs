@@ -20,8 +20,7 @@ pub(super) fn check(request: &Request, origins: &AllowedOrigins) -> Result<(), P
     if !is_foreign(request, origins) {
         return Ok(());
     }
-    let detail = "a page of another site asked for this; only pages from this address, and from \
-                  the origins in --cors-origins, may";
+    let detail = "cross-origin browser request rejected; only pages from this address and from the origins in --cors-origins are allowed";
     Err(Problem::new(Kind::Foreign, detail))
 }
 
@@ -76,7 +75,7 @@ mod tests {
 
     #[test]
     fn pages_of_other_sites_are_told_from_all_else() {
-        assert!(!foreign("POST", "/", &[]), "no browser");
+        assert!(!foreign("POST", "/", &[]), "not a browser");
         assert!(!foreign("POST", "/", &[("origin", "http://node:9070")]));
         assert!(foreign("POST", "/", &[("origin", "http://evil.example")]));
         assert!(foreign("GET", "/", &[("origin", "null")]), "a file, or a sandbox");

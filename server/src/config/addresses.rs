@@ -9,7 +9,7 @@ pub(super) fn ip(text: &str) -> Result<IpAddr, &'static str> {
         return Ok(Ipv4Addr::LOCALHOST.into());
     }
     let address = bracketed(text).unwrap_or(text).parse();
-    address.map_err(|_| "an address is an IP address such as 127.0.0.1 or ::, without a port")
+    address.map_err(|_| "must be an IP address such as 127.0.0.1 or ::, without a port")
 }
 
 /// Parses an IP address or a host name; the result has no brackets.
@@ -17,7 +17,7 @@ pub(super) fn host(text: &str) -> Result<String, &'static str> {
     let host = bracketed(text).unwrap_or(text);
     let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
     if host.is_empty() || !(is_name || host.parse::<Ipv6Addr>().is_ok()) {
-        return Err("it is an IP address or a host name, without a port");
+        return Err("must be an IP address or a host name, without a port");
     }
     Ok(host.to_owned())
 }
@@ -27,7 +27,7 @@ pub(super) fn seeds(text: &str) -> Result<Vec<(String, u16)>, String> {
     let all = text.split(|c: char| c == ',' || c.is_whitespace());
     let all: Vec<&str> = all.filter(|seed| !seed.is_empty()).collect();
     if all.len() > SEEDS_MAX {
-        return Err(format!("at most {SEEDS_MAX} seeds are named"));
+        return Err(format!("at most {SEEDS_MAX} seeds are allowed"));
     }
     all.into_iter().map(seed).collect()
 }
@@ -35,7 +35,7 @@ pub(super) fn seeds(text: &str) -> Result<Vec<(String, u16)>, String> {
 fn seed(text: &str) -> Result<(String, u16), String> {
     let wrong = || {
         let shown = super::printable(text);
-        format!("'{shown}' is no seed: write HOST:PORT or [IPv6]:PORT, separated by commas")
+        format!("invalid seed '{shown}': write HOST:PORT or [IPv6]:PORT, separated by commas")
     };
     let (host_part, port) = text.rsplit_once(':').ok_or_else(wrong)?;
     let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;

@@ -82,7 +82,7 @@ impl Given {
         let others = [Key::Seeds, Key::Secret, Key::DataDir].iter().find_map(|key| self.0.get(key));
         match others.filter(|_| is_it) {
             Some((source, _)) => {
-                let why = "a node with --storage-type memory is alone, and has no directory";
+                let why = "cannot be used with --storage-type memory, which runs a single node without a data directory";
                 Err(ConfigError::Value(source.clone(), why.to_owned()))
             }
             None => Ok(is_it),
@@ -107,7 +107,7 @@ impl Given {
                 (false, true) => "folder",
                 (true, true) | (false, false) => "s3 or folder",
             };
-            let why = format!("it is nothing without --storage-type {wanted}");
+            let why = format!("requires --storage-type {wanted}");
             return Err(ConfigError::Value(source.clone(), why));
         }
         let place = match kind {
@@ -157,7 +157,7 @@ impl Given {
 }
 
 fn text(text: &str) -> Result<String, &'static str> {
-    if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
+    if text.trim().is_empty() { Err("must not be empty") } else { Ok(text.to_owned()) }
 }
 
 /// Parses an endpoint URL. The scheme defaults to `http://`, which MinIO users often omit.
@@ -166,7 +166,7 @@ fn endpoint(text: &str) -> Result<String, &'static str> {
     let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     match host {
         Some(host) if !host.is_empty() && !host.contains(char::is_whitespace) => Ok(url),
-        Some(_) | None => Err("an endpoint is a URL such as http://127.0.0.1:9000"),
+        Some(_) | None => Err("must be a URL such as http://127.0.0.1:9000"),
     }
 }
 

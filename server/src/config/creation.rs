@@ -21,5 +21,5 @@ impl Given {
 
 /// Parses a limit. Zero is rejected, because other options read it as "no limit".
 fn count(text: &str) -> Result<usize, &'static str> {
-    text.trim().parse().ok().filter(|count| *count > 0).ok_or("it is a whole number, 1 or more")
+    text.trim().parse().ok().filter(|count| *count > 0).ok_or("must be a whole number, 1 or more")
 }

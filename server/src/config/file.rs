@@ -36,7 +36,7 @@ pub(super) fn read(
             return Err(invalid(format!("the key '{}' is given twice", option.key_name)));
         }
         let converted = as_text(value)
-            .ok_or_else(|| invalid(format!("the key '{key}' is neither text nor a number")))?;
+            .ok_or_else(|| invalid(format!("the key '{key}' must be a string, a number, a boolean or a list of strings")))?;
         let is_number = value.is_integer() || value.is_float();
         if option.key.is_verbatim() && is_number && text.get(spanned.span()) != Some(&converted) {
             let source = Source::Key(option.key_name);

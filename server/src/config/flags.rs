@@ -72,14 +72,12 @@ fn describe(error: &clap::Error, arguments: &[String]) -> String {
 fn command() -> Command {
     let mut command = Command::new("sprawl")
         .version(VERSION)
-        .about("Starts a node of Sprawl, a publish/subscribe broker.")
+        .about("Runs a node of Sprawl, a distributed publish/subscribe broker.")
         .after_help(
-            "Every flag has a variable and a key in the file. A flag goes before a variable, a \
-             variable before the file, the file before the default. Go's spellings are taken too: \
-             -bindAddr=127.0.0.1.",
+            "Every option can also be set by an environment variable or in the configuration file. Flags override variables, and variables override the file. Go-style flags such as -bindAddr=127.0.0.1 are also accepted.",
         );
     for option in OPTIONS {
-        let help = format!("{} [variable: {}]", option.help, option.variable);
+        let help = format!("{} [env: {}]", option.help, option.variable);
         command = command.arg(argument(option).help(help));
     }
     command

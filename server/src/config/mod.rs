@@ -42,7 +42,7 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 /// Maximum of `--memory-max-size`.
 const MEMORY_BYTES_MAX: u64 = 1 << 40;
 /// Minimum non-zero value of `--copy-rate` and `--archive-rate`, in bytes per second.
-const RATE_MIN: NonZeroU64 = NonZeroU64::new(64 << 10).expect("not zero");
+const RATE_MIN: NonZeroU64 = NonZeroU64::new(64 << 10).expect("non-zero constant");
 /// Minimum of `--body-max-size`.
 const BODY_BYTES_MIN: u64 = 1 << 10;
 /// Maximum of `--body-max-size`. A body needs to hold little more than one payload.
@@ -138,13 +138,13 @@ pub enum ConfigError {
     #[error("{0}; try --help")]
     CommandLine(String),
     /// The file cannot be read.
-    #[error("the configuration file {0}: {1}")]
+    #[error("cannot read configuration file {0}: {1}")]
     File(PathBuf, std::io::Error),
     /// The file is not valid TOML, or has an invalid structure.
-    #[error("the configuration file {0}: {1}")]
+    #[error("invalid configuration file {0}: {1}")]
     Toml(PathBuf, String),
     /// The file has an unknown key.
-    #[error("the configuration file {file}: unknown key '{key}'; there are: {known}")]
+    #[error("invalid configuration file {file}: unknown key '{key}'; valid keys: {known}")]
     UnknownKey {
         /// Path of the file.
         file: PathBuf,
@@ -154,7 +154,7 @@ pub enum ConfigError {
         known: String,
     },
     /// The storage type requires this flag, or its variable or key.
-    #[error("the storage type needs {0}")]
+    #[error("this storage type requires {0}")]
     Missing(&'static str),
     /// An option has an invalid value.
     #[error("{0}: {1}")]
@@ -175,9 +175,9 @@ pub enum Source {
 impl std::fmt::Display for Source {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Flag(name) => write!(f, "the flag --{name}"),
-            Self::Variable(name) => write!(f, "the variable {name}"),
-            Self::Key(name) => write!(f, "the key {name} of the configuration file"),
+            Self::Flag(name) => write!(f, "flag --{name}"),
+            Self::Variable(name) => write!(f, "environment variable {name}"),
+            Self::Key(name) => write!(f, "configuration file key {name}"),
         }
     }
 }
@@ -195,7 +195,7 @@ pub fn from_process() -> Result<Asked, ConfigError> {
     }
     let is_text = |name| std::env::var_os(name).is_none_or(|value| value.to_str().is_some());
     if let Some(option) = OPTIONS.iter().find(|option| !is_text(option.variable)) {
-        let why = "its value is not UTF-8".to_owned();
+        let why = "the value is not UTF-8".to_owned();
         return Err(ConfigError::Value(Source::Variable(option.variable), why));
     }
     let variable = |name: &str| std::env::var_os(name).and_then(|value| value.into_string().ok());
@@ -282,7 +282,7 @@ impl Given {
 
     fn port(&self, key: Key) -> Result<Option<u16>, ConfigError> {
         self.take(key, |text| {
-            text.parse().map_err(|_| "a port is a number from 0 to 65535, 0 for a free one")
+            text.parse().map_err(|_| "must be a port number from 0 to 65535; 0 picks a free port")
         })
     }
 
@@ -296,7 +296,7 @@ impl Given {
             if (least..=most).contains(&bytes) {
                 return Ok(bytes);
             }
-            Err(format!("it is from {} to {}", size::render(least), size::render(most)))
+            Err(format!("must be between {} and {}", size::render(least), size::render(most)))
         })
     }
 
@@ -348,27 +348,27 @@ fn rate(text: &str) -> Result<Option<NonZeroU64>, String> {
     let rate = NonZeroU64::new(size::parse(text)?);
     match rate {
         Some(rate) if rate < RATE_MIN => {
-            Err(format!("it is at least {}, or 0 for no bound", size::render(RATE_MIN.get())))
+            Err(format!("must be at least {}, or 0 for no limit", size::render(RATE_MIN.get())))
         }
         Some(_) | None => Ok(rate),
     }
 }
 
 fn truth(text: &str) -> Result<bool, &'static str> {
-    text::boolean(text).ok_or("it is true or false")
+    text::boolean(text).ok_or("must be true or false")
 }
 
 fn secret(text: &str) -> Result<Secret, &'static str> {
-    if text.is_empty() { Err("it is empty") } else { Ok(Secret(text.to_owned())) }
+    if text.is_empty() { Err("must not be empty") } else { Ok(Secret(text.to_owned())) }
 }
 
 fn capacity(text: &str) -> Result<u32, String> {
     let number = text.parse().ok().filter(|number| (1..=CAPACITY_MAX).contains(number));
-    number.ok_or_else(|| format!("a capacity is from 1 to {CAPACITY_MAX}"))
+    number.ok_or_else(|| format!("must be a number between 1 and {CAPACITY_MAX}"))
 }
 
 fn path(text: &str) -> Result<PathBuf, &'static str> {
-    if text.is_empty() { Err("it is empty") } else { Ok(PathBuf::from(text)) }
+    if text.is_empty() { Err("must not be empty") } else { Ok(PathBuf::from(text)) }
 }
 
 fn name(text: &str) -> Result<String, String> {
@@ -376,12 +376,12 @@ fn name(text: &str) -> Result<String, String> {
     if fits && !text.chars().any(char::is_control) {
         return Ok(text.to_owned());
     }
-    Err(format!("a name has 1 to {NAME_BYTES_MAX} bytes and no control characters"))
+    Err(format!("must be 1 to {NAME_BYTES_MAX} bytes long, without control characters"))
 }
 
 fn shards(text: &str) -> Result<u16, String> {
     let number = text.parse().ok().filter(|number| (1..=SHARDS_MAX).contains(number));
-    number.ok_or_else(|| format!("a node has 1 to {SHARDS_MAX} shards"))
+    number.ok_or_else(|| format!("must be a number between 1 and {SHARDS_MAX}"))
 }
 
 /// Returns one shard per CPU, up to `SHARDS_MAX`.
@@ -399,7 +399,7 @@ fn filter(text: &str) -> Result<String, String> {
     let plain = text.contains(['=', ',']);
     match EnvFilter::try_new(text) {
         Ok(_) if plain => Ok(text.to_owned()),
-        Ok(_) => Err("a level is off, error, warn, info, debug or trace".to_owned()),
+        Ok(_) => Err("must be off, error, warn, info, debug or trace".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -408,7 +408,7 @@ fn log_format(text: &str) -> Result<LogFormat, &'static str> {
     match text.to_ascii_lowercase().as_str() {
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
-        _ => Err("a log format is text or json"),
+        _ => Err("must be text or json"),
     }
 }
 
@@ -432,7 +432,7 @@ mod tests {
 
     fn file(text: &str) -> tempfile::NamedTempFile {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
-        file.write_all(text.as_bytes()).expect("it takes text");
+        file.write_all(text.as_bytes()).expect("file is writable");
         file
     }
 
@@ -452,7 +452,7 @@ mod tests {
         let path = file.path().to_str().expect("UTF-8");
         let variables = [("SPRAWL_HTTP_PORT", "2"), ("SPRAWL_BIND_PORT", "12")];
         let flags = ["--config", path, "-httpPort=3"];
-        let config = start(&flags, &variables).expect("all are good");
+        let config = start(&flags, &variables).expect("valid options");
         assert_eq!((config.http.port(), config.bind.port()), (3, 12));
         assert_eq!((config.name.as_deref(), config.shards), (Some("of-file"), 3));
         let variables = [("SPRAWL_CONFIG", path)];
@@ -480,7 +480,7 @@ mod tests {
             (&["--config", "/nowhere.toml"], "the configuration file /nowhere.toml"),
         ];
         for (arguments, wanted) in cases {
-            let said = start(arguments, &[]).expect_err("it is wrong");
+            let said = start(arguments, &[]).expect_err("invalid flag");
             assert!(said.contains(wanted) && !said.contains('\n'), "{arguments:?}: {said:?}");
         }
     }
@@ -496,7 +496,7 @@ mod tests {
         ] {
             let file = file(text);
             let path = file.path().to_str().expect("UTF-8");
-            let said = start(&["--config", path], &[]).expect_err("it is wrong");
+            let said = start(&["--config", path], &[]).expect_err("invalid file");
             assert!(said.contains(wanted) && !said.contains('\n'), "{text}: {said:?}");
         }
     }
@@ -504,7 +504,7 @@ mod tests {
     #[test]
     fn a_cluster_is_named_in_either_spelling() {
         let flags = ["-seeds=10.0.0.1:7946, b.example:7,[::1]:8", "--found", "--zone", "a"];
-        let config = start(&flags, &[("SPRAWL_CLUSTER_KEY", "secret")]).expect("all are good");
+        let config = start(&flags, &[("SPRAWL_CLUSTER_KEY", "secret")]).expect("valid options");
         let seeds = [("10.0.0.1", 7946), ("b.example", 7), ("::1", 8)];
         assert_eq!(config.seeds, seeds.map(|(host, port)| (host.to_owned(), port)));
         assert!(config.founds && config.zone == "a" && config.capacity == CAPACITY_NORMAL);
@@ -521,23 +521,23 @@ mod tests {
         let flags = ["-storageType=s3", "-s3Bucket=old", "-diskToCloudAge=2h"];
         let keys = [("MINIO_ACCESS_KEY", "me"), ("MINIO_SECRET_KEY", "hush")];
         let variables = [keys[0], keys[1], ("MINIO_ENDPOINT", "127.0.0.1:9000")];
-        let config = start(&flags, &variables).expect("all are good");
-        let archive = config.archive.as_ref().expect("there is a bucket");
+        let config = start(&flags, &variables).expect("valid options");
+        let archive = config.archive.as_ref().expect("archive is configured");
         let Place::S3(bucket) = &archive.place else { panic!("{archive:?}") };
         assert_eq!(bucket.endpoint.as_deref(), Some("http://127.0.0.1:9000"));
         let secret = bucket.keys.as_ref().map(|keys| keys.secret_key.as_str());
         assert_eq!((secret, archive.options.keep.as_secs()), (Some("hush"), 7_200));
         assert!(!format!("{config:?}").contains("hush"));
-        let half = start(&flags, &variables[..1]).expect_err("only one of two");
+        let half = start(&flags, &variables[..1]).expect_err("secret key is missing");
         assert!(half.contains("--s3-secret-key"), "{half}");
-        assert!(start(&flags, &[]).is_ok(), "the machine may have a role");
+        assert!(start(&flags, &[]).is_ok(), "credentials may come from an instance role");
     }
 
     #[test]
     fn help_and_version_are_printed() {
-        let said = start(&["--version"], &[]).expect_err("it is printed");
+        let said = start(&["--version"], &[]).expect_err("prints the version");
         assert_eq!(said.trim(), format!("sprawl {}", crate::VERSION));
-        let said = start(&["--help"], &[]).expect_err("it is printed");
+        let said = start(&["--help"], &[]).expect_err("prints the help");
         for option in OPTIONS {
             assert!(said.contains(&format!("--{}", option.flag)), "{}", option.flag);
         }

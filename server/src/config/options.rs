@@ -97,8 +97,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_BIND_ADDR",
         "bind_addr",
         "IP",
-        "The address for other nodes; the HTTP API listens there too, unless told otherwise \
-         [default: 127.0.0.1]",
+        "Address to listen on for other nodes, and for the HTTP API unless --http-addr is set [default: 127.0.0.1]",
     ),
     choice(
         Key::BindPort,
@@ -106,8 +105,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_BIND_PORT",
         "bind_port",
         "PORT",
-        "The port for other nodes, TCP and UDP; it names the default data directory; 0 takes a \
-         free one [default: 7946]",
+        "TCP and UDP port for other nodes; 0 picks a free port. The default data directory is named after it [default: 7946]",
     ),
     choice(
         Key::AdvertiseAddr,
@@ -115,7 +113,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_ADVERTISE_ADDR",
         "advertise_addr",
         "HOST",
-        "The address that the node tells others [default: the bind address]",
+        "Address advertised to other nodes [default: the bind address]",
     ),
     choice(
         Key::AdvertisePort,
@@ -123,7 +121,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_ADVERTISE_PORT",
         "advertise_port",
         "PORT",
-        "The port that the node tells others [default: the bind port]",
+        "Port advertised to other nodes [default: the bind port]",
     ),
     choice(
         Key::HttpAddr,
@@ -131,7 +129,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_HTTP_ADDR",
         "http_addr",
         "IP",
-        "Where the HTTP API listens [default: the bind address]",
+        "Address to listen on for the HTTP API [default: the bind address]",
     ),
     choice(
         Key::HttpPort,
@@ -139,7 +137,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_HTTP_PORT",
         "http_port",
         "PORT",
-        "The port of the HTTP API; 0 takes a free one [default: 9070]",
+        "Port of the HTTP API; 0 picks a free port [default: 9070]",
     ),
     choice(
         Key::HealthPort,
@@ -147,7 +145,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_HEALTH_PORT",
         "health_port",
         "PORT",
-        "A port for the health pages alone, beside the API; 0 takes a free one [default: none]",
+        "Additional port that serves only the health endpoints; 0 picks a free port [default: none]",
     ),
     Choice {
         alias: Some("disk-storage-path"),
@@ -156,8 +154,8 @@ pub(super) const OPTIONS: &[Choice] = &[
             "data-dir",
             "SPRAWL_DATA_DIR",
             "data_dir",
-            "FOLDER",
-            "Where the node keeps everything [default: ./data/node-<bind port>]",
+            "DIR",
+            "Directory for all of the node's data [default: ./data/node-<bind port>]",
         )
     },
     choice(
@@ -166,8 +164,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_NODE_ID",
         "node_id",
         "NAME",
-        "The node's name; a data directory of another name is refused [default: the advertised \
-         address at the first start]",
+        "Node name; must match the name stored in an existing data directory [default: the advertised address at the first start]",
     ),
     choice(
         Key::Seeds,
@@ -175,8 +172,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_CLUSTER_SEEDS",
         "seeds",
         "HOST:PORT,...",
-        "Nodes of the cluster, this one among them or not: a node without a cluster joins theirs, \
-         or founds one with them; all nodes name the same ones [default: none, which founds]",
+        "Seed nodes, which may include this one. A new node joins their cluster, or bootstraps one with them. Use the same list on all nodes [default: none, which bootstraps a new cluster]",
     ),
     Choice {
         bare: true,
@@ -186,7 +182,7 @@ pub(super) const OPTIONS: &[Choice] = &[
             "SPRAWL_FOUND",
             "found",
             "",
-            "Found a cluster though seeds are silent; only for the one node that is to begin",
+            "Bootstrap a new cluster even if the seeds do not respond. Set this on one node only",
         )
     },
     choice(
@@ -195,8 +191,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_CLUSTER_KEY",
         "cluster_key",
         "SECRET",
-        "The secret that the nodes of a cluster share; the variable keeps it out of the list of \
-         processes [default: none]",
+        "Secret shared by all nodes of the cluster. Prefer the environment variable, which does not appear in the process list [default: none]",
     ),
     Choice {
         bare: true,
@@ -206,8 +201,7 @@ pub(super) const OPTIONS: &[Choice] = &[
             "SPRAWL_COMPRESS_PEERS",
             "compress_peers",
             "",
-            "Compress what the node sends to others: for links that are narrow, or cost by the \
-             byte",
+            "Compress traffic to other nodes; useful on slow or metered links",
         )
     },
     choice(
@@ -216,8 +210,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_ZONE",
         "zone",
         "NAME",
-        "What the node shares a fate with: a rack, a room; voters and copies are spread over \
-         zones [default: none]",
+        "Failure domain of this node, such as a rack or availability zone. Raft voters and replicas are spread across zones [default: none]",
     ),
     choice(
         Key::Capacity,
@@ -225,8 +218,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_CAPACITY",
         "capacity",
         "NUMBER",
-        "How much the node is to hold beside others: one of 200 holds twice what one of 100 holds \
-         [default: 100]",
+        "Placement weight: a node with 200 gets twice as many replicas as a node with 100 [default: 100]",
     ),
     choice(
         Key::Config,
@@ -234,7 +226,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_CONFIG",
         "config",
         "FILE",
-        "A TOML file with these options, in snake case",
+        "TOML configuration file; its keys are these options in snake_case",
     ),
     choice(
         Key::StorageType,
@@ -242,9 +234,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_STORAGE_TYPE",
         "storage_type",
         "TYPE",
-        "Where messages are kept: on this disk alone, or old ones in an object store too, which \
-         all nodes of the cluster share: s3 or folder; memory: gone when the node ends [default: \
-         disk]",
+        "Storage for messages: disk (local disk only), s3 or folder (also archive to an object store that all nodes share), or memory (lost when the node stops) [default: disk]",
     ),
     choice(
         Key::S3Bucket,
@@ -252,7 +242,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_STORAGE_S3_BUCKET",
         "s3_bucket",
         "NAME",
-        "The bucket of the storage type s3; it must exist",
+        "Bucket for --storage-type s3; it must already exist",
     ),
     choice(
         Key::S3Endpoint,
@@ -260,7 +250,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "MINIO_ENDPOINT",
         "s3_endpoint",
         "URL",
-        "Where its service is reached, such as http://127.0.0.1:9000 [default: Amazon's]",
+        "URL of the S3 service, such as http://127.0.0.1:9000 [default: Amazon S3]",
     ),
     choice(
         Key::S3User,
@@ -268,8 +258,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "MINIO_ACCESS_KEY",
         "s3_access_key",
         "KEY",
-        "Who the node is there [default: what Amazon's tools find: AWS_ACCESS_KEY_ID, a profile, \
-         the role of the machine]",
+        "S3 access key [default: the AWS credential chain: AWS_ACCESS_KEY_ID, a profile, or the instance role]",
     ),
     choice(
         Key::S3Secret,
@@ -277,7 +266,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "MINIO_SECRET_KEY",
         "s3_secret_key",
         "SECRET",
-        "What proves it; the variable keeps it out of the list of processes",
+        "S3 secret key. Prefer the environment variable, which does not appear in the process list",
     ),
     choice(
         Key::S3Region,
@@ -285,24 +274,23 @@ pub(super) const OPTIONS: &[Choice] = &[
         "MINIO_REGION",
         "s3_region",
         "NAME",
-        "The region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]",
+        "Region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]",
     ),
     choice(
         Key::ArchiveFolder,
         "archive-folder",
         "SPRAWL_STORAGE_ARCHIVE_FOLDER",
         "archive_folder",
-        "FOLDER",
-        "The folder of the storage type folder, on a disk that all nodes share",
+        "DIR",
+        "Directory for --storage-type folder, on a file system that all nodes share",
     ),
     choice(
         Key::DiskToCloudAge,
         "disk-to-cloud-age",
         "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE",
         "disk_to_cloud_age",
-        "SPAN",
-        "How old messages leave the disks that the object store has; a full disk keeps none of \
-         them [default: 24h]",
+        "DURATION",
+        "Age at which archived messages are evicted from the local disk; a full disk evicts them immediately [default: 24h]",
     ),
     choice(
         Key::SegmentSize,
@@ -310,15 +298,15 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_STORAGE_SEGMENT_SIZE",
         "segment_size",
         "SIZE",
-        "How many bytes of a partition's messages make an object [default: 32MiB]",
+        "Size at which a partition's messages are uploaded to the object store as one segment [default: 32MiB]",
     ),
     choice(
         Key::SegmentAge,
         "segment-age",
         "SPRAWL_STORAGE_SEGMENT_AGE",
         "segment_age",
-        "SPAN",
-        "After what time fewer do [default: 10m]",
+        "DURATION",
+        "Age at which a partly filled segment is uploaded [default: 10m]",
     ),
     choice(
         Key::DiskMaxSize,
@@ -326,8 +314,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_STORAGE_DISK_MAX_SIZE",
         "disk_max_size",
         "SIZE",
-        "The bound of the database, such as 20GiB; near it publishes are refused \
-         [default: the whole disk]",
+        "Size limit of the database, such as 20GiB; publishes are rejected near the limit [default: the whole disk]",
     ),
     choice(
         Key::MemoryMaxSize,
@@ -335,15 +322,15 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_STORAGE_MEMORY_MAX_SIZE",
         "memory_max_size",
         "SIZE",
-        "Memory for the newest messages, from which readers are served [default: 64MiB]",
+        "Size of the read cache for the newest messages [default: 64MiB]",
     ),
     choice(
         Key::MemoryToDiskAge,
         "memory-to-disk-age",
         "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE",
         "memory_to_disk_age",
-        "SPAN",
-        "How old messages leave memory, which the disk has too [default: when room is needed]",
+        "DURATION",
+        "Age at which messages are evicted from the read cache; they stay on disk [default: only when the cache is full]",
     ),
     choice(
         Key::ArchiveRate,
@@ -351,8 +338,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_STORAGE_ARCHIVE_RATE",
         "archive_rate",
         "SIZE",
-        "Bytes a second that go to the object store at most, at least 64KiB, or 0 for no bound \
-         [default: 0]",
+        "Rate limit for uploads to the object store, in bytes per second: at least 64KiB, or 0 for no limit [default: 0]",
     ),
     choice(
         Key::CopyRate,
@@ -360,8 +346,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_STORAGE_COPY_RATE",
         "copy_rate",
         "SIZE",
-        "Bytes a second of old messages that new copies take; 0 for as many as come \
-         [default: 64MiB]",
+        "Rate limit for backfilling new replicas, in bytes per second: at least 64KiB, or 0 for no limit [default: 64MiB]",
     ),
     choice(
         Key::BodyMaxSize,
@@ -369,7 +354,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_BODY_MAX_SIZE",
         "body_max_size",
         "SIZE",
-        "The largest body of a request [default: 10MiB]",
+        "Maximum size of a request body [default: 10MiB]",
     ),
     choice(
         Key::CorsOrigins,
@@ -386,7 +371,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_MAX_TOPICS",
         "max_topics",
         "N",
-        "Refuse to create topics once the cluster has this many [default: 1000000]",
+        "Maximum number of topics in the cluster [default: 1000000]",
     ),
     choice(
         Key::MaxSubscriptions,
@@ -394,7 +379,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_MAX_SUBSCRIPTIONS",
         "max_subscriptions",
         "N",
-        "Refuse to create subscriptions once the cluster has this many [default: 1000000]",
+        "Maximum number of subscriptions in the cluster [default: 1000000]",
     ),
     choice(
         Key::AutoCreateTopics,
@@ -410,7 +395,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_SHARDS",
         "shards",
         "N",
-        "How many shards divide the partitions [default: one for each processor]",
+        "Number of shards over which the node's partitions are spread [default: one per CPU]",
     ),
     choice(
         Key::LogLevel,
@@ -418,7 +403,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_LOG_LEVEL",
         "log_level",
         "LEVEL",
-        "off, error, warn, info, debug, trace, or directives of tracing [default: info]",
+        "Log level (off, error, warn, info, debug or trace), or tracing filter directives [default: info]",
     ),
     choice(
         Key::LogFormat,
@@ -426,6 +411,6 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SPRAWL_LOG_FORMAT",
         "log_format",
         "FORMAT",
-        "text or json, on standard error [default: text]",
+        "Format of the log on standard error: text or json [default: text]",
     ),
 ];

@@ -17,7 +17,7 @@ fn start(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Config, Strin
 
 fn start_with_file(content: impl AsRef<[u8]>) -> Result<Config, String> {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, content).expect("it is written");
+    std::fs::write(&file, content).expect("file is writable");
     start(&["--config", file.path().to_str().expect("UTF-8")], &[("HOME", "/home/me")])
 }
 
@@ -54,7 +54,7 @@ fn file_errors_name_the_cause() {
         let error = start_with_file(content).expect_err(cause);
         assert!(error.contains(cause) && !error.contains('\n'), "{cause}: {error}");
     }
-    let error = start(&["--data-dir=~/a"], &[]).expect_err("there is no home");
+    let error = start(&["--data-dir=~/a"], &[]).expect_err("HOME is not set");
     assert!(error.contains("HOME is not set"), "{error}");
 }
 
@@ -73,7 +73,7 @@ fn errors_do_not_repeat_secrets() {
         &["--seeds", "nats://me:hush-4711@host:1"],
         &[s3[0], s3[1], "--s3-endpoint", "ftp://me:hush-4711@host"],
     ] {
-        let error = start(arguments, &[]).expect_err("it is invalid");
+        let error = start(arguments, &[]).expect_err("invalid arguments");
         assert!(!error.contains("4711"), "{arguments:?}: {error}");
     }
 }
@@ -102,7 +102,7 @@ fn ipv6_addresses_may_stand_in_brackets() {
     assert_eq!(config.bind.to_string(), "[::]:7946");
     assert_eq!(config.advertise.0, "fd00::1");
     assert_eq!(config.seeds, [("fd00::2".to_owned(), 1), ("b".to_owned(), 2)]);
-    let error = start(&["--advertise-addr=node.example:7946"], &[]).expect_err("it has a port");
+    let error = start(&["--advertise-addr=node.example:7946"], &[]).expect_err("address has a port");
     assert!(error.contains("without a port"), "{error}");
 }
 

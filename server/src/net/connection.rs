@@ -48,7 +48,7 @@ pub(crate) struct Terms {
 pub(crate) async fn converse(stream: TcpStream, place: impl Extension, terms: Terms) {
     let stream = Quiet::new(Stalling::new(stream, terms.limits.write_wait_max));
     if let Err(error) = speak(stream, place, &terms).await {
-        tracing::debug!(%error, "a connection ended early");
+        tracing::debug!(%error, "connection closed with an error");
     }
 }
 

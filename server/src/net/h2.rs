@@ -44,7 +44,7 @@ where
                 biased;
                 _ = stream => {}
                 () = watched.stalled(wait_max) => {
-                    tracing::debug!("a stream whose reader takes nothing is reset");
+                    tracing::debug!("resetting HTTP/2 stream because the client stopped reading");
                 }
             }
         }));
@@ -140,7 +140,7 @@ mod tests {
         let mut pieces =
             Pieces { body: Body::from(long.clone()), rest: Bytes::new(), reader: reader.clone() };
         assert_eq!(pieces.size_hint().exact(), Some(long.len() as u64));
-        let first = pieces.frame().await.expect("a piece").expect("no error");
+        let first = pieces.frame().await.expect("a chunk").expect("no error");
         assert_eq!(first.into_data().expect("data").len(), PIECE_BYTES_MAX);
         assert_eq!(pieces.size_hint().exact(), Some(PIECE_BYTES_MAX as u64 + 1));
         assert!(!pieces.is_end_stream());
@@ -154,7 +154,7 @@ mod tests {
         let wait = Duration::from_millis(10);
         let reader = Reader::default();
         let quiet = tokio::time::timeout(4 * wait, reader.stalled(wait)).await;
-        assert!(quiet.is_err(), "it has nothing to take");
+        assert!(quiet.is_err(), "an idle stream is not stalled");
         reader.note(Some(Instant::now()));
         reader.stalled(wait).await;
     }

@@ -110,12 +110,12 @@ mod tests {
     /// Runs detection on a client that sends `sent` and then either closes or waits.
     async fn heard(sent: &[u8], ends: bool) -> Option<(Spoken, Vec<u8>)> {
         let (near, mut far) = tokio::io::duplex(1_024);
-        far.write_all(sent).await.expect("there is room");
+        far.write_all(sent).await.expect("buffer has space");
         let waits = (!ends).then_some(far);
         let (spoken, mut opened) = open(near, WAIT).await.ok()?;
         drop(waits);
         let mut all = Vec::new();
-        opened.read_to_end(&mut all).await.expect("it ends");
+        opened.read_to_end(&mut all).await.expect("stream ends");
         Some((spoken, all))
     }
 

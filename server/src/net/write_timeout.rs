@@ -96,11 +96,11 @@ mod tests {
     async fn a_peer_that_takes_nothing_is_given_up() {
         let (near, mut far) = tokio::io::duplex(8);
         let mut near = Stalling::new(near, Duration::from_millis(20));
-        near.write_all(b"12345678").await.expect("there is room");
-        let stalled = near.write_all(b"9").await.expect_err("there is none");
+        near.write_all(b"12345678").await.expect("buffer has space");
+        let stalled = near.write_all(b"9").await.expect_err("buffer is full");
         assert_eq!(stalled.kind(), io::ErrorKind::TimedOut);
         let mut taken = [0; 8];
-        far.read_exact(&mut taken).await.expect("it was sent");
-        near.write_all(b"9").await.expect("there is room again");
+        far.read_exact(&mut taken).await.expect("data was sent");
+        near.write_all(b"9").await.expect("buffer has space again");
     }
 }

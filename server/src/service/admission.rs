@@ -137,7 +137,7 @@ impl GateState {
     fn next(&mut self) -> Option<(Source, usize, oneshot::Sender<Permit>)> {
         let source = self.fair_queue.next()?;
         let queue = self.queues.get_mut(&source).expect("a scheduled client has a queue");
-        let first = queue.pop_front().expect("a queue is not empty");
+        let first = queue.pop_front().expect("queues are never empty");
         // A cancelled request is not charged.
         let cost = if first.1.is_closed() { 0 } else { first.0 };
         self.fair_queue.charge(source, cost as u64);
@@ -192,7 +192,7 @@ mod tests {
             one.await.expect("the task completes");
         }
         let [greedy, polite] = *served.lock().expect("not poisoned");
-        assert!(polite * 10 > greedy * 9, "{polite} against {greedy}");
+        assert!(polite * 10 > greedy * 9, "polite client got {polite}, greedy client got {greedy}");
         assert_eq!(gate.lock().in_flight, 0);
     }
 
@@ -207,7 +207,7 @@ mod tests {
         drop(filling);
         assert!(second.as_mut().now_or_never().is_none());
         let inside = first.as_mut().now_or_never().expect("a permit was granted");
-        let beside = second.as_mut().now_or_never().expect("there is room beside the first");
+        let beside = second.as_mut().now_or_never().expect("the window has space for both");
         drop((inside, beside));
         let state = gate.lock();
         assert_eq!((state.in_flight, state.granted.len(), state.queues.len()), (0, 0, 0));

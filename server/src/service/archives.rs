@@ -127,7 +127,7 @@ impl Service {
     /// Returns the client of the object store, or a conflict if the node has none.
     pub(super) fn archive(&self) -> Result<&Archivist, ServiceError> {
         self.0.node.archive().ok_or_else(|| {
-            let detail = "this node has no object store: start it with --storage-type";
+            let detail = "this node has no object store; start it with --storage-type s3 or folder";
             ServiceError::Conflict(detail.to_owned())
         })
     }
@@ -167,7 +167,7 @@ impl VerifyOutcome {
 /// Reads the latest metadata backup of a cluster.
 pub(super) async fn read_backup(archive: &Archivist, id: ClusterId) -> Result<View, ServiceError> {
     archive.metadata(id).await?.ok_or_else(|| {
-        let detail = format!("no cluster {id} has archived anything; /store/archives lists them");
+        let detail = format!("the object store has no archive of cluster {id}; GET /store/archives lists the archives");
         ServiceError::NotFound(detail)
     })
 }
@@ -177,6 +177,6 @@ pub(super) fn archived_topic<'a>(
     backup: &'a View,
     name: &TopicName,
 ) -> Result<&'a Topic, ServiceError> {
-    let not_found = || ServiceError::NotFound(format!("that cluster had no topic '{name}'"));
+    let not_found = || ServiceError::NotFound(format!("the archived cluster has no topic '{name}'"));
     backup.topics.get(name).map(|topic| &**topic).ok_or_else(not_found)
 }

@@ -143,7 +143,7 @@ fn find_node(view: &View, id: &str) -> Result<DiskId, ServiceError> {
     let name = id.replace([':', '[', ']'], "-");
     Err(match name.parse::<SubscriptionId>() {
         Ok(_) => {
-            ServiceError::NotFound(format!("there is no node '{id}'; /cluster/status lists them"))
+            ServiceError::NotFound(format!("there is no node '{id}'; GET /cluster/status lists the nodes"))
         }
         Err(error) => ServiceError::Invalid(format!("'{name}': {error}")),
     })

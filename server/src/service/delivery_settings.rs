@@ -52,10 +52,10 @@ impl DeliverySettings {
 /// Checks the size of a filter, and that it can match a message. The error is the reason.
 pub(crate) fn check_filter(filter: Filter) -> Result<Filter, String> {
     if filter.texts().count() > FILTER_TEXTS_MAX {
-        return Err(format!("it has more than {FILTER_TEXTS_MAX} names and texts"));
+        return Err(format!("must have at most {FILTER_TEXTS_MAX} header names and values in total"));
     }
     if filter.texts().map(String::len).sum::<usize>() > FILTER_BYTES_MAX {
-        return Err(format!("its names and texts have more than {FILTER_BYTES_MAX} bytes"));
+        return Err(format!("header names and values must total at most {FILTER_BYTES_MAX} bytes"));
     }
     let mut tests = filter.headers.iter().map(|(_, test)| test).chain(&filter.key);
     if tests.any(|test| *test == Test::OneOf(Vec::new())) {

@@ -65,8 +65,7 @@ impl ServiceError {
 
     /// Creates the error for a request that got no response in time.
     pub(crate) fn timed_out() -> Self {
-        let detail = "the outcome is not known in time: send the same request again, and a publish \
-                      under the same id, to find out";
+        let detail = "the request timed out and may or may not have taken effect; send it again to find out (for a publish, use the same message id)";
         Self::OutcomeUnknown(detail.to_owned())
     }
 

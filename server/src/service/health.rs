@@ -59,7 +59,7 @@ impl Service {
     /// Fails unless the node is registered and serves every partition that it leads.
     pub(crate) async fn check_ready(&self) -> Result<(), ServiceError> {
         if self.0.shutdown.is_cancelled() {
-            return Err(ServiceError::Unavailable("the node is stopping".to_owned()));
+            return Err(ServiceError::Unavailable("the node is shutting down".to_owned()));
         }
         let view = self.view();
         let shards = self.shard_statuses().await?;
@@ -258,7 +258,7 @@ impl Service {
             None if view.cluster.is_some() && !has_leader => {
                 format!("the node waits for its cluster, which has no leader: {RESTORE_QUORUM}")
             }
-            None => "the node has not registered yet".to_owned(),
+            None => "the node has not registered with the cluster yet".to_owned(),
         }
     }
 

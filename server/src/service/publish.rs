@@ -148,7 +148,7 @@ pub(crate) fn parse_sequence(
         (None, None) => Ok(None),
         (Some(producer), Some(number)) => {
             if number > NUMBER_MAX {
-                let reason = format!("{number} is above {NUMBER_MAX}");
+                let reason = format!("must be at most {NUMBER_MAX}, got {number}");
                 return Err(ServiceError::invalid("sequence", reason));
             }
             let producer =
@@ -166,7 +166,7 @@ pub(crate) fn parse_sequence(
 pub(crate) fn parse_priority(number: u64) -> Result<Priority, ServiceError> {
     let priority = u8::try_from(number).ok().and_then(Priority::new);
     priority
-        .ok_or_else(|| ServiceError::invalid("priority", format!("{number} is not from 0 to 9")))
+        .ok_or_else(|| ServiceError::invalid("priority", format!("must be between 0 and 9, got {number}")))
 }
 
 /// Parses the name of a topic that clients may publish to.
@@ -180,7 +180,7 @@ fn parse_topic(name: &str) -> Result<TopicName, ServiceError> {
 
 fn check_envelope(envelope: &Envelope) -> Result<(), ServiceError> {
     let too_long =
-        |field, max: usize| Err(ServiceError::invalid(field, format!("longer than {max} bytes")));
+        |field, max: usize| Err(ServiceError::invalid(field, format!("must not be longer than {max} bytes")));
     if envelope.key.as_ref().is_some_and(|key| key.len() > KEY_BYTES_MAX) {
         return too_long("key", KEY_BYTES_MAX);
     }
@@ -188,7 +188,7 @@ fn check_envelope(envelope: &Envelope) -> Result<(), ServiceError> {
         return too_long("content_type", CONTENT_TYPE_BYTES_MAX);
     }
     if envelope.headers.len() > HEADERS_MAX {
-        return Err(ServiceError::invalid("headers", format!("more than {HEADERS_MAX}")));
+        return Err(ServiceError::invalid("headers", format!("a message can have at most {HEADERS_MAX} headers")));
     }
     let bytes: usize = envelope.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > HEADERS_BYTES_MAX {

@@ -274,14 +274,12 @@ fn warnings(view: &View, config: &TopicConfig, body_bytes_max: usize) -> Vec<Str
     let in_effect = view.min_in_sync_wanted(config);
     if let Some(wanted) = config.min_in_sync.filter(|wanted| *wanted > in_effect) {
         warnings.push(format!(
-            "min_in_sync is {wanted}, but only {in_effect} is in effect: a partition has no more \
-             replicas than `replication`, and than the cluster has nodes"
+            "min_in_sync is {wanted}, but only {in_effect} is in effect: it is limited by `replication` and by the number of nodes"
         ));
     }
     if let Some(wanted) = config.message_bytes_max.filter(|max| *max as usize > body_bytes_max) {
         warnings.push(format!(
-            "max_message_bytes is {wanted}, but this node takes requests of at most \
-             {body_bytes_max} bytes; raise --body-max-size"
+            "max_message_bytes is {wanted}, but this node accepts requests of at most {body_bytes_max} bytes; raise --body-max-size"
         ));
     }
     warnings

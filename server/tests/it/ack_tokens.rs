@@ -43,7 +43,7 @@ fn recreate(node: &Node, id: &str) {
 
 #[test]
 fn token_settles_only_its_own_subscription() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let node = Node::start(&data);
     post(&node, "/publish", &json!({"topic": "t", "payload": "x"}));
@@ -73,14 +73,14 @@ fn first_event(node: &Node, last: &str) -> String {
     let connection = Connection::open(&node.address).expect("a connection");
     let mut socket = connection.writer().expect("a socket");
     let head = format!("host: {}\r\nlast-event-id: {last}", node.address);
-    write!(socket, "GET /subscriptions/s/stream HTTP/1.1\r\n{head}\r\n\r\n").expect("it is sent");
+    write!(socket, "GET /subscriptions/s/stream HTTP/1.1\r\n{head}\r\n\r\n").expect("send the request");
     let mut lines = BufReader::new(socket).lines().map_while(Result::ok);
     lines.find_map(|line| line.strip_prefix("id: ").map(str::to_owned)).expect("an event")
 }
 
 #[test]
 fn event_id_of_a_deleted_subscription_acknowledges_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     post(&node, "/publish", &json!({"topic": "t", "payload": "old"}));
     subscribe(&node, "s");

@@ -29,7 +29,7 @@ fn start_on_new_ports(nodes: &mut Nodes, (host, seed_host): (&str, &str), seeds:
             scope.spawn(move || Node::launch(node, log))
         };
         let launched: Vec<_> = ports.iter().enumerate().map(launch).collect();
-        launched.into_iter().map(|node| Some(node.join().expect("it starts"))).collect()
+        launched.into_iter().map(|node| Some(node.join().expect("start the process"))).collect()
     });
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn is_problem(reply: &Reply, status: u16, detail: &str, what: &str) -
         assert!(document[field].as_str().is_some_and(|text| !text.is_empty()), "{what}: {field}");
     }
     let said = document["detail"].as_str().unwrap_or_default();
-    assert!(said.contains(detail), "{what}: {said:?} does not say {detail:?}");
+    assert!(said.contains(detail), "{what}: {said:?} does not contain {detail:?}");
     document
 }
 
@@ -57,7 +57,7 @@ fn filled(folder: &tempfile::TempDir) -> (Node, Vec<Value>) {
 #[track_caller]
 pub(crate) fn resident(node: &Node) -> u64 {
     let metrics = get(&node.address, "/metrics?format=json").json();
-    metrics["system"]["process_resident_bytes"].as_u64().expect("a figure")
+    metrics["system"]["process_resident_bytes"].as_u64().expect("a number")
 }
 
 #[track_caller]
@@ -65,7 +65,7 @@ fn send(at: &str, row: &Row) {
     let Row { method, path, body, .. } = row;
     let shown = String::from_utf8_lossy(&body[..body.len().min(200)]);
     let what = format!("{method} {path} {shown}");
-    let mut connection = Connection::open(at).expect("it listens");
+    let mut connection = Connection::open(at).expect("connect to the node");
     let reply = connection.send(method, path, body);
     let reply = reply.unwrap_or_else(|error| panic!("{what}: {error}"));
     let document = is_problem(&reply, row.status, &row.detail, &what);
@@ -80,7 +80,7 @@ fn send(at: &str, row: &Row) {
 
 #[test]
 fn every_endpoint_refuses_bad_input() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let (node, before) = filled(&folder);
     let at = &node.address;
     let document = get(at, "/openapi.json").json();
@@ -95,7 +95,7 @@ fn every_endpoint_refuses_bad_input() {
     let tried: BTreeSet<(&str, &str)> =
         rows.iter().map(|row| (&*row.method, &*row.template)).collect();
     for (method, path) in operations {
-        assert!(tried.contains(&(&*method, path)), "no rows for {method} {path}");
+        assert!(tried.contains(&(&*method, path)), "no test cases for {method} {path}");
     }
     rows.iter().for_each(|row| send(at, row));
     let resident_before = resident(&node);
@@ -105,8 +105,8 @@ fn every_endpoint_refuses_bad_input() {
     let resident_after = resident(&node);
     println!("{} rows, resident {resident_before} before, {resident_after} after", rows.len());
     let grown = resident_after.saturating_sub(resident_before);
-    assert!(grown < GROWTH_BYTES_MAX, "{grown} bytes more");
-    assert_eq!(read_all(at, "t"), before, "what was stored");
+    assert!(grown < GROWTH_BYTES_MAX, "resident memory grew by {grown} bytes");
+    assert_eq!(read_all(at, "t"), before, "the stored messages changed");
     let topics = get(at, "/topics").json();
     assert_eq!((&topics["count"], &topics["topics"][0]["name"]), (&1.into(), &"t".into()));
     assert_eq!(get(at, "/subscriptions").json()["count"], 1);
@@ -114,7 +114,7 @@ fn every_endpoint_refuses_bad_input() {
 
 #[test]
 fn a_bad_message_does_not_spoil_its_batch() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let (node, before) = filled(&folder);
     let at = &node.address;
     let bad: Vec<_> = rows::messages().collect();
@@ -123,7 +123,7 @@ fn a_bad_message_does_not_spoil_its_batch() {
     let reply = request(at, "POST", "/publish/batch", &lines.join("\n"));
     assert_eq!(reply.status, 207, "{}", reply.json());
     let answers = reply.json();
-    let answers = answers.as_array().expect("one answer each");
+    let answers = answers.as_array().expect("one result per message");
     assert_eq!(answers.len(), lines.len());
     for (number, ((line, status, detail), answer)) in (1..).zip(bad.iter().zip(answers)) {
         assert_eq!(
@@ -135,12 +135,12 @@ fn a_bad_message_does_not_spoil_its_batch() {
         assert!(said.contains(detail) && !said.contains("line 1"), "{answer}");
         assert_eq!(said.starts_with(&format!("message {number}: ")), *status == 400, "{answer}");
     }
-    assert_eq!(answers.last().expect("the good one")["offset"], before.len());
+    assert_eq!(answers.last().expect("the valid message's result")["offset"], before.len());
 }
 
 #[test]
 fn what_is_no_endpoint_is_said_and_the_id_of_a_refused_publish_too() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let (node, _) = filled(&folder);
     let at = &node.address;
     for path in ["/nowhere", "/topics/t/messages/x", "/topics//", "/%2e%2e/etc", "//publish"] {
@@ -173,9 +173,9 @@ fn what_is_no_endpoint_is_said_and_the_id_of_a_refused_publish_too() {
         (&format!("content-type: {many}"), 422, "content_type: longer than"),
     ] {
         let head = "POST /topics/t/messages HTTP/1.1\r\nhost: h\r\ncontent-length: 1\r\n";
-        let mut connection = Connection::open(at).expect("it listens");
+        let mut connection = Connection::open(at).expect("connect to the node");
         let reply = connection.send_raw(format!("{head}{header}\r\n\r\nx").as_bytes());
-        let reply = reply.expect("an answer");
+        let reply = reply.expect("get a response");
         if status == 200 {
             assert_eq!(reply.status, 200, "{header}: {}", reply.json());
         } else {
@@ -184,20 +184,20 @@ fn what_is_no_endpoint_is_said_and_the_id_of_a_refused_publish_too() {
         }
     }
     let head = b"POST /topics/t/messages HTTP/1.1\r\nhost: h\r\ncontent-length: 0\r\nsprawl-key: ";
-    let mut connection = Connection::open(at).expect("it listens");
-    let reply = connection.send_raw(&[&head[..], b"\xff\r\n\r\n"].concat()).expect("an answer");
+    let mut connection = Connection::open(at).expect("connect to the node");
+    let reply = connection.send_raw(&[&head[..], b"\xff\r\n\r\n"].concat()).expect("get a response");
     is_problem(&reply, 400, "sprawl-key: the header is not UTF-8", "a header of Latin-1");
 }
 
 #[test]
 fn who_asks_only_for_the_head_of_messages_leases_none() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let (node, _) = filled(&folder);
-    let mut stream = TcpStream::connect(&node.address).expect("it listens");
+    let mut stream = TcpStream::connect(&node.address).expect("connect to the node");
     let head = "HEAD /subscriptions/s/messages HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n";
-    stream.write_all(head.as_bytes()).expect("it reads");
+    stream.write_all(head.as_bytes()).expect("write the input");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
+    stream.read_to_string(&mut answer).expect("get a response");
     let answer = answer.to_lowercase();
     assert!(
         answer.starts_with("http/1.1 405 ") && answer.contains("\r\nallow: get\r\n"),
@@ -207,19 +207,19 @@ fn who_asks_only_for_the_head_of_messages_leases_none() {
 
 #[test]
 fn what_is_too_large_is_refused_and_the_connection_is_understood() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let (node, _) = filled(&folder);
     let at = &node.address;
-    let mut connection = Connection::open(at).expect("it listens");
+    let mut connection = Connection::open(at).expect("connect to the node");
     let large = format!(r#"{{"topic":"t","payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX));
-    let reply = connection.send("POST", "/publish", large.as_bytes()).expect("an answer");
+    let reply = connection.send("POST", "/publish", large.as_bytes()).expect("get a response");
     is_problem(&reply, 413, "at most 1048576 bytes", "a large body");
     let fits = format!(r#"{{"topic":"t","payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX - 64));
-    let reply = connection.send("POST", "/publish", fits.as_bytes()).expect("an answer");
+    let reply = connection.send("POST", "/publish", fits.as_bytes()).expect("get a response");
     assert_eq!(reply.status, 200);
     let head = "POST /publish HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n";
     let chunks = format!("{head}{:x}\r\n{large}\r\n0\r\n\r\n", large.len());
-    let reply = connection.send_raw(chunks.as_bytes()).expect("an answer");
+    let reply = connection.send_raw(chunks.as_bytes()).expect("get a response");
     is_problem(&reply, 413, "at most 1048576 bytes", "large chunks");
     let headers = "x: y\r\n".repeat(200);
     for (head, statuses) in [
@@ -228,8 +228,8 @@ fn what_is_too_large_is_refused_and_the_connection_is_understood() {
         ("GET /health HTTP/1.1\r\nhost: h\r\nx: a\0b\r\n\r\n".to_owned(), &[400]),
         ("POST /publish HTTP/1.1\r\nhost: h\r\ncontent-length: -1\r\n\r\n".to_owned(), &[400]),
     ] {
-        let mut connection = Connection::open(at).expect("it listens");
-        let reply = connection.send_raw(head.as_bytes()).expect("an answer");
+        let mut connection = Connection::open(at).expect("connect to the node");
+        let reply = connection.send_raw(head.as_bytes()).expect("get a response");
         assert!(statuses.contains(&reply.status), "{statuses:?}: {}", reply.head);
     }
 }

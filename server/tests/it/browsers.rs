@@ -42,7 +42,7 @@ fn start(folder: &tempfile::TempDir) -> Node {
 
 #[test]
 fn only_allowed_origins_use_the_api_from_a_page() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = start(&folder);
     let asks = "access-control-request-method: POST\r\n\
                 access-control-request-headers: sprawl-header-region\r\n";
@@ -68,7 +68,7 @@ fn only_allowed_origins_use_the_api_from_a_page() {
 
 #[test]
 fn the_last_event_id_in_the_query_acknowledges() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = start(&folder);
     let mut lines = open(&node, "GET /subscriptions/s/stream?lastEventId=", "");
     let id = lines.find_map(|line| line.strip_prefix("id: ").map(str::to_owned));

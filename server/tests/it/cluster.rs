@@ -18,8 +18,8 @@ fn nodes_become_one_cluster_in_any_order() {
         let shown = nodes.settled("one cluster", |shown| all_healthy(shown, count));
         let what = format!("{count} nodes, started as {order:?}");
         println!("{what}: one cluster after {:?}", began.elapsed());
-        nodes.settled("enough vote", |shown| vote(shown, 2 * (count / 3) + 1));
-        println!("{what}: enough vote after {:?}", began.elapsed());
+        nodes.settled("enough voters", |shown| vote(shown, 2 * (count / 3) + 1));
+        println!("{what}: all voters promoted after {:?}", began.elapsed());
         for at in nodes.live() {
             assert_eq!(
                 ask(nodes.node(at)).map(|own| own["cluster_id"].clone()),
@@ -58,7 +58,7 @@ fn the_lines_of_the_readme_make_a_cluster() {
         nodes.nodes[at] = Some(Node::launch(command, log));
     }
     nodes.settled("one cluster", |shown| all_healthy(shown, 3));
-    assert!((0..3).all(|at| nodes.data(at).is_dir()), "each has its data under ./data");
+    assert!((0..3).all(|at| nodes.data(at).is_dir()), "each node stores its data under ./data");
 }
 
 /// Every node reports the load of the other nodes.
@@ -89,20 +89,20 @@ fn a_killed_leader_is_replaced_and_comes_back() {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
     let fits = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    let before = nodes.settled("one cluster whose nodes all vote", fits);
+    let before = nodes.settled("a cluster in which all nodes are voters", fits);
     nodes.voters_changed(3);
     let leader = before["leader"].as_str().expect("a name").to_owned();
-    let at = (0..3).find(|at| nodes.name(*at) == leader).expect("one of the three");
+    let at = (0..3).find(|at| nodes.name(*at) == leader).expect("the leader is a known node");
 
     let began = Instant::now();
     nodes.kill(at);
     nodes.settled("a new leader", |shown| shown["leader"] != leader.as_str());
     println!("a new leader {:?} after kill -9 of the old one", began.elapsed());
-    nodes.settled("a verdict", |shown| {
+    nodes.settled("the old leader is marked down", |shown| {
         let gone = nodes_of(shown).iter().find(|node| node["node_id"] == leader.as_str());
         gone.is_some_and(|node| node["state"] == "failed" && node["down_since"].is_string())
     });
-    println!("agreed that it is down, and failed, after {:?}", began.elapsed());
+    println!("marked down and failed after {:?}", began.elapsed());
 
     let other = format!("http://{}", nodes.node((at + 1) % 3).address);
     let output = run(command(SPRAWLCTL).args(["-n", &other, "diagnose"]));
@@ -112,7 +112,7 @@ fn a_killed_leader_is_replaced_and_comes_back() {
 
     // A cluster member restarts without seeds.
     let began = Instant::now();
-    assert!(nodes.data(at).join("contacts").is_file(), "it has kept where the others are");
+    assert!(nodes.data(at).join("contacts").is_file(), "the node persisted its peers' addresses");
     nodes.start_bare(at, &[]);
     let after = nodes.settled("the node is back", |shown| {
         all_healthy(shown, 3) && boot(shown, &leader) > boot(&before, &leader)
@@ -130,19 +130,19 @@ fn a_wiped_node_replaces_its_old_self() {
     (0..3).for_each(|at| named(&mut nodes, at));
     // Wait for three voters: killing a sole voter would lose the quorum.
     let voting = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    let before = nodes.settled("one cluster whose nodes all vote", voting);
+    let before = nodes.settled("a cluster in which all nodes are voters", voting);
     nodes.kill(2);
-    std::fs::remove_dir_all(nodes.data(2)).expect("its folder");
+    std::fs::remove_dir_all(nodes.data(2)).expect("remove the data directory");
     let began = Instant::now();
     named(&mut nodes, 2);
     let disk = |shown: &Value| {
         let node = nodes_of(shown).iter().find(|node| node["node_id"] == "node-2");
         node.map(|node| node["disk_id"].clone())
     };
-    let after = nodes.settled("the new node in the place of the old", |shown| {
+    let after = nodes.settled("the new node replaces the old one", |shown| {
         all_healthy(shown, 3) && disk(shown) != disk(&before)
     });
-    println!("a wiped node has replaced its old self after {:?}", began.elapsed());
+    println!("a wiped node replaced its previous registration after {:?}", began.elapsed());
     assert_eq!(after["cluster_id"], before["cluster_id"]);
 }
 
@@ -151,7 +151,7 @@ fn a_voter_that_moves_is_found_where_it_is() {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
     let fits = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    let before = nodes.settled("one cluster whose nodes all vote", fits);
+    let before = nodes.settled("a cluster in which all nodes are voters", fits);
     nodes.voters_changed(3);
     let (name, data) = (nodes.name(2), nodes.data(2));
     let data = data.to_str().expect("a path in UTF-8").to_owned();
@@ -166,9 +166,9 @@ fn a_voter_that_moves_is_found_where_it_is() {
     assert_eq!(moved["cluster_id"], before["cluster_id"]);
 
     // The moved node counts towards the quorum: two nodes still commit after another is killed.
-    let other = (0..2).find(|at| nodes.name(*at) != moved["leader"]).expect("one does not lead");
+    let other = (0..2).find(|at| nodes.name(*at) != moved["leader"]).expect("a follower exists");
     nodes.kill(other);
-    nodes.settled("a verdict by the two that are left", |shown| {
+    nodes.settled("the two survivors mark the node down", |shown| {
         nodes_of(shown).iter().any(|node| node["down_since"].is_string())
     });
 }
@@ -179,7 +179,7 @@ fn a_silent_seed_is_named() {
     nodes.start(0);
     nodes.start(1);
     let silent = nodes.name(2);
-    eventually("a node that says whom it waits for", || {
+    eventually("readiness names the missing seed", || {
         let reply = get(&nodes.node(0).address, "/health/ready");
         let detail = reply.json()["detail"].as_str().unwrap_or_default().to_owned();
         (reply.status == 503 && detail.contains(&silent)).then_some(())
@@ -192,7 +192,7 @@ fn a_wrong_key_keeps_a_node_out() {
     nodes.start_with(0, &["--cluster-key", "right"]);
     nodes.start_with(1, &["--cluster-key", "right", "--found"]);
     nodes.start_with(2, &["--cluster-key", "wrong"]);
-    eventually("a cluster of those with the key", || {
+    eventually("a cluster of the nodes with the right key", || {
         all_healthy(&ask(nodes.node(0))?, 2).then_some(())
     });
     let reply = get(&nodes.node(2).address, "/health/ready");
@@ -210,7 +210,7 @@ fn a_node_that_leaves_is_gone_for_good() {
     let at = format!("http://{}", nodes.node(2).address);
     let output = run(command(SPRAWLCTL).args(["-n", &at, "cluster", "leave"]));
     assert!(output.status.success(), "{output:?}");
-    assert_eq!(nodes.nodes[2].take().expect("it runs").ended().code(), Some(1));
+    assert_eq!(nodes.nodes[2].take().expect("the node is running").ended().code(), Some(1));
     let shown = nodes.settled("a cluster of two", |shown| all_healthy(shown, 2));
     println!("a node has left after {:?}", began.elapsed());
     assert!(nodes_of(&shown).iter().all(|node| node["node_id"] != nodes.name(2).as_str()));

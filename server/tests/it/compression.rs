@@ -11,13 +11,13 @@ use crate::process::Node;
 #[track_caller]
 fn asked(address: &str, path: &str, accepts: &str) -> Reply {
     let head = format!("GET {path} HTTP/1.1\r\nhost: h\r\naccept-encoding: {accepts}\r\n\r\n");
-    let mut connection = Connection::open(address).expect("it listens");
-    connection.send_raw(head.as_bytes()).expect("an answer")
+    let mut connection = Connection::open(address).expect("connect to the node");
+    connection.send_raw(head.as_bytes()).expect("get a response")
 }
 
 #[test]
 fn a_compressed_answer_is_the_same_answer() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     // The payload is partly repetitive, and larger than one compression step.
@@ -47,7 +47,7 @@ fn a_compressed_answer_is_the_same_answer() {
             }
             other => panic!("{accepts}: {other:?}"),
         }
-        assert!(unpacked == plain.body, "{accepts}: another answer");
+        assert!(unpacked == plain.body, "{accepts}: the decompressed body differs");
     }
     let mut curl = Command::new("curl");
     curl.args(["-sSf", "--max-time", "60", "--compressed", "-H", "accept-encoding: gzip"]);
@@ -62,15 +62,15 @@ fn a_compressed_answer_is_the_same_answer() {
 
 #[test]
 fn a_compressed_request_is_refused_and_not_stored_as_it_is() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    let mut connection = Connection::open(&node.address).expect("it listens");
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
     for (encoding, status) in [("gzip", 415), ("identity", 200)] {
         let request = format!(
             "POST /topics/t/messages HTTP/1.1\r\nhost: x\r\ncontent-encoding: {encoding}\r\n\
              content-length: 2\r\n\r\nhi"
         );
-        let reply = connection.send_raw(request.as_bytes()).expect("an answer");
+        let reply = connection.send_raw(request.as_bytes()).expect("get a response");
         assert_eq!(reply.status, status, "{encoding}: {}", reply.json());
     }
 }

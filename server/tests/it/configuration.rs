@@ -10,12 +10,12 @@ use crate::process::{Node, SPRAWL, command, eventually, free_port, run, signal};
 /// Runs a node that must fail to start, and returns its one-line error.
 #[track_caller]
 fn refuses(arguments: &[&str], variables: &[(&str, &str)]) -> String {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let output = run(command(SPRAWL)
         .args(arguments)
         .envs(variables.iter().copied())
         .current_dir(folder.path()));
-    let said = String::from_utf8(output.stderr).expect("text");
+    let said = String::from_utf8(output.stderr).expect("valid text");
     assert_eq!(output.status.code(), Some(1), "{arguments:?}: {said}");
     assert_eq!(said.trim_end().lines().count(), 1, "{arguments:?}: {said:?}");
     assert!(output.stdout.is_empty(), "{arguments:?}");
@@ -25,9 +25,9 @@ fn refuses(arguments: &[&str], variables: &[(&str, &str)]) -> String {
 
 #[test]
 fn a_flag_goes_before_a_variable_before_the_file() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let file = folder.path().join("node.toml");
-    fs::write(&file, "node_id = 'of-file'\nbind_port = 21001\nhttp_port = 0\n").expect("written");
+    fs::write(&file, "node_id = 'of-file'\nbind_port = 21001\nhttp_port = 0\n").expect("write the file");
     let start = |name: &str, flags: &[&str], variables: &[(&str, &str)]| {
         let mut starting = command(SPRAWL);
         starting.arg("--data-dir").arg(folder.path().join(name)).args(flags);
@@ -38,7 +38,7 @@ fn a_flag_goes_before_a_variable_before_the_file() {
             .envs(variables.iter().copied());
         let node = Node::spawn(starting, folder.path().join(format!("{name}.log")));
         let status = get(&node.address, "/status").json();
-        let text = |field: &str| status[field].as_str().expect("text").to_owned();
+        let text = |field: &str| status[field].as_str().expect("valid text").to_owned();
         (text("node_id"), text("address"))
     };
     let text = |name: &str, port: u16| (name.to_owned(), format!("127.0.0.1:{port}"));
@@ -51,7 +51,7 @@ fn a_flag_goes_before_a_variable_before_the_file() {
 
 #[test]
 fn bare_nodes_share_a_folder_and_keep_their_names() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let start = |port: &str| {
         let mut starting = command(SPRAWL);
         starting.args(["--http-port", "0", "--bind-port", port]).current_dir(folder.path());
@@ -83,9 +83,9 @@ fn bare_nodes_share_a_folder_and_keep_their_names() {
 
 #[test]
 fn health_has_a_port_of_its_own_that_answers_while_the_node_stops() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(&folder.path().join("data"), &["--health-port", "0"]);
-    let (_, health) = node.line.split_once("health on http://").expect("it is named");
+    let (_, health) = node.line.split_once("health on http://").expect("the startup line has the address");
     let health = health.split(',').next().expect("an address").to_owned();
     assert_eq!(get(&health, "/health").json()["status"], "ok");
     assert_eq!(get(&health, "/health/ready").status, 200);
@@ -93,12 +93,12 @@ fn health_has_a_port_of_its_own_that_answers_while_the_node_stops() {
     let other = get(&health, "/topics");
     assert!(other.status == 404 && detail(&other).contains("port for health"), "{other:?}");
     // Shutdown waits for a started request. The `100 Continue` shows that this one has started.
-    let mut client = TcpStream::connect(&node.address).expect("it listens");
+    let mut client = TcpStream::connect(&node.address).expect("connect to the node");
     let body = br#"{"topic":"t","payload":"x"}"#;
     let head = "POST /publish HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: ";
-    write!(client, "{head}{}\r\n\r\n", body.len()).expect("it is taken");
+    write!(client, "{head}{}\r\n\r\n", body.len()).expect("write to the socket");
     let mut go_on = [0; 25];
-    client.read_exact(&mut go_on).expect("an answer");
+    client.read_exact(&mut go_on).expect("get a response");
     assert!(go_on.starts_with(b"HTTP/1.1 100"), "{go_on:?}");
     signal(node.pid(), "TERM");
     let said = eventually("a node that is not ready any more", || {
@@ -106,13 +106,13 @@ fn health_has_a_port_of_its_own_that_answers_while_the_node_stops() {
         (ready.status == 503).then(|| detail(&ready))
     });
     assert!(said.contains("the node is stopping"), "{said}");
-    client.write_all(body).expect("it is taken");
+    client.write_all(body).expect("write to the socket");
     assert_eq!(node.ended().code(), Some(0));
 }
 
 #[test]
 fn a_node_without_a_disk_leaves_nothing() {
-    let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port());
+    let (folder, port) = (tempfile::tempdir().expect("create temp dir"), free_port());
     let start = || {
         let mut command = command(SPRAWL);
         command.args(["-storageType=memory", "-memoryToDiskAge=10s", "--http-port", "0"]);
@@ -120,7 +120,7 @@ fn a_node_without_a_disk_leaves_nothing() {
         Node::spawn(command, folder.path().join("log"))
     };
     let node = start();
-    let (_, place) = node.line.trim().split_once("data in ").expect("a place");
+    let (_, place) = node.line.trim().split_once("data in ").expect("the startup line has the data directory");
     let place = std::path::PathBuf::from(place);
     request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
     assert_eq!(get(&node.address, "/store").json()["storage_type"], "memory");
@@ -128,7 +128,7 @@ fn a_node_without_a_disk_leaves_nothing() {
     assert!(place.starts_with("/dev/shm") && place.exists());
     node.kill();
     let node = start();
-    assert_eq!(get(&node.address, "/topics").json()["count"], 0, "what was killed is cleared up");
+    assert_eq!(get(&node.address, "/topics").json()["count"], 0, "the killed node's data is removed");
     // No node may depend on an in-memory node, so a joining node gets a cluster key mismatch.
     let mut joiner = command(SPRAWL);
     joiner.args(["--http-port", "0", "--seeds", &format!("127.0.0.1:{port}")]);
@@ -139,7 +139,7 @@ fn a_node_without_a_disk_leaves_nothing() {
     });
     drop(joiner);
     assert_eq!(node.stop().code(), Some(0));
-    assert!(!place.exists(), "{place:?} is left");
+    assert!(!place.exists(), "{place:?} was not removed");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn what_cannot_be_served_stops_the_start_in_one_line() {
 
 #[test]
 fn variables_that_other_programs_use_too_stop_no_start() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let mut starting = command(SPRAWL);
     starting.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("data"));
     starting.env("MINIO_ENDPOINT", "http://127.0.0.1:9000");
@@ -167,7 +167,7 @@ fn variables_that_other_programs_use_too_stop_no_start() {
 
 #[test]
 fn a_node_that_finds_no_keys_for_its_bucket_says_so_and_serves() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let mut starting = command(SPRAWL);
     starting.args(["-storageType=s3", "-s3Bucket=b", "--http-port", "0", "--data-dir"]);
     starting.arg(folder.path().join("data"));
@@ -180,7 +180,7 @@ fn a_node_that_finds_no_keys_for_its_bucket_says_so_and_serves() {
 
 #[test]
 fn who_belongs_to_a_cluster_does_without_a_seed_that_has_no_address() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     assert_eq!(Node::start(&data).stop().code(), Some(0));
     let node = Node::start_with(&data, &["--seeds", "nowhere.invalid:1"]);
@@ -189,7 +189,7 @@ fn who_belongs_to_a_cluster_does_without_a_seed_that_has_no_address() {
 
 #[test]
 fn a_place_that_is_taken_stops_the_start_in_one_line() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let path = data.to_str().expect("UTF-8");
     let node = Node::start_with(&data, &["--node-id", "first"]);
@@ -198,25 +198,25 @@ fn a_place_that_is_taken_stops_the_start_in_one_line() {
     assert!(said.contains(&format!("cannot listen on 127.0.0.1:{port}")), "{said}");
     let said = refuses(&["--http-port", "0", "--data-dir", path], &[]);
     assert!(said.contains("in use by another process"), "{said}");
-    assert_eq!(get(&node.address, "/health").status, 200, "the first goes on");
+    assert_eq!(get(&node.address, "/health").status, 200, "the first node is unaffected");
     assert_eq!(node.stop().code(), Some(0));
     let other = ["--http-port", "0", "--data-dir", path, "--node-id", "second"];
     let said = refuses(&other, &[]);
     assert!(said.contains("belongs to node 'first', not to 'second'"), "{said}");
     let identity = fs::read_to_string(data.join("identity")).expect("a file");
-    fs::write(data.join("identity"), identity.replace("first", "f1rst")).expect("written");
+    fs::write(data.join("identity"), identity.replace("first", "f1rst")).expect("write the file");
     let said = refuses(&other[..4], &[]);
     assert!(said.contains("the identity file is damaged"), "{said}");
-    fs::remove_file(data.join("identity")).expect("removed");
+    fs::remove_file(data.join("identity")).expect("remove the file");
     let said = refuses(&other[..4], &[]);
     assert!(said.contains("a database but no identity file"), "{said}");
 }
 
 #[test]
 fn a_wrong_file_stops_the_start_in_one_line() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let file = folder.path().join("node.toml");
-    fs::write(&file, "htp_port = 1\n").expect("written");
+    fs::write(&file, "htp_port = 1\n").expect("write the file");
     let said = refuses(&["--config", file.to_str().expect("UTF-8")], &[]);
     assert!(said.contains("unknown key 'htp_port'") && said.contains("http_port"), "{said}");
 }
@@ -225,7 +225,7 @@ fn a_wrong_file_stops_the_start_in_one_line() {
 fn both_programs_know_their_version_and_help() {
     for program in [SPRAWL, env!("CARGO_BIN_EXE_sprawlctl")] {
         let version = run(command(program).arg("--version"));
-        let said = String::from_utf8(version.stdout).expect("text");
+        let said = String::from_utf8(version.stdout).expect("valid text");
         assert!(version.status.success() && said.contains(env!("CARGO_PKG_VERSION")), "{said}");
         let help = run(command(program).arg("--help"));
         assert!(help.status.success() && help.stdout.len() > 500, "{program}");

@@ -22,7 +22,7 @@ fn three() -> (Nodes, Value) {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
     let voting = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    let shown = nodes.settled("one cluster whose nodes all vote", voting);
+    let shown = nodes.settled("a cluster in which all nodes are voters", voting);
     (nodes, shown)
 }
 
@@ -57,7 +57,7 @@ impl Client {
             let body = format!(r#"{{"topic":"{topic}","payload":"x"}}"#);
             while !told.load(Ordering::Relaxed) {
                 let reply = connection.send("POST", "/publish", body.as_bytes());
-                let reply = reply.expect("the connection lives");
+                let reply = reply.expect("the connection stays open");
                 assert_eq!(reply.status, 200, "publish {count}: {}", reply.json());
                 count += 1;
                 std::thread::park_timeout(PUBLISH_PAUSE);
@@ -72,8 +72,8 @@ impl Client {
     fn end(self) {
         self.over.store(true, Ordering::Relaxed);
         let count = self.publishing.join().expect("each publish succeeds");
-        assert!(count > 0, "it has published");
-        println!("meanwhile {count} publishes, none refused");
+        assert!(count > 0, "the client published nothing");
+        println!("{count} concurrent publishes, none rejected");
     }
 }
 
@@ -81,9 +81,9 @@ impl Client {
 fn seen(nodes: &Nodes, at: usize) -> Vec<(Value, Value)> {
     let name = nodes.name(at);
     let looking = nodes.live().map(|other| {
-        let shown = ask(nodes.node(other)).expect("it answers");
+        let shown = ask(nodes.node(other)).expect("get a response");
         let node = nodes_of(&shown).iter().find(|node| node["node_id"] == name.as_str()).cloned();
-        let mut node = node.expect("it is known");
+        let mut node = node.expect("the node is listed");
         // Ignore the fields that may change anyway: an election changes the role, the client's
         // topic adds a partition, and `busy` is a live load measurement.
         for moving in ["role", "leads", "partitions", "busy"] {
@@ -105,7 +105,7 @@ fn seen(nodes: &Nodes, at: usize) -> Vec<(Value, Value)> {
 fn a_copy_is_refused_while_its_original_lives() {
     let (nodes, shown) = three();
     let leader = (0..3).find(|at| shown["leader"] == nodes.name(*at).as_str());
-    let leader = leader.expect("one of the three");
+    let leader = leader.expect("the leader is a known node");
     for (at, what) in [(leader, "leader"), ((leader + 1) % 3, "follower")] {
         let copy = nodes.copy(at, what);
         let client = Client::of(nodes.node(at));
@@ -113,9 +113,9 @@ fn a_copy_is_refused_while_its_original_lives() {
         let line = nodes.refused(&copy);
         assert!(line.starts_with(&format!("{COPIED}{}", nodes.name(at))), "{line}");
         client.end();
-        assert_eq!(seen(&nodes, at), before, "the {what} as the others see it");
+        assert_eq!(seen(&nodes, at), before, "the other nodes' view of the {what} changed");
         let still = nodes.settled("the same cluster", |shown| all_healthy(shown, 3));
-        assert_eq!(still["leader"], shown["leader"], "nobody was elected");
+        assert_eq!(still["leader"], shown["leader"], "the leader changed");
     }
 }
 
@@ -145,7 +145,7 @@ fn a_directory_of_a_number_that_is_past_is_refused_for_good() {
         println!("a node that was stopped is back after {:?}", began.elapsed());
     };
     let stop = |nodes: &mut Nodes| {
-        let stopped = nodes.nodes[at].take().expect("it runs").stop();
+        let stopped = nodes.nodes[at].take().expect("the node is running").stop();
         assert!(stopped.success(), "{stopped}");
     };
     let first = boot(&shown, &name);
@@ -172,7 +172,7 @@ fn a_directory_of_a_number_that_is_past_is_refused_for_good() {
         assert!(again.ends_with(line.trim_start_matches("sprawl: ")), "{again}");
     }
     client.end();
-    assert_eq!(seen(&nodes, at), before, "as the others see it");
+    assert_eq!(seen(&nodes, at), before, "the other nodes' view changed");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_node_that_was_decommissioned_or_replaced_is_refused_for_good() {
     };
     (0..4).for_each(|at| named(&mut nodes, at));
     let voting = |shown: &Value| all_healthy(shown, 4) && vote(shown, 3);
-    nodes.settled("one cluster of which three vote", voting);
+    nodes.settled("a cluster with three voters", voting);
     // A node that is decommissioned while it is down.
     nodes.kill(3);
     let other = format!("http://{}", nodes.node(0).address);
@@ -197,9 +197,9 @@ fn a_node_that_was_decommissioned_or_replaced_is_refused_for_good() {
     // A node that has been replaced by another with the same name.
     nodes.kill(2);
     let old = nodes.copy(2, "old");
-    std::fs::remove_dir_all(nodes.data(2)).expect("its folder");
+    std::fs::remove_dir_all(nodes.data(2)).expect("remove the data directory");
     named(&mut nodes, 2);
-    nodes.settled("its successor", |shown| all_healthy(shown, 3) && vote(shown, 3));
+    nodes.settled("the replacement node", |shown| all_healthy(shown, 3) && vote(shown, 3));
     let line = nodes.refused(&old);
     assert!(line.contains(RETIRED) && line.contains("start"), "{line}");
     nodes.settled("the cluster as it was", |shown| all_healthy(shown, 3) && vote(shown, 3));

@@ -15,12 +15,12 @@ const MESSAGES: usize = 400;
 /// path of that log.
 fn killed(data: &Path) -> PathBuf {
     let node = Node::start(data);
-    let mut connection = Connection::open(&node.address).expect("it listens");
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
     for number in 0..MESSAGES {
         let payload = format!("{number}:").repeat(50);
         let body = json!({"topic": "t", "id": format!("m-{number}"), "payload": payload});
         let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
-        assert_eq!(reply.expect("an answer").status, 200);
+        assert_eq!(reply.expect("get a response").status, 200);
     }
     node.kill();
     let files = fs::read_dir(data.join("db")).expect("a database").map(|file| {
@@ -46,36 +46,36 @@ fn place(log: &[u8], number: usize) -> usize {
 #[track_caller]
 fn refuses(data: &Path, what: &str) {
     let output = run(command(SPRAWL).args(["--http-port", "0", "--data-dir"]).arg(data));
-    let said = String::from_utf8(output.stderr).expect("text");
+    let said = String::from_utf8(output.stderr).expect("valid text");
     assert_eq!(output.status.code(), Some(1), "{what}: {said}");
     let last = said.trim_end().lines().last().unwrap_or_default();
     assert!(last.starts_with("sprawl: ") && last.contains("damaged"), "{what}: {said}");
-    assert!(output.stdout.is_empty(), "{what}: it must not have served");
+    assert!(output.stdout.is_empty(), "{what}: the node must not have started serving");
 }
 
 #[test]
 fn a_byte_flipped_in_the_middle_of_the_log_stops_the_start() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let log = killed(&data);
     let whole = fs::read(&log).expect("a file");
     let mut flipped = whole.clone();
     let at = place(&whole, MESSAGES / 2);
     flipped[at] ^= 1;
-    fs::write(&log, &flipped).expect("written");
+    fs::write(&log, &flipped).expect("write the file");
     refuses(&data, "a flipped byte");
     refuses(&data, "a flipped byte, again");
-    fs::write(&log, &whole).expect("written");
+    fs::write(&log, &whole).expect("write the file");
     let node = Node::start(&data);
     assert_eq!(crate::http::read_all(&node.address, "t").len(), MESSAGES, "nothing was changed");
 }
 
 #[test]
 fn a_log_cut_below_the_last_noted_sync_stops_the_start() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let log = killed(&data);
     let whole = fs::read(&log).expect("a file");
-    fs::write(&log, &whole[..place(&whole, MESSAGES / 2)]).expect("written");
-    refuses(&data, "a cut log");
+    fs::write(&log, &whole[..place(&whole, MESSAGES / 2)]).expect("write the file");
+    refuses(&data, "a truncated log");
 }

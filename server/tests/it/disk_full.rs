@@ -29,12 +29,12 @@ pub(crate) fn noise(seed: u64) -> String {
 
 /// Publishes until the node rejects a message. Returns the number of acknowledged messages.
 fn fill(address: &str) -> usize {
-    let mut connection = Connection::open(address).expect("it listens");
+    let mut connection = Connection::open(address).expect("connect to the node");
     for number in 0..PUBLISHES_MAX {
         let payload = noise(number as u64);
         let body = json!({"topic": "t", "id": format!("m-{number}"), "payload": payload});
         let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
-        let reply = reply.expect("an answer");
+        let reply = reply.expect("get a response");
         if reply.status == 200 {
             continue;
         }
@@ -44,10 +44,10 @@ fn fill(address: &str) -> usize {
         if reply.status == 504 {
             assert_eq!(problem["stored"], "unknown", "{problem}");
         }
-        let refused = eventually("a refusal", || {
+        let refused = eventually("a rejected publish", || {
             let body = json!({"topic": "t", "id": format!("late-{number}"), "payload": payload});
             let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
-            Some(reply.expect("an answer")).filter(|reply| reply.status == 503)
+            Some(reply.expect("get a response")).filter(|reply| reply.status == 503)
         });
         let problem = refused.json();
         assert_eq!(problem["type"], "urn:sprawl:problem:disk-full", "{problem}");
@@ -77,18 +77,18 @@ fn takes_again_when_the_topic_is_deleted(address: &str) {
         let status = request(address, "DELETE", "/topics/t", "").status;
         matches!(status, 200 | 204 | 404).then_some(status)
     });
-    assert_ne!(deleted, 404, "it was there");
-    eventually("a publish that is taken", || {
+    assert_ne!(deleted, 404, "the topic existed");
+    eventually("an accepted publish", || {
         let body = r#"{"topic":"u","id":"after","payload":"there is room"}"#;
         (request(address, "POST", "/publish", body).status == 200).then_some(())
     });
     eventually("health", || (get(address, "/health").status == 200).then_some(()));
-    println!("room {:?} after the topic was deleted", began.elapsed());
+    println!("space was freed {:?} after the topic was deleted", began.elapsed());
 }
 
 #[test]
 fn the_configured_bound_refuses_publishes_and_reads_go_on() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let node = Node::start_with(&data, &["--disk-max-size", "64MiB"]);
     let acked = fill(&node.address);
@@ -96,7 +96,7 @@ fn the_configured_bound_refuses_publishes_and_reads_go_on() {
     says_so_and_reads_on(&node.address, acked);
     assert_eq!(node.stop().code(), Some(0));
     let node = Node::start(&data);
-    assert_eq!(get(&node.address, "/health").status, 200, "without the bound there is room");
+    assert_eq!(get(&node.address, "/health").status, 200, "there is free space without the limit");
     assert!(read_all(&node.address, "t").len() >= acked);
     assert_eq!(node.stop().code(), Some(0));
     let node = Node::start_with(&data, &["--disk-max-size", "64MiB"]);
@@ -105,16 +105,16 @@ fn the_configured_bound_refuses_publishes_and_reads_go_on() {
 
 #[test]
 fn room_comes_back_unasked_on_a_disk_that_is_not_full() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(folder.path(), &["--disk-max-size", "256MiB"]);
     for number in 0..64 {
         let body = json!({"topic": "t", "payload": noise(number)}).to_string();
         assert_eq!(request(&node.address, "POST", "/publish", &body).status, 200);
     }
     let used = || get(&node.address, "/store").json()["disk"]["used_bytes"].as_u64();
-    eventually("room that is taken", || used().filter(|used| *used > 60 << 20));
+    eventually("disk usage rises", || used().filter(|used| *used > 60 << 20));
     assert_eq!(request(&node.address, "DELETE", "/topics/t", "").status, 200);
-    eventually("room that is given back", || used().filter(|used| *used < 32 << 20));
+    eventually("disk usage falls", || used().filter(|used| *used < 32 << 20));
 }
 
 /// A small tmpfs, unmounted on drop.
@@ -122,7 +122,7 @@ struct Tmpfs(PathBuf);
 
 impl Tmpfs {
     fn mount(at: &Path, megabytes: u32) -> Option<Self> {
-        std::fs::create_dir_all(at).expect("a folder");
+        std::fs::create_dir_all(at).expect("create temp dir");
         let size = format!("size={megabytes}m");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
@@ -148,9 +148,9 @@ impl Drop for Tmpfs {
 
 #[test]
 fn a_full_disk_refuses_publishes_until_there_is_room_again() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let Some(disk) = Tmpfs::mount(&folder.path().join("disk"), 100) else {
-        println!("SKIPPED: no right to mount a tmpfs");
+        println!("SKIPPED: no permission to mount a tmpfs");
         return;
     };
     let node = Node::start(&disk.0.join("data"));
@@ -159,7 +159,7 @@ fn a_full_disk_refuses_publishes_until_there_is_room_again() {
     says_so_and_reads_on(&node.address, acked);
     disk.grow(400);
     let body = r#"{"topic":"t","id":"after","payload":"there is room"}"#;
-    eventually("a publish that is taken", || {
+    eventually("an accepted publish", || {
         let mut connection = Connection::open(&node.address).ok()?;
         let reply = connection.send("POST", "/publish", body.as_bytes()).ok()?;
         (reply.status == 200).then_some(())
@@ -172,9 +172,9 @@ fn a_full_disk_refuses_publishes_until_there_is_room_again() {
 
 #[test]
 fn on_a_small_disk_what_is_deleted_goes_past_what_finds_no_room() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let Some(disk) = Tmpfs::mount(&folder.path().join("disk"), 100) else {
-        println!("SKIPPED: no right to mount a tmpfs");
+        println!("SKIPPED: no permission to mount a tmpfs");
         return;
     };
     let node = Node::start(&disk.0.join("data"));
@@ -189,7 +189,7 @@ fn of_three_nodes_one_with_a_full_disk_leads_nothing() {
     nodes.start_with(0, &["--disk-max-size", "64MiB"]);
     nodes.start_with(1, &[]);
     nodes.start_with(2, &[]);
-    nodes.settled("one cluster whose nodes all vote", |shown| {
+    nodes.settled("a cluster in which all nodes are voters", |shown| {
         all_healthy(shown, 3) && vote(shown, 3)
     });
     let publish = |number: usize, payload: &str| {
@@ -201,16 +201,16 @@ fn of_three_nodes_one_with_a_full_disk_leads_nothing() {
         publish(number, &noise(number as u64));
         get(&nodes.node(0).address, "/health").status == 503
     });
-    let full = full.expect("its disk takes no more than 64 MiB");
+    let full = full.expect("the 64 MiB disk fills up");
     let began = Instant::now();
     let name = nodes.name(0);
-    nodes.settled("the others lead all", |shown| {
+    nodes.settled("the full node leads no partition", |shown| {
         let of_name = nodes_of(shown).iter().find(|node| node["node_id"] == name.as_str());
         of_name.is_some_and(|node| node["leads"] == 0)
     });
-    println!("the others lead all {:?} after {full} messages", began.elapsed());
+    println!("leadership moved away in {:?}, after {full} messages", began.elapsed());
     for number in full + 1..full + 13 {
         let taken = || (publish(number, "there is room elsewhere") == 200).then_some(());
-        eventually("a publish that is taken", taken);
+        eventually("an accepted publish", taken);
     }
 }

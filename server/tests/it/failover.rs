@@ -54,7 +54,7 @@ pub(crate) fn started(count: usize) -> Nodes {
 pub(crate) fn whole(nodes: &Nodes) -> Value {
     let count = nodes.nodes.len();
     let fits = |shown: &Value| all_healthy(shown, count) && vote(shown, 2 * (count / 3) + 1);
-    nodes.settled("a whole cluster", fits)
+    nodes.settled("a healthy cluster", fits)
 }
 
 /// Whether exactly the nodes in `gone` are down, both in the metadata and in gossip, and a live
@@ -74,7 +74,7 @@ pub(crate) fn are_down(nodes: &Nodes, shown: &Value, gone: &[usize]) -> bool {
 fn round(nodes: &mut Nodes, gone: &[usize], (agreed, back): (&mut Times, &mut Times)) {
     let began = Instant::now();
     nodes.kill_together(gone);
-    nodes.settled("those who live agree", |shown| are_down(nodes, shown, gone));
+    nodes.settled("the survivors agree", |shown| are_down(nodes, shown, gone));
     agreed.note(began);
     let began = Instant::now();
     nodes.start_together(gone, &[]);
@@ -85,8 +85,8 @@ fn round(nodes: &mut Nodes, gone: &[usize], (agreed, back): (&mut Times, &mut Ti
 #[test]
 fn leaders_are_killed_again_and_again() {
     let mut nodes = started(3);
-    let mut agreed = Times::new("of 3 the leader killed: all agree that it is down and who leads");
-    let mut back = Times::new("of 3 the leader killed: all are back");
+    let mut agreed = Times::new("3 nodes, leader killed: time to agree on the failure and a new leader");
+    let mut back = Times::new("3 nodes, leader killed: time to rejoin");
     for _ in 0..rounds() {
         let at = nodes.at(&whole(&nodes)["leader"]);
         round(&mut nodes, &[at], (&mut agreed, &mut back));
@@ -96,8 +96,8 @@ fn leaders_are_killed_again_and_again() {
 #[test]
 fn a_third_is_killed_again_and_again() {
     for (count, agreed, back) in [
-        (6, "of 6 a third killed: all agree", "of 6 a third killed: all are back"),
-        (9, "of 9 a third killed: all agree", "of 9 a third killed: all are back"),
+        (6, "6 nodes, a third killed: time to agree", "6 nodes, a third killed: time to rejoin"),
+        (9, "9 nodes, a third killed: time to agree", "9 nodes, a third killed: time to rejoin"),
     ] {
         let mut nodes = started(count);
         let (mut agreed, mut back) = (Times::new(agreed), Times::new(back));
@@ -125,7 +125,7 @@ fn a_leader_that_was_paused_follows_its_successor() {
     let began = Instant::now();
     nodes.signal(&[at], "CONT");
     let after = whole(&nodes);
-    println!("it goes on: all agree after {:?}", began.elapsed());
+    println!("the old leader resumed: all agree after {:?}", began.elapsed());
     let name = nodes.name(at);
-    assert_eq!(boot(&after, &name), boot(&before, &name), "the same run goes on");
+    assert_eq!(boot(&after, &name), boot(&before, &name), "the node did not restart");
 }

@@ -13,7 +13,7 @@ use crate::shutdown::connections_to;
 
 #[test]
 fn a_message_comes_back_as_it_was() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     let sent = json!({
@@ -50,13 +50,13 @@ fn a_message_comes_back_as_it_was() {
     for field in ["topic", "payload", "id", "key", "headers", "content_type"] {
         assert_eq!(message[field], sent[field], "{field}");
     }
-    let timestamp = message["timestamp"].as_str().expect("text");
+    let timestamp = message["timestamp"].as_str().expect("valid text");
     assert!(timestamp.starts_with("20") && timestamp.ends_with('Z'), "{timestamp}");
 }
 
 #[test]
 fn a_subscription_gives_a_message_until_it_is_acknowledged() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     request(at, "POST", "/publish", r#"{"topic":"t","payload":"before"}"#);
@@ -87,7 +87,7 @@ fn a_subscription_gives_a_message_until_it_is_acknowledged() {
 /// The message does not lose a delivery attempt either.
 #[test]
 fn a_client_that_has_gone_takes_no_message() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     request(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"],"max_deliver":1}"#);
@@ -100,7 +100,7 @@ fn a_client_that_has_gone_takes_no_message() {
         assert_eq!(get(at, "/health/live").status, 200);
     }
     let left = || connections_to(port, &["01", "08"]);
-    eventually("the end of all connections", || (left() == 0).then_some(()));
+    eventually("all connections are closed", || (left() == 0).then_some(()));
     request(at, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
     let page = get(at, "/subscriptions/s/messages?wait=10s").json();
     assert_eq!(page["messages"][0]["attempt"], json!(1), "{page}");
@@ -108,7 +108,7 @@ fn a_client_that_has_gone_takes_no_message() {
 
 #[test]
 fn what_the_node_says_of_itself_agrees() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     for number in 0..3 {
@@ -131,7 +131,7 @@ fn what_the_node_says_of_itself_agrees() {
     assert_eq!(metrics["router"]["published"], json!(3), "{metrics}");
     assert_eq!(metrics["storage"]["messages"], json!(3), "{metrics}");
     assert!(metrics["system"]["process_resident_bytes"].as_u64() > Some(1 << 20), "{metrics}");
-    let text = String::from_utf8(get(at, "/metrics").body).expect("text");
+    let text = String::from_utf8(get(at, "/metrics").body).expect("valid text");
     assert!(text.contains("\nsprawl_published_total 3\n") && text.ends_with("# EOF\n"), "{text}");
     let document = get(at, "/openapi.json").json();
     let index = get(at, "/").json();
@@ -144,14 +144,14 @@ fn what_the_node_says_of_itself_agrees() {
 fn light_load_is_never_refused_and_survives_a_kill() {
     const MESSAGES: u64 = 500;
     const PARALLEL: usize = 20;
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let node = Node::start(&data);
     let next = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for _ in 0..PARALLEL {
             scope.spawn(|| {
-                let mut connection = Connection::open(&node.address).expect("it listens");
+                let mut connection = Connection::open(&node.address).expect("connect to the node");
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= MESSAGES {
@@ -160,7 +160,7 @@ fn light_load_is_never_refused_and_survives_a_kill() {
                     let body =
                         json!({"topic": "t", "id": format!("m-{number}"), "payload": number});
                     let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
-                    let reply = reply.expect("an answer");
+                    let reply = reply.expect("get a response");
                     assert_eq!(reply.status, 200, "{}", reply.json());
                 }
             });

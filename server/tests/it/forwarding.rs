@@ -17,7 +17,7 @@ fn three() -> Nodes {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
     let voting = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    nodes.settled("one cluster whose nodes all vote", voting);
+    nodes.settled("a cluster in which all nodes are voters", voting);
     nodes
 }
 
@@ -87,7 +87,7 @@ fn what_is_published_through_any_node_is_received_once_through_another() {
     }
     let (calls, asked) = (counted(&nodes, "calls"), counted(&nodes, "asked"));
     println!("{calls} calls between nodes, {} of them retries", counted(&nodes, "call_retries"));
-    assert!(asked > 0 && calls >= asked, "{calls} calls, {asked} asked");
+    assert!(asked > 0 && calls >= asked, "{calls} calls sent, {asked} received");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_subscription_whose_partitions_several_nodes_lead_is_served_by_each() {
         let stored = good(&post(&nodes, 1, "/publish/batch", &Value::Array(items)));
         let outcomes = stored.as_array().or(stored["results"].as_array()).expect("outcomes");
         assert_eq!(outcomes.len(), TOPICS, "{stored}");
-        waiting.join().expect("it receives")
+        waiting.join().expect("the receiver succeeds")
     });
     let leaders: BTreeSet<String> = nodes.owners().into_values().collect();
     assert_eq!(leaders.len(), 3, "{leaders:?}");
@@ -129,14 +129,14 @@ fn when_a_leader_dies_what_it_acknowledged_is_read_and_more_is_published() {
         let body = json!({ "topic": format!("t{number}"), "payload": "before" });
         good(&post(&nodes, number, "/publish", &body));
     }
-    eventually("three copies of each topic", || {
+    eventually("three replicas of each topic", || {
         (0..TOPICS).all(|number| copies(&nodes, 0, &format!("t{number}")) == 3).then_some(())
     });
     let owners = nodes.owners();
     nodes.kill(2);
     let lost = nodes.name(2);
     let of = |is_lost: bool| owners.iter().find(|(_, owner)| (**owner == lost) == is_lost);
-    let (gone, there) = (of(true).expect("some").0, of(false).expect("some").0);
+    let (gone, there) = (of(true).expect("a matching topic exists").0, of(false).expect("a matching topic exists").0);
     let publish = |topic: &str| {
         let body = json!({ "topic": topic, "payload": "after", "id": "one" });
         post(&nodes, 0, "/publish", &body)
@@ -163,7 +163,7 @@ fn when_a_leader_dies_what_it_acknowledged_is_read_and_more_is_published() {
         assert!(partitions["under_replicated"] == named, "{partitions}");
         (partitions["leaderless"] == 0 && named == count).then_some(())
     };
-    eventually("each topic lacks a copy", || copies_lack(&nodes, TOPICS));
+    eventually("every topic is under-replicated", || copies_lack(&nodes, TOPICS));
     nodes.start(2);
-    eventually("none lacks one", || copies_lack(&nodes, 0));
+    eventually("no topic is under-replicated", || copies_lack(&nodes, 0));
 }

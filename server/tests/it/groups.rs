@@ -18,7 +18,7 @@ fn one_cluster(nodes: &Nodes) -> Value {
     let ids: BTreeSet<String> =
         nodes.live().filter_map(|at| ask(nodes.node(at))).map(|own| text(&own)).collect();
     assert_eq!(ids.len(), 1, "{ids:?}");
-    ids.into_iter().next().map(Value::from).expect("one")
+    ids.into_iter().next().map(Value::from).expect("one cluster id")
 }
 
 fn text(shown: &Value) -> String {
@@ -36,11 +36,11 @@ fn waits(nodes: &Nodes, at: usize) -> Option<String> {
 /// for.
 #[track_caller]
 fn founds_nothing(nodes: &Nodes, at: usize) {
-    eventually("a node that says whom it waits for", || {
+    eventually("readiness names the missing seed", || {
         waits(nodes, at).filter(|why| why.contains("not answered")).map(drop)
     });
     let own = ask(nodes.node(at));
-    assert!(own.is_none_or(|own| !own["cluster_id"].is_string()), "node {at} has founded");
+    assert!(own.is_none_or(|own| !own["cluster_id"].is_string()), "node {at} bootstrapped a cluster");
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn ten_nodes_become_one_cluster_in_any_order() {
         nodes.start_all(&order);
         nodes.settled("one cluster", |shown| all_healthy(shown, MANY));
         println!("{MANY} nodes, started as {order:?}: one cluster after {:?}", began.elapsed());
-        nodes.settled("enough vote", |shown| vote(shown, 7));
+        nodes.settled("enough voters", |shown| vote(shown, 7));
         println!("{MANY} nodes: seven vote after {:?}", began.elapsed());
         one_cluster(&nodes);
     }
@@ -68,7 +68,7 @@ fn a_part_of_the_seeds_founds_nothing() {
         nodes.start(at);
         founds_nothing(&nodes, at);
         nodes.kill(at);
-        std::fs::remove_dir_all(nodes.data(at)).expect("its folder");
+        std::fs::remove_dir_all(nodes.data(at)).expect("remove the data directory");
     }
     nodes.start_all(&[3, 1]);
     for at in [3, 1] {
@@ -84,9 +84,9 @@ fn a_part_of_the_seeds_founds_nothing() {
     nodes.settled("one cluster", |shown| all_healthy(shown, 5));
     let cluster = one_cluster(&nodes);
     // A seed that is wiped after bootstrap, and knows only its seed list, rejoins the same cluster.
-    nodes.settled("three vote", |shown| vote(shown, 3));
+    nodes.settled("three voters", |shown| vote(shown, 3));
     nodes.kill(4);
-    std::fs::remove_dir_all(nodes.data(4)).expect("its folder");
+    std::fs::remove_dir_all(nodes.data(4)).expect("remove the data directory");
     nodes.start(4);
     nodes.settled("the same cluster", |shown| all_healthy(shown, 5));
     assert_eq!(one_cluster(&nodes), cluster);
@@ -120,7 +120,7 @@ fn two_groups_stay_two_clusters() {
     println!("a node with seeds of two clusters has joined one after {:?}", began.elapsed());
     let count = |group: &Nodes| {
         let wanted = if one_cluster(group) == joined { 4 } else { 3 };
-        group.settled("a group and its own", |shown| all_healthy(shown, wanted));
+        group.settled("each cluster has only its own nodes", |shown| all_healthy(shown, wanted));
         wanted
     };
     assert_eq!(count(&ones) + count(&others), 7);
@@ -139,7 +139,7 @@ fn two_groups_stay_two_clusters() {
         let node = nodes_of(shown).iter().find(|node| node["node_id"] == *name);
         node.is_some_and(|node| node["down_since"].is_string())
     });
-    eventually("a line about the other cluster", || {
+    eventually("a log line about the other cluster", || {
         let said = (0..2).map(|at| ones.node(at).log()).collect::<String>();
         said.contains("belongs to another cluster").then_some(())
     });

@@ -67,7 +67,7 @@ impl Connection {
 
     /// Sets the timeout for responses.
     pub(crate) fn waits(&self, span: Duration) {
-        self.stream.set_read_timeout(Some(span)).expect("a span that is not zero");
+        self.stream.set_read_timeout(Some(span)).expect("the timeout is not zero");
     }
 
     /// Returns a second handle to the socket, for writing.
@@ -139,7 +139,7 @@ pub(crate) fn read_all(address: &str, topic: &str) -> Vec<Value> {
     let (mut all, mut next) = (Vec::new(), 0);
     loop {
         let path = format!("/topics/{topic}/messages?offset={next}&max=1000");
-        let reply = connection.send("GET", &path, b"").expect("an answer");
+        let reply = connection.send("GET", &path, b"").expect("get a response");
         let page = reply.json();
         assert_eq!(reply.status, 200, "{page}");
         all.extend(page["messages"].as_array().expect("messages").iter().cloned());

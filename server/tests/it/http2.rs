@@ -33,18 +33,18 @@ fn sent(curl: &mut Command) -> Output {
 #[track_caller]
 fn said(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout.clone()).expect("text")
+    String::from_utf8(output.stdout.clone()).expect("valid text")
 }
 
 #[test]
 fn curl_speaks_http2_to_the_same_port() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let url = |path: &str| format!("http://{}{path}", node.address);
     let version = ["-o", "/dev/null", "-w", "%{http_version} %{http_code}\n"];
     let body = json!({"topic": "t", "payload": "x".repeat(1 << 20)}).to_string();
     let file = folder.path().join("body");
-    std::fs::write(&file, &body).expect("written");
+    std::fs::write(&file, &body).expect("write the file");
     let data = format!("@{}", file.display());
     let publish = sent(curl(&version).args(["--data-binary", &data, &url("/publish")]));
     assert_eq!(said(&publish), "2 200\n");
@@ -60,7 +60,7 @@ fn curl_speaks_http2_to_the_same_port() {
 
 /// Opens an HTTP/2 connection, which a background task drives.
 async fn connect(address: &str) -> SendRequest<Empty<Bytes>> {
-    let stream = tokio::net::TcpStream::connect(address).await.expect("it listens");
+    let stream = tokio::net::TcpStream::connect(address).await.expect("connect to the node");
     let (requests, connection) =
         handshake(TokioExecutor::new(), TokioIo::new(stream)).await.expect("HTTP/2");
     tokio::spawn(connection);
@@ -75,42 +75,42 @@ fn read(address: &str, path: &str) -> hyper::Request<Empty<Bytes>> {
 /// Awaits a future, and panics after a minute.
 async fn soon<T>(what: &str, comes: impl Future<Output = T>) -> T {
     let limit = Duration::from_secs(60);
-    tokio::time::timeout(limit, comes).await.unwrap_or_else(|_| panic!("{what}: not in time"))
+    tokio::time::timeout(limit, comes).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 #[tokio::test]
 async fn many_requests_share_a_connection() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let requests = connect(&node.address).await;
     let answers = (0..1_000).map(|number| {
         let mut requests = requests.clone();
         let request = read(&node.address, &format!("/topics/{number}"));
         async move {
-            let answer = requests.send_request(request).await.expect("an answer");
+            let answer = requests.send_request(request).await.expect("get a response");
             let status = answer.status().as_u16();
             (status, answer.collect().await.expect("a body").to_bytes().len() > 100)
         }
     });
-    let answers = soon("the answers", futures_util::future::join_all(answers)).await;
+    let answers = soon("the responses", futures_util::future::join_all(answers)).await;
     assert_eq!(answers, [(404, true); 1_000]);
 }
 
 #[tokio::test]
 async fn a_stream_whose_reader_takes_nothing_is_reset_and_its_connection_lives() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(&folder.path().join("data"), &["--log-level", "debug"]);
     let body = json!({"topic": "t", "payload": "x".repeat(4 << 20)}).to_string();
     assert_eq!(request(&node.address, "POST", "/publish", &body).status, 200);
     let mut requests = connect(&node.address).await;
     let asked = requests.send_request(read(&node.address, "/topics/t/messages")).await;
-    let mut answer = asked.expect("an answer");
+    let mut answer = asked.expect("get a response");
     let mut pause = tokio::time::interval(Duration::from_millis(50));
     // The body is never polled, so the flow-control window never reopens.
     let reset = async {
         loop {
             let health = requests.send_request(read(&node.address, "/health")).await;
-            assert_eq!(health.expect("an answer").status(), 200);
+            assert_eq!(health.expect("get a response").status(), 200);
             if node.log().contains("takes nothing is reset") {
                 return;
             }
@@ -120,60 +120,60 @@ async fn a_stream_whose_reader_takes_nothing_is_reset_and_its_connection_lives()
     soon("the reset", reset).await;
     let mut taken = 0;
     let ended = loop {
-        match answer.frame().await.expect("it does not end well") {
+        match answer.frame().await.expect("the stream ends with an error") {
             Ok(frame) => taken += frame.data_ref().map_or(0, Bytes::len),
             Err(error) => break error,
         }
     };
     assert!(taken < 4 << 20, "{taken}: {ended}");
     let health = requests.send_request(read(&node.address, "/health")).await;
-    assert_eq!(health.expect("an answer").status(), 200);
+    assert_eq!(health.expect("get a response").status(), 200);
 }
 
 #[tokio::test]
 async fn a_poll_over_http2_does_not_hold_up_the_end() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
     let mut requests = connect(&node.address).await;
     let polled = requests.send_request(read(&node.address, "/topics/t/messages?offset=1&wait=30s"));
     // Requests on one connection arrive in order, so this response shows that the poll has arrived.
     let health = requests.send_request(read(&node.address, "/health")).await;
-    assert_eq!(health.expect("an answer").status(), 200);
+    assert_eq!(health.expect("get a response").status(), 200);
     let began = Instant::now();
     let stopped = tokio::task::spawn_blocking(move || node.stop());
-    let answer = soon("the poll", polled).await.expect("an answer");
+    let answer = soon("the poll", polled).await.expect("get a response");
     let answer = answer.collect().await.expect("a body").to_bytes();
     let answer: Value = serde_json::from_slice(&answer).expect("JSON");
     assert_eq!(answer["messages"], json!([]));
     drop(requests);
-    assert_eq!(stopped.await.expect("it ends").code(), Some(0));
+    assert_eq!(stopped.await.expect("the thread finishes").code(), Some(0));
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 }
 
 #[test]
 fn whoever_does_not_get_to_the_point_is_cut_off() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let starts = [&b""[..], b"P", b"PRI * HTTP/2.0\r\n", b"GET / HTTP/1.1\r\nhost: "];
     // Open all connections first, because the node waits the full header timeout for each.
     let waiting = starts.map(|start| {
-        let mut stream = TcpStream::connect(&node.address).expect("it listens");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a limit");
-        stream.write_all(start).expect("it takes it");
+        let mut stream = TcpStream::connect(&node.address).expect("connect to the node");
+        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("set the timeout");
+        stream.write_all(start).expect("write to the socket");
         stream
     });
     for mut stream in waiting {
         stream.read_to_end(&mut Vec::new()).expect("the node ends it");
     }
     // Invalid frames after a valid preface also close the connection.
-    let mut stream = TcpStream::connect(&node.address).expect("it listens");
-    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a limit");
-    stream.write_all(PREFACE).expect("it takes it");
-    stream.write_all(&[0xff; 64]).expect("it takes it");
+    let mut stream = TcpStream::connect(&node.address).expect("connect to the node");
+    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("set the timeout");
+    stream.write_all(PREFACE).expect("write to the socket");
+    stream.write_all(&[0xff; 64]).expect("write to the socket");
     let mut rest = Vec::new();
     let ended = stream.read_to_end(&mut rest);
     assert!(ended.is_ok() || !rest.is_empty(), "{ended:?}");
-    let mut connection = Connection::open(&node.address).expect("it listens");
-    assert_eq!(connection.send("GET", "/health", b"").expect("an answer").status, 200);
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
+    assert_eq!(connection.send("GET", "/health", b"").expect("get a response").status, 200);
 }

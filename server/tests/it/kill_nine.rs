@@ -68,7 +68,7 @@ fn start(data: &Path, port: &str) -> Node {
 
 #[test]
 fn nothing_acknowledged_is_lost_doubled_or_moved() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
@@ -98,37 +98,37 @@ fn nothing_acknowledged_is_lost_doubled_or_moved() {
     let acked = acked.into_inner().expect("no writer failed");
     let (count, tries) = (count.into_inner(), tries.into_inner());
     assert!(count >= KILLS * ACKED_BETWEEN && acked.len() as u64 == count, "{count} acknowledged");
-    assert!(tries > count, "no try was ever cut off: {tries} for {count}");
+    assert!(tries > count, "no attempt was interrupted by a kill: {tries} attempts for {count} messages");
     let mut found: BTreeMap<String, (String, u64, String)> = BTreeMap::new();
     for topic in ["load-0", "load-1"] {
         for (at, message) in read_all(&node.address, topic).iter().enumerate() {
-            let text = |field: &str| message[field].as_str().expect("text").to_owned();
+            let text = |field: &str| message[field].as_str().expect("valid text").to_owned();
             let offset = message["offset"].as_u64().expect("a number");
             assert_eq!(offset, at as u64, "offsets are dense");
             let place = (topic.to_owned(), offset, text("payload"));
             let other = found.insert(text("id"), place);
-            assert_eq!(other, None, "{} stands twice", text("id"));
+            assert_eq!(other, None, "{} is stored twice", text("id"));
         }
     }
     for (id, told) in &acked {
-        assert_eq!(found.get(id), Some(told), "{id} is not where its publisher was told");
+        assert_eq!(found.get(id), Some(told), "{id} is not at its acknowledged position");
     }
-    assert_eq!(found.len(), acked.len(), "each id was tried until it was acknowledged");
+    assert_eq!(found.len(), acked.len(), "each id was retried until it was acknowledged");
     repeats_find_the_first(&address, &acked);
 }
 
 /// Asserts that each publisher's last message is still in the deduplication window after all the
 /// kills.
 fn repeats_find_the_first(address: &str, acked: &Acked) {
-    let mut connection = Connection::open(address).expect("it listens");
+    let mut connection = Connection::open(address).expect("connect to the node");
     for writer in 0..WRITERS {
         let mine = acked.iter().filter(|(id, _)| id.starts_with(&format!("w{writer}-")));
         let number = |id: &str| id.rsplit('-').next().and_then(|n| n.parse::<u64>().ok());
-        let last = mine.max_by_key(|(id, _)| number(id)).expect("each has published");
+        let last = mine.max_by_key(|(id, _)| number(id)).expect("every writer published");
         let (id, (topic, offset, payload)) = last;
         let body = json!({"topic": topic, "id": id, "payload": payload}).to_string();
         let reply: Value =
-            connection.send("POST", "/publish", body.as_bytes()).expect("an answer").json();
+            connection.send("POST", "/publish", body.as_bytes()).expect("get a response").json();
         assert_eq!((&reply["duplicate"], &reply["offset"]), (&json!(true), &json!(offset)));
     }
 }

@@ -12,7 +12,7 @@ use crate::process::{Node, eventually};
 /// Waits for the topic to have a leader, and returns its `trusted` count: how often a possibly
 /// incomplete replica was accepted.
 fn trusted(node: &Node) -> u64 {
-    eventually("somebody serves the topic", || {
+    eventually("the topic has a leader", || {
         let shown = get(&node.address, "/topics/t").json();
         let partition = &shown["partitions"][0];
         let is_led = !partition["leader"].is_null();
@@ -49,11 +49,11 @@ fn published(node: &Node, enough: u64, end: impl FnOnce()) -> u64 {
 /// Publishes a marker message, and returns the number of messages up to and including it. The
 /// marker becomes readable only once it is synced, which is after its acknowledgement.
 fn read_with_another(address: &str) -> u64 {
-    eventually("somebody takes messages", || {
+    eventually("a publish is accepted", || {
         let body = r#"{"topic":"t","id":"behind","payload":""}"#;
         (request(address, "POST", "/publish", body).status == 200).then_some(())
     });
-    eventually("it is read", || {
+    eventually("the marker is readable", || {
         let all = read_all(address, "t");
         all.last().is_some_and(|last| last["id"] == "behind").then_some(all.len() as u64)
     })
@@ -61,7 +61,7 @@ fn read_with_another(address: &str) -> u64 {
 
 #[test]
 fn a_node_that_ends_in_order_keeps_what_it_acknowledged_and_one_that_is_killed_is_not_sure() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let node = Node::start(&data);
     let made = request(&node.address, "PUT", "/topics/t", r#"{"durability":"leader"}"#);
@@ -75,8 +75,8 @@ fn a_node_that_ends_in_order_keeps_what_it_acknowledged_and_one_that_is_killed_i
     assert!((acked..=acked + 4).contains(&found), "{acked} acknowledged, {found} found");
     node.kill();
     let node = Node::start(&data);
-    assert_eq!(trusted(&node), 1, "it alone had it all");
-    assert_eq!(read_with_another(&node.address), found + 1, "what was synced is there");
+    assert_eq!(trusted(&node), 1, "the killed node was the only replica");
+    assert_eq!(read_with_another(&node.address), found + 1, "synced messages survive");
     assert_eq!(node.stop().code(), Some(0));
     assert_eq!(trusted(&Node::start(&data)), 1);
 }
@@ -89,10 +89,10 @@ fn what_all_have_received_outlives_the_leader() {
     let address = nodes.node(0).address.clone();
     let made = request(&address, "PUT", "/topics/t", r#"{"durability":"replicated"}"#);
     assert_eq!(made.status, 200);
-    eventually("three copies", || (copies(&nodes, 0, "t") == 3).then_some(()));
+    eventually("three replicas", || (copies(&nodes, 0, "t") == 3).then_some(()));
     let shown = get(&address, "/topics/t").json();
     let leader = shown["partitions"][0]["leader"].as_str().expect("a leader").to_owned();
-    let at = (0..3).find(|at| nodes.name(*at) == leader).expect("one of them");
+    let at = (0..3).find(|at| nodes.name(*at) == leader).expect("a matching node exists");
     let pid = nodes.node(at).pid();
     let acked = published(nodes.node(at), 1_000, || crate::process::signal(pid, "KILL"));
     nodes.kill(at);
@@ -103,6 +103,6 @@ fn what_all_have_received_outlives_the_leader() {
     assert!((acked..=acked + 4).contains(&found), "{acked} acknowledged, {found} found");
     nodes.start(at);
     nodes.settled("all three", |shown| all_healthy(shown, 3));
-    eventually("three copies again", || (copies(&nodes, other, "t") == 3).then_some(()));
+    eventually("three replicas again", || (copies(&nodes, other, "t") == 3).then_some(()));
     assert_eq!(trusted(nodes.node(other)), 0);
 }

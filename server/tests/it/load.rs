@@ -136,10 +136,10 @@ impl Load {
             for at in nodes.live() {
                 let places = places(&read_all(&nodes.node(at).address, &topic(client)));
                 for (id, offset) in &ledger.stored {
-                    assert_eq!(places.get(id), Some(offset), "{id} by node {at}: acknowledged");
+                    assert_eq!(places.get(id), Some(offset), "{id} on node {at}: not at its acknowledged offset");
                 }
                 for id in places.keys() {
-                    assert!(ledger.stored.contains_key(id), "{id} by node {at}: never published");
+                    assert!(ledger.stored.contains_key(id), "{id} on node {at}: never published");
                 }
             }
             copies_have(nodes, &topic(client), ledger.stored.len());
@@ -183,7 +183,7 @@ impl Subscriber {
     #[track_caller]
     fn expect_all(&self, stored: &BTreeSet<String>) {
         let came = || self.came.lock().unwrap_or_else(PoisonError::into_inner);
-        eventually("all that was acknowledged comes to the subscription", || {
+        eventually("all acknowledged messages are delivered", || {
             stored.is_subset(&came()).then_some(())
         });
     }
@@ -250,7 +250,7 @@ fn places(messages: &[Value]) -> BTreeMap<String, u64> {
     for message in messages {
         let (id, offset) = (id_of(message), message["offset"].as_u64().expect("an offset"));
         let before = places.insert(id, offset);
-        assert_eq!(before, None, "it stands twice: {message}");
+        assert_eq!(before, None, "stored twice: {message}");
     }
     places
 }
@@ -267,7 +267,7 @@ fn copies_have(nodes: &Nodes, topic: &str, count: usize) {
         let numbers = ["start_offset", "end_offset", "message_count"];
         numbers.map(|field| copy[field].clone()) == [0, count, count] && copy["damaged"].is_null()
     };
-    eventually("every message in each copy", || {
+    eventually("every message on each replica", || {
         let replicas = shown(nodes.live().next()?)["replicas"].clone();
         replicas.as_array()?.iter().all(|name| is_whole(nodes.at(name))).then_some(())
     });

@@ -65,7 +65,7 @@ where
     F: Fn(&Asked) -> Said + Send + Sync + 'static,
 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let address = listener.local_addr().expect("it has an address").to_string();
+    let address = listener.local_addr().expect("get the local address").to_string();
     let meddle = Arc::new(meddle);
     std::thread::spawn(move || {
         for stream in listener.incoming() {

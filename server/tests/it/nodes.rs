@@ -34,7 +34,7 @@ impl Nodes {
         let ports: Vec<String> = (0..count).map(|_| free_port()).collect();
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         Self {
-            folder: tempfile::tempdir().expect("a folder"),
+            folder: tempfile::tempdir().expect("create temp dir"),
             ports,
             seeds: addresses.join(","),
             nodes: (0..count).map(|_| None).collect(),
@@ -64,7 +64,7 @@ impl Nodes {
                     scope.spawn(move || Node::launch(command, log))
                 })
                 .collect();
-            launched.into_iter().map(|node| node.join().expect("it starts")).collect()
+            launched.into_iter().map(|node| node.join().expect("start the process")).collect()
         });
         for (at, node) in order.iter().zip(started) {
             self.nodes[*at] = Some(node);
@@ -114,19 +114,19 @@ impl Nodes {
         assert_eq!(output.status.code(), Some(1), "{said}");
         let mut lines = said.lines().filter(|line| line.starts_with("sprawl: "));
         let (Some(line), None) = (lines.next(), lines.next()) else {
-            panic!("one line was expected: {said}");
+            panic!("expected exactly one error line: {said}");
         };
-        assert_eq!(said.lines().last(), Some(line), "it is the last one");
+        assert_eq!(said.lines().last(), Some(line), "the error is the last line");
         println!("{line}: after {:?}", began.elapsed());
         line.to_owned()
     }
 
     pub(crate) fn node(&self, at: usize) -> &Node {
-        self.nodes[at].as_ref().expect("it runs")
+        self.nodes[at].as_ref().expect("the node is running")
     }
 
     pub(crate) fn kill(&mut self, at: usize) {
-        self.nodes[at].take().expect("it runs").kill();
+        self.nodes[at].take().expect("the node is running").kill();
     }
 
     /// Kills the nodes simultaneously with SIGKILL.
@@ -154,7 +154,7 @@ impl Nodes {
     #[track_caller]
     pub(crate) fn at(&self, name: &Value) -> usize {
         let found = (0..self.nodes.len()).find(|at| *name == self.name(*at).as_str());
-        found.expect("one of them has this name")
+        found.expect("a node has this name")
     }
 
     /// Returns the leader of each topic's first partition, by topic name. Waits until all live
@@ -163,10 +163,10 @@ impl Nodes {
     pub(crate) fn owners(&self) -> BTreeMap<String, String> {
         let table = |at| {
             let mut shown = get(&self.node(at).address, "/dht").json();
-            assert_eq!(shown["node_id"].take(), self.name(at).as_str(), "it speaks for itself");
+            assert_eq!(shown["node_id"].take(), self.name(at).as_str(), "the node reports its own id");
             shown
         };
-        eventually("the same table of the topics at every node", || {
+        eventually("the same topic map on every node", || {
             let mut shown = self.live().map(table);
             let first = shown.next()?;
             shown.all(|other| other == first).then(|| owners_in(&first))
@@ -187,7 +187,7 @@ impl Nodes {
         let fits = |line: &str| {
             line.contains("has changed change=Voters") && line.matches("NodeId(").count() == count
         };
-        eventually("the end of a change of the voters", || {
+        eventually("the voter change completes", || {
             self.live().any(|at| self.node(at).log().lines().any(fits)).then_some(())
         });
     }

@@ -16,7 +16,7 @@ fn accepted(node: &Node, method: &str, path: &str, body: &str) -> Value {
 
 #[test]
 fn batches_are_stored_as_tools_save_them() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let [one, two] = ["one", "two"].map(|payload| json!({"topic": "t", "payload": payload}));
     let bodies = [
@@ -39,7 +39,7 @@ fn batches_are_stored_as_tools_save_them() {
 
 #[test]
 fn fields_are_read_as_people_write_them() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     for body in [
         "\u{feff}{\"topic\":\"t\",\"id\":1042,\"key\":42,\"payload\":\"x\",\"ttl\":\"1h30m\"}\r\n",
@@ -75,7 +75,7 @@ fn fields_are_read_as_people_write_them() {
 
 #[test]
 fn many_small_values_are_rejected_without_being_built() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     accepted(&node, "POST", "/subscribe", r#"{"id":"s","topics":["t"]}"#);
     let before = resident(&node);
@@ -91,7 +91,7 @@ fn many_small_values_are_rejected_without_being_built() {
         is_problem(&request(&node.address, "POST", path, &body), status, cause, path);
     }
     let grown = resident(&node).saturating_sub(before);
-    assert!(grown < 2 * GROWTH_BYTES_MAX, "{grown} bytes more");
+    assert!(grown < 2 * GROWTH_BYTES_MAX, "resident memory grew by {grown} bytes");
     let query = format!("/topics?{}", "a&".repeat(1_000));
     is_problem(&get(&node.address, &query), 400, "more than 64 parameters", "a long query");
     let payload = format!("[{}1]", "1,".repeat(50_000));
@@ -101,7 +101,7 @@ fn many_small_values_are_rejected_without_being_built() {
 
 #[test]
 fn a_node_expands_its_home_and_warns_about_unused_variables() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let home = folder.path().join("home");
     let start = |log: &str| {
         let mut starting = command(SPRAWL);

@@ -48,7 +48,7 @@ fn examples(document: &str) -> Vec<Example> {
             answer: match *kind {
                 "json" => Answer::Json((*answer).to_owned()),
                 "text" => Answer::Text((*answer).to_owned()),
-                other => panic!("{commands}: its answer is a block of '{other}'"),
+                other => panic!("{commands}: expected a json or text output block, found '{other}'"),
             },
         })
         .collect()
@@ -108,7 +108,7 @@ fn start(folder: &Path) -> Node {
 /// Runs a document's examples in order, in one directory, against a new node.
 #[track_caller]
 fn play(document: &str, at_least: usize) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = start(folder.path());
     let examples = examples(&document.replace(THERE, &node.address));
     assert!(examples.len() >= at_least, "{examples:?}");
@@ -124,7 +124,7 @@ fn play(document: &str, at_least: usize) {
         let output = run(&mut shell);
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{commands}: {output:?}");
-        assert!(answer.is(&said), "{commands}\nsays\n{said}\nand not\n{answer:?}\n{}", node.log());
+        assert!(answer.is(&said), "{commands}\nprinted\n{said}\nbut expected\n{answer:?}\n{}", node.log());
     }
 }
 
@@ -156,10 +156,10 @@ fn the_guide_works_as_printed() {
 /// The guide's examples run as tests, so they must cover every command and endpoint.
 #[test]
 fn the_guide_lacks_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = start(folder.path());
     let output = run(Command::new(env!("CARGO_BIN_EXE_sprawlctl")).arg("--help"));
-    let help = String::from_utf8(output.stdout).expect("text");
+    let help = String::from_utf8(output.stdout).expect("valid text");
     let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let commands = commands.take_while(|line| !line.is_empty());
     let names = commands.filter(|line| !line.starts_with("   ") && !line.starts_with("  help "));
@@ -174,7 +174,7 @@ fn the_guide_lacks_nothing() {
     }
     let examples = examples(GUIDE);
     wanted.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
-    assert!(wanted.is_empty(), "the guide lacks {wanted:?}");
+    assert!(wanted.is_empty(), "the guide has no example for {wanted:?}");
 }
 
 #[test]

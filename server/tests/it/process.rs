@@ -28,7 +28,7 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
         if let Some(found) = look() {
             return found;
         }
-        assert!(began.elapsed() < LIMIT, "{what}: not within {LIMIT:?}");
+        assert!(began.elapsed() < LIMIT, "timed out after {LIMIT:?} waiting for: {what}");
         std::thread::park_timeout(PAUSE);
     }
 }
@@ -37,7 +37,7 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
 pub(crate) fn asked(variable: &str, otherwise: usize) -> usize {
     let Some(asked) = std::env::var_os(variable) else { return otherwise };
     let number = asked.to_str().and_then(|asked| asked.parse().ok());
-    number.unwrap_or_else(|| panic!("{variable} is a number"))
+    number.unwrap_or_else(|| panic!("{variable} must be a number"))
 }
 
 /// Creates a command without the caller's Sprawl, S3 and proxy variables. A node that it starts
@@ -65,8 +65,8 @@ pub(crate) fn run(command: &mut Command) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program starts");
-    let stdout = drain(child.stdout.take().expect("it is piped"));
-    let stderr = drain(child.stderr.take().expect("it is piped"));
+    let stdout = drain(child.stdout.take().expect("the stream is piped"));
+    let stderr = drain(child.stderr.take().expect("the stream is piped"));
     let status = end_of(&mut child);
     let [stdout, stderr] = [stdout, stderr].map(|reader| reader.join().expect("the pipe is read"));
     Output { status, stdout, stderr }
@@ -83,7 +83,7 @@ fn drain(mut pipe: impl std::io::Read + Send + 'static) -> std::thread::JoinHand
 
 #[track_caller]
 pub(crate) fn end_of(child: &mut Child) -> ExitStatus {
-    eventually("the end of a process", || child.try_wait().expect("it can be waited for"))
+    eventually("the process exits", || child.try_wait().expect("poll the child process"))
 }
 
 /// Sends a signal by its name.
@@ -137,13 +137,13 @@ impl Node {
         let to = File::options().create(true).append(true).open(&log).expect("a log file");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(to);
         let mut child = command.spawn().expect("the program starts");
-        let mut out = BufReader::new(child.stdout.take().expect("it is piped"));
+        let mut out = BufReader::new(child.stdout.take().expect("the stream is piped"));
         let mut line = String::new();
         out.read_line(&mut line).expect("its output is text");
         let address = line.split("http://").nth(1).and_then(|rest| rest.split(',').next());
         let Some(address) = address.map(str::to_owned) else {
             let said = std::fs::read_to_string(&log).unwrap_or_default();
-            panic!("the node printed {line:?} and said {said:?}");
+            panic!("the node printed {line:?} and logged {said:?}");
         };
         Self { child, address, line, log }
     }
@@ -169,8 +169,8 @@ impl Node {
     /// Kills the node with SIGKILL.
     #[track_caller]
     pub(crate) fn kill(mut self) {
-        self.child.kill().expect("it runs");
-        self.child.wait().expect("it was killed");
+        self.child.kill().expect("the node is running");
+        self.child.wait().expect("wait for the killed process");
     }
 
     /// Stops the node with SIGTERM, and returns its exit status.
@@ -206,5 +206,5 @@ pub(crate) fn free_port() -> String {
     };
     let tried = || (first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000) as u16;
     let mut ports = std::iter::repeat_with(|| 10_000 + tried());
-    ports.find(is_free).expect("there is always another").to_string()
+    ports.find(is_free).expect("a free port exists").to_string()
 }

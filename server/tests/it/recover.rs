@@ -28,24 +28,24 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
     let voting = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    let before = nodes.settled("one cluster whose nodes all vote", voting);
+    let before = nodes.settled("a cluster in which all nodes are voters", voting);
     let topics: Vec<String> = (0..12).map(|number| format!("t{number}")).collect();
     for topic in &topics {
-        eventually("a topic that is made", || (publish(&nodes, 2, topic) == 200).then_some(()));
+        eventually("the topic is created", || (publish(&nodes, 2, topic) == 200).then_some(()));
     }
-    eventually("three copies of each topic", || {
+    eventually("three replicas of each topic", || {
         topics.iter().all(|topic| copies(&nodes, 2, topic) == 3).then_some(())
     });
 
     let (code, said) = recover(&nodes, 2, &["--unsafe"]);
-    assert!(code == Some(1) && said.contains("in use"), "a node that runs: {said}");
+    assert!(code == Some(1) && said.contains("in use"), "recovery of a running node: {said}");
     nodes.kill(0);
     nodes.kill(1);
     // The survivor may have been the leader, but it no longer has a majority.
-    eventually("a node that knows that nobody leads", || {
+    eventually("the node reports that there is no leader", || {
         let address = &nodes.node(2).address;
         let is_critical = get(address, "/health").status == 503;
-        let metrics = String::from_utf8(get(address, "/metrics").body).expect("text");
+        let metrics = String::from_utf8(get(address, "/metrics").body).expect("valid text");
         let counts_none = metrics.contains("sprawl_raft_has_leader 0");
         (ask(nodes.node(2))?["leader"].is_null() && is_critical && counts_none).then_some(())
     });
@@ -61,7 +61,7 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     assert!(said.contains("every partition is on a node that stays"), "{said}");
     // The dry run changed nothing, so the node still has no quorum.
     nodes.start_bare(2, &[]);
-    let own_view = eventually("a node that shows what it knows", || ask(nodes.node(2)));
+    let own_view = eventually("the node reports its cluster status", || ask(nodes.node(2)));
     assert_eq!(own_view["registered"], false, "{own_view}");
     assert_ne!(get(&nodes.node(2).address, "/health/ready").status, 200);
     nodes.kill(2);
@@ -74,7 +74,7 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     println!("the last node leads {:?} after its start", began.elapsed());
     assert_eq!(shown["cluster_id"], before["cluster_id"]);
     for topic in &topics {
-        eventually("a topic of which it holds a copy", || {
+        eventually("a publish to a topic with a surviving replica", || {
             (publish(&nodes, 2, topic) == 200).then_some(())
         });
     }
@@ -86,7 +86,7 @@ fn the_last_node_goes_on_without_the_lost_ones() {
             let nodes = &nodes;
             scope.spawn(move || nodes.refused_at(&nodes.data(at), &nodes.ports[at]))
         });
-        let [first, second] = both.map(|refused| refused.join().expect("it ends"));
+        let [first, second] = both.map(|refused| refused.join().expect("the thread finishes"));
         (first, second)
     });
     for line in [first, second] {
@@ -94,14 +94,14 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     }
     let after = nodes.settled("the same cluster", |shown| all_healthy(shown, 1) && vote(shown, 1));
     assert_eq!(after["cluster_id"], before["cluster_id"]);
-    eventually("a topic after all", || (publish(&nodes, 2, "new") == 200).then_some(()));
+    eventually("a publish after the refusals", || (publish(&nodes, 2, "new") == 200).then_some(()));
 
     // Once wiped, they join as new nodes.
     for at in [0, 1] {
-        std::fs::remove_dir_all(nodes.data(at)).expect("its folder");
+        std::fs::remove_dir_all(nodes.data(at)).expect("remove the data directory");
     }
     nodes.start_all(&[0, 1]);
-    let whole = nodes.settled("three that vote", voting);
+    let whole = nodes.settled("three voters", voting);
     assert_eq!(whole["cluster_id"], before["cluster_id"]);
 }
 
@@ -130,7 +130,7 @@ fn who_is_kept_follows_the_node_that_goes_on() {
     let began = Instant::now();
     nodes.start_together(&stay, &[]);
     let three = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    let shown = nodes.settled_among("the three that stay, who all vote", &stay, three);
+    let shown = nodes.settled_among("the three kept nodes are voters", &stay, three);
     println!("the three agree {:?} after their start", began.elapsed());
     assert_eq!(shown["cluster_id"], before["cluster_id"]);
     for at in &stay {

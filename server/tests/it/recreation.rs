@@ -5,7 +5,7 @@ use crate::process::Node;
 
 #[test]
 fn a_position_in_a_deleted_topic_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     let publish = || request(at, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#).status;

@@ -48,7 +48,7 @@ impl Service {
         let mut command = Command::new(python);
         command.args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &port]);
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let child = Some(child.expect("it starts"));
+        let child = Some(child.expect("start the process"));
         let address = format!("127.0.0.1:{port}");
         eventually("a bucket", || {
             let mut connection = Connection::open(&address).ok()?;
@@ -74,10 +74,10 @@ impl Service {
     /// Turns credential checks off or on. Returns `None` for an external service.
     fn takes_any_key(&self, takes: bool) -> Option<()> {
         let (_, address) = self.child.as_ref().and(self.endpoint.split_once("//"))?;
-        let mut connection = Connection::open(address).expect("it listens");
+        let mut connection = Connection::open(address).expect("connect to the node");
         // The number of requests that moto accepts without authentication.
         let count: &[u8] = if takes { b"inf" } else { b"0" };
-        let reply = connection.send("POST", "/moto-api/reset-auth", count).expect("an answer");
+        let reply = connection.send("POST", "/moto-api/reset-auth", count).expect("get a response");
         assert_eq!(reply.status, 200, "{}", reply.head);
         Some(())
     }
@@ -106,12 +106,12 @@ fn a_bucket_keeps_the_laws_and_brings_a_cluster_back() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let store = runtime.block_on(S3::open(service.options()));
     runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     comes_back(folder.path(), &service.flags(BUCKET));
     // A missing bucket is reported, and publishes still succeed.
     let node = Node::start_with(&folder.path().join("third"), &service.flags("not-there"));
     publish(&node.address, 0..200);
-    let said = eventually("a problem that is said", || {
+    let said = eventually("an archive problem is reported", || {
         let shown = get(&node.address, "/store").json();
         (shown["archive"]["problems"] != json!([])).then(|| shown.to_string())
     });
@@ -121,7 +121,7 @@ fn a_bucket_keeps_the_laws_and_brings_a_cluster_back() {
 #[test]
 fn a_cluster_archives_to_a_bucket_through_kills() {
     let Some(service) = Service::find() else {
-        println!("SKIPPED: there is no service");
+        println!("SKIPPED: no S3 service is available");
         return;
     };
     archives_through_kills(&service.flags(BUCKET));
@@ -130,10 +130,10 @@ fn a_cluster_archives_to_a_bucket_through_kills() {
 #[test]
 fn the_keys_of_the_machine_are_found() {
     let Some(service) = Service::find() else {
-        println!("SKIPPED: there is no service");
+        println!("SKIPPED: no S3 service is available");
         return;
     };
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let mut starting = command(SPRAWL);
     starting.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("data"));
     starting.args(service.place(BUCKET));
@@ -141,7 +141,7 @@ fn the_keys_of_the_machine_are_found() {
     starting.env("AWS_SECRET_ACCESS_KEY", &service.secret_key);
     let node = Node::spawn(starting, folder.path().join("log"));
     publish(&node.address, 0..200);
-    eventually("an archive of all", || {
+    eventually("all messages are archived", || {
         let shown = get(&node.address, "/store").json();
         (shown["cloud"]["message_count"] == json!(200)).then_some(())
     });
@@ -151,19 +151,19 @@ fn the_keys_of_the_machine_are_found() {
 fn a_key_that_is_refused_is_named_and_nothing_waits_for_it() {
     let refuses = |service: &Service| service.takes_any_key(false);
     let Some(service) = Service::find().filter(|service| refuses(service).is_some()) else {
-        println!("SKIPPED: no service is started here whose keys can be changed");
+        println!("SKIPPED: needs a local moto server, whose authentication can be switched");
         return;
     };
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(folder.path(), &service.flags(BUCKET));
     publish(&node.address, 0..200);
-    let said = eventually("a problem that is said", || {
+    let said = eventually("an archive problem is reported", || {
         let shown = get(&node.address, "/store").json();
         (shown["archive"]["problems"] != json!([])).then(|| shown.to_string())
     });
     assert!(said.contains("InvalidAccessKeyId"), "{said}");
     service.takes_any_key(true);
-    eventually("an archive of all", || {
+    eventually("all messages are archived", || {
         let shown = get(&node.address, "/store").json();
         (shown["cloud"]["message_count"] == json!(200)).then_some(())
     });

@@ -26,7 +26,7 @@ impl Mock {
             for mut stream in listener.incoming().flatten() {
                 let head = read_request(&stream);
                 let status = if head.starts_with("PUT") { upload_status } else { status };
-                recorded.lock().expect("no panic").push(head);
+                recorded.lock().expect("the lock is not poisoned").push(head);
                 let error = format!("<Error><Code>{code}</Code></Error>");
                 let body = if status == 200 { "" } else { &error };
                 // An error means that the node has disconnected.
@@ -44,7 +44,7 @@ impl Mock {
     #[track_caller]
     fn request(&self, prefix: &str) -> String {
         eventually(prefix, || {
-            let heads = self.heads.lock().expect("no panic");
+            let heads = self.heads.lock().expect("the lock is not poisoned");
             heads.iter().find(|head| head.starts_with(prefix)).cloned()
         })
     }
@@ -72,7 +72,7 @@ fn node_command(folder: &Path, endpoint: &str, variables: &[(&str, &str)]) -> Co
 
 /// Starts a node. Keep the folder for as long as the node runs.
 fn start(endpoint: &str, variables: &[(&str, &str)]) -> (Node, tempfile::TempDir) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = node_command(folder.path(), endpoint, variables);
     (Node::spawn(node, folder.path().join("log")), folder)
 }
@@ -130,7 +130,7 @@ fn proxy_variables_are_honoured() {
 
 #[test]
 fn unusable_ca_bundle_stops_the_start() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let corrupt = folder.path().join("corrupt.pem");
     let text = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     std::fs::write(&corrupt, text).expect("a file");

@@ -8,7 +8,7 @@ use crate::process::{Node, run};
 use crate::sprawlctl::ctl;
 
 fn start(flags: &[&str]) -> (Node, tempfile::TempDir) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     (Node::start_with(&folder.path().join("data"), flags), folder)
 }
 
@@ -35,8 +35,8 @@ fn patch_removes_a_filter_and_an_expiry() {
 
     let raw = "POST /topics/t/messages HTTP/1.1\r\nhost: node\r\nSprawl-Header-Region: eu\r\n\
                content-length: 3\r\n\r\nraw";
-    let mut connection = Connection::open(&node.address).expect("it listens");
-    assert_eq!(connection.send_raw(raw.as_bytes()).expect("an answer").status, 200);
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
+    assert_eq!(connection.send_raw(raw.as_bytes()).expect("get a response").status, 200);
     let printed = run(ctl(&node.address).args(["subscribe", "-t", "t", "--id", "s", "--max", "1"]));
     assert_eq!(String::from_utf8_lossy(&printed.stdout).trim(), "raw", "{printed:?}");
 

@@ -11,7 +11,7 @@ use crate::process::{Node, eventually, signal};
 
 #[test]
 fn sigterm_under_load_loses_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let node = Node::start(&data);
     let acked = AtomicU64::new(0);
@@ -44,7 +44,7 @@ fn sigterm_under_load_loses_nothing() {
 
 #[test]
 fn a_long_poll_does_not_hold_up_the_end() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = node.address.clone();
     request(&at, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
@@ -64,7 +64,7 @@ fn a_long_poll_does_not_hold_up_the_end() {
         assert_eq!(node.stop().code(), Some(0));
         assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
         for poll in waiting {
-            let reply = poll.join().expect("an answer");
+            let reply = poll.join().expect("get a response");
             assert_eq!((reply.status, &reply.json()["messages"]), (200, &json!([])));
         }
     });
@@ -85,7 +85,7 @@ pub(crate) fn connections_to(port: u16, states: &[&str]) -> usize {
 
 #[test]
 fn an_interrupt_ends_it_too() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     signal(node.pid(), "INT");
     assert_eq!(node.ended().code(), Some(0));

@@ -16,18 +16,18 @@ pub(crate) fn ctl(address: &str) -> Command {
 
 #[track_caller]
 pub(crate) fn lines(output: &Output) -> Vec<String> {
-    let text = String::from_utf8(output.stdout.clone()).expect("text");
+    let text = String::from_utf8(output.stdout.clone()).expect("valid text");
     text.lines().map(str::to_owned).collect()
 }
 
 #[track_caller]
 pub(crate) fn said(output: &Output) -> String {
-    String::from_utf8(output.stderr.clone()).expect("text")
+    String::from_utf8(output.stderr.clone()).expect("valid text")
 }
 
 #[test]
 fn it_publishes_what_it_is_told() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     let output = run(ctl(at).args(["publish", "-t", "t", "-p", "--text, unaltered", "--key", "k"]));
@@ -38,7 +38,7 @@ fn it_publishes_what_it_is_told() {
     assert_eq!(message["payload"], "--text, unaltered");
 
     let file = folder.path().join("bytes");
-    std::fs::write(&file, [0xff, 0, 10]).expect("written");
+    std::fs::write(&file, [0xff, 0, 10]).expect("write the file");
     assert!(run(ctl(at).args(["publish", "-t", "f", "--file"]).arg(&file)).status.success());
     assert_eq!(read_all(at, "f")[0]["payload_base64"], "/wAK");
 
@@ -47,8 +47,8 @@ fn it_publishes_what_it_is_told() {
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .spawn()
-        .expect("it starts");
-    child.stdin.take().expect("piped").write_all(b"from\nstdin\n").expect("it reads");
+        .expect("start the process");
+    child.stdin.take().expect("piped").write_all(b"from\nstdin\n").expect("write the input");
     assert!(end_of(&mut child).success());
     assert_eq!(read_all(at, "in")[0]["payload"], "from\nstdin\n");
 
@@ -67,7 +67,7 @@ fn it_publishes_what_it_is_told() {
 
 #[test]
 fn it_fails_aloud() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let nobody = format!("127.0.0.1:{}", free_port());
     let at = &node.address;
@@ -96,7 +96,7 @@ fn it_fails_aloud() {
 
 #[test]
 fn it_goes_on_when_the_node_comes_back() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let port = free_port();
     let mut child = ctl(&format!("127.0.0.1:{port}"))
@@ -104,7 +104,7 @@ fn it_goes_on_when_the_node_comes_back() {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn()
-        .expect("it starts");
+        .expect("start the process");
     let node = Node::start_with(&data, &["--http-port", &port]);
     assert!(end_of(&mut child).success());
     assert_eq!(read_all(&node.address, "t").len(), 1);
@@ -112,7 +112,7 @@ fn it_goes_on_when_the_node_comes_back() {
 
 #[test]
 fn it_subscribes_until_it_is_interrupted() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     for payload in ["one", "two", "three"] {
@@ -129,10 +129,10 @@ fn it_subscribes_until_it_is_interrupted() {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("it starts");
+        .expect("start the process");
     let mut out = BufReader::new(child.stdout.take().expect("piped"));
     let mut line = String::new();
-    out.read_line(&mut line).expect("text");
+    out.read_line(&mut line).expect("valid text");
     let message: Value = serde_json::from_str(&line).expect("JSON");
     assert_eq!((&message["payload"], &message["attempt"]), (&json!("three"), &json!(1)));
     signal(child.id(), "INT");
@@ -141,7 +141,7 @@ fn it_subscribes_until_it_is_interrupted() {
 
 #[test]
 fn it_shows_and_diagnoses() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     request(at, "POST", "/publish", r#"{"topic":"orders","payload":"x"}"#);
@@ -176,7 +176,7 @@ fn it_shows_and_diagnoses() {
 
 #[test]
 fn it_fetches_without_a_subscription() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     let output = run(ctl(at).args(["publish", "-t", "t", "-p", "x", "-c", "1100", "-P", "50"]));
@@ -198,16 +198,16 @@ fn it_fetches_without_a_subscription() {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("it starts");
+        .expect("start the process");
     request(at, "POST", "/publish", r#"{"topic":"t","payload":"awaited"}"#);
     assert!(end_of(&mut child).success());
-    let printed = child.wait_with_output().expect("it has ended");
+    let printed = child.wait_with_output().expect("the process has exited");
     assert_eq!(lines(&printed), ["awaited"]);
 }
 
 #[test]
 fn it_lists_subscriptions() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     let body = r#"{"id":"billing","topics":["orders"],"from":"earliest","ack_wait":"5s"}"#;
@@ -229,7 +229,7 @@ fn shells_understand_its_completions() {
         assert!(script.iter().any(|line| line.contains("diagnose")), "{shell}");
         if shell == "bash" {
             let file = tempfile::NamedTempFile::new().expect("a file");
-            std::fs::write(&file, &output.stdout).expect("written");
+            std::fs::write(&file, &output.stdout).expect("write the file");
             let parsed = run(Command::new("bash").arg("-n").arg(file.path()));
             assert!(parsed.status.success(), "{}", said(&parsed));
         }

@@ -7,7 +7,7 @@ use crate::process::{Node, SPRAWLCTL, command, eventually, free_port, run};
 use crate::sprawlctl::{ctl, lines, said};
 
 fn start() -> (tempfile::TempDir, Node) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     (folder, node)
 }
@@ -106,9 +106,9 @@ fn publish_sends_attributes_and_the_lines_of_a_file() {
 
     let file = folder.path().join("lines");
     let publish = format!("publish -t l --lines --id f --file {}", file.display());
-    std::fs::write(&file, b"fine\ncaf\xe9\n").expect("written");
+    std::fs::write(&file, b"fine\ncaf\xe9\n").expect("write the file");
     fails(at, &publish, "line 2 is not UTF-8");
-    std::fs::write(&file, b"\xef\xbb\xbfone\r\n\r\ntwo\r\n").expect("written");
+    std::fs::write(&file, b"\xef\xbb\xbfone\r\n\r\ntwo\r\n").expect("write the file");
     succeeds(at, &publish);
     assert!(succeeds(at, &publish).iter().all(|line| line.ends_with("duplicate")));
     assert_eq!(succeeds(at, "fetch -t l"), ["one", "two"]);

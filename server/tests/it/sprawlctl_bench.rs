@@ -31,7 +31,7 @@ fn percentiles(latency: &Value) -> Vec<f64> {
 
 #[test]
 fn it_reports_what_the_node_stored() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let arguments = ["--rate", "200", "--duration", "1s", "--topics", "3", "--subscribe"];
     let (output, report) = bench(&node.address, &arguments);
@@ -53,7 +53,7 @@ fn it_reports_what_the_node_stored() {
     assert_eq!((&delivery["received"], &delivery["missing"]), (&json!(200), &json!(0)), "{report}");
     percentiles(&delivery["latency_ms"]);
     // The total includes one warm-up message per topic.
-    let metrics = String::from_utf8(get(&node.address, "/metrics").body).expect("text");
+    let metrics = String::from_utf8(get(&node.address, "/metrics").body).expect("valid text");
     assert!(metrics.lines().any(|line| line == "sprawl_published_total 203"), "{metrics}");
 
     let output = run(ctl(&node.address).args(["bench", "--rate", "50", "--duration", "200ms"]));
@@ -67,7 +67,7 @@ fn it_reports_what_the_node_stored() {
 
 #[test]
 fn refusals_are_counted_tried_again_and_told() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let (address, refused) = (node.address.clone(), Mutex::new(0));
     let problem = |status: u16, kind: &str| {
@@ -75,7 +75,7 @@ fn refusals_are_counted_tried_again_and_told() {
         Said::json(status, &json!({ "type": kind, "status": status }))
     };
     let proxy = meddler::start(move |asked| {
-        let mut refused = refused.lock().expect("no panic");
+        let mut refused = refused.lock().expect("the lock is not poisoned");
         if asked.publishes(3) && *refused < 2 {
             *refused += 1;
             return problem(503, "overloaded");
@@ -92,13 +92,13 @@ fn refusals_are_counted_tried_again_and_told() {
 #[test]
 fn a_node_that_stands_still_stands_in_the_percentiles() {
     const STILL: Duration = Duration::from_millis(800);
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let address = node.address.clone();
     let proxy = meddler::start(move |asked| {
         let began = Instant::now();
         if asked.publishes(0) {
-            eventually("the end", || (began.elapsed() >= STILL).then_some(()));
+            eventually("the end of the stall", || (began.elapsed() >= STILL).then_some(()));
         }
         asked.forward(&address)
     });
@@ -113,7 +113,7 @@ fn a_node_that_stands_still_stands_in_the_percentiles() {
 
 #[test]
 fn a_batch_has_an_answer_for_each_message() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let address = node.address.clone();
     // Emulate the batch endpoint with single publishes, and reject the second-to-last message once.
@@ -125,7 +125,7 @@ fn a_batch_has_an_answer_for_each_message() {
         let one = |line: &[u8]| {
             let (method, path) = ("POST".to_owned(), "/publish".to_owned());
             let one = Asked { method, path, body: line.to_vec() };
-            let mut refused = refused.lock().expect("no panic");
+            let mut refused = refused.lock().expect("the lock is not poisoned");
             if one.publishes(18) && !*refused {
                 *refused = true;
                 return json!({ "type": "urn:sprawl:problem:overloaded", "status": 503 });

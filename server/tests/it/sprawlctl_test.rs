@@ -20,7 +20,7 @@ fn test(address: &str) -> Output {
 
 #[test]
 fn a_healthy_node_passes() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let output = run(ctl(&node.address).arg("test"));
     assert!(output.status.success(), "{}", said(&output));
@@ -54,7 +54,7 @@ fn forgotten_id() -> Fault {
     let seen = Mutex::new(BTreeSet::new());
     Box::new(move |asked, node| {
         let (mut asked, id) = (asked.clone(), asked.json()["id"].clone());
-        let new = seen.lock().expect("no panic").insert(id.to_string());
+        let new = seen.lock().expect("the lock is not poisoned").insert(id.to_string());
         if asked.publishes(10) && !new {
             let mut body = asked.json();
             body["id"] = json!("another");
@@ -101,7 +101,7 @@ fn deaf() -> Fault {
 
 #[test]
 fn whatever_goes_wrong_is_named_in_one_line() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let cases: [(Fault, &str, &str); 7] = [
         (swallowed(1_000_000), "lost: acknowledged, and not there when read back", "-7 "),

@@ -43,7 +43,7 @@ fn is_spread(count: usize, topics: usize) {
     }
     assert_eq!(nodes.owners().len(), topics);
     let shared = |shown: &Value| all_healthy(shown, count) && even(shown);
-    let shown = nodes.settled("all nodes share", shared);
+    let shown = nodes.settled("a balanced cluster", shared);
     println!("{topics} topics on {count} nodes, held and led: {:?}", loads(&shown));
     published.sort();
     for at in 0..count {

@@ -23,7 +23,7 @@ impl Stream {
     #[track_caller]
     fn open(node: &Node, folder: &Path, last: Option<&str>, flags: &[&str]) -> Self {
         let heard = tempfile::Builder::new().tempfile_in(folder).expect("a file");
-        let (file, heard) = heard.keep().expect("a file that stays");
+        let (file, heard) = heard.keep().expect("keep the temp file");
         let mut curl = Command::new("curl");
         curl.args(["-sSN", "--max-time", "100"]).args(flags);
         if let Some(last) = last {
@@ -94,7 +94,7 @@ fn payloads(events: &[Event]) -> Vec<&str> {
 
 #[test]
 fn coming_back_acknowledges_and_the_rest_comes_again() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     subscribe(&node, "3s");
     for payload in ["one", "two", "three"] {
@@ -118,18 +118,18 @@ fn coming_back_acknowledges_and_the_rest_comes_again() {
     eventually("a stream that is open", || third.text().contains("retry").then_some(()));
     drop((second, third));
     let pulled = get(&node.address, "/subscriptions/s/messages?wait=10s").json();
-    assert_eq!(pulled["messages"], json!([]), "all of it is acknowledged");
+    assert_eq!(pulled["messages"], json!([]), "every message is acknowledged");
 }
 
 #[test]
 fn whoever_only_listens_gets_everything_once() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     subscribe(&node, "60s");
-    let mut connection = crate::http::Connection::open(&node.address).expect("it listens");
+    let mut connection = crate::http::Connection::open(&node.address).expect("connect to the node");
     for number in 0..2_100 {
         let body = json!({"topic": "t", "payload": number.to_string()}).to_string();
-        let reply = connection.send("POST", "/publish", body.as_bytes()).expect("an answer");
+        let reply = connection.send("POST", "/publish", body.as_bytes()).expect("get a response");
         assert_eq!(reply.status, 200);
     }
     let mut all = Vec::new();
@@ -139,7 +139,7 @@ fn whoever_only_listens_gets_everything_once() {
         let mut events = stream.wait_for(wanted);
         assert_eq!(events.len(), wanted);
         if wanted == 1_000 {
-            assert!(stream.ended().success(), "its end is its limit");
+            assert!(stream.ended().success(), "the stream ends at its message limit");
         }
         last = events.last().map(|(id, _)| id.clone());
         all.append(&mut events);
@@ -151,7 +151,7 @@ fn whoever_only_listens_gets_everything_once() {
 
 #[test]
 fn acknowledging_beside_it_keeps_a_stream_open() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     subscribe(&node, "30s");
     // An unknown session in `Last-Event-ID` does not prevent streaming.
@@ -163,7 +163,7 @@ fn acknowledging_beside_it_keeps_a_stream_open() {
     assert_eq!(acked["acked"], 1);
     // Without the ack, the stream would end a third of the 30 s ack wait after the first message.
     // It stays open instead.
-    eventually("a sign of life", || stream.text().ends_with("\n:\n\n").then_some(()));
+    eventually("a keep-alive comment", || stream.text().ends_with("\n:\n\n").then_some(()));
     publish(&node, "two");
     assert_eq!(payloads(&stream.wait_for(2)), ["one", "two"]);
     // The second message is not acknowledged, so the stream ends.
@@ -172,7 +172,7 @@ fn acknowledging_beside_it_keeps_a_stream_open() {
 
 #[test]
 fn a_stop_ends_streams_and_an_unknown_subscription_has_none() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let absent = get(&node.address, "/subscriptions/none/stream");
     assert_eq!(

@@ -16,7 +16,7 @@ fn numbers(tier: &Value) -> (u64, u64) {
 
 #[test]
 fn the_store_shows_what_there_is_and_is_compacted() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     // A small disk limit gives small write buffers, so the messages are flushed to tables.
     let node = Node::start_with(&folder.path().join("data"), &["--disk-max-size", "64MiB"]);
     let address = &node.address;
@@ -52,7 +52,7 @@ fn the_store_shows_what_there_is_and_is_compacted() {
     let taken = |shown: &Value| shown["disk"]["used_bytes"].as_u64().expect("a number");
     let (before, after) = (taken(&both), taken(&after));
     println!("{before} bytes before, {after} after half of them were deleted");
-    assert!(after + (all << 19) / 2 < before, "the room of {MESSAGES} MiB comes back");
+    assert!(after + (all << 19) / 2 < before, "the space of {MESSAGES} MiB was not reclaimed");
     let shown = run(command(SPRAWLCTL).args(["-n", &url, "store"]));
     let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
     assert!(shown.lines().count() == 3 && shown.contains("memory"), "{shown}");

@@ -81,17 +81,17 @@ fn start_traced(data: &Path, record: &Path) -> Option<(Node, u32)> {
     traced.args(["--http-port", "0", "--data-dir"]).arg(data);
     let node = Node::spawn(traced, data.with_extension("log"));
     let children = format!("/proc/{0}/task/{0}/children", node.pid());
-    let child = std::fs::read_to_string(children).expect("Linux says who strace started");
+    let child = std::fs::read_to_string(children).expect("read the children of strace");
     let pid = child.trim().parse().expect("strace started one process");
     Some((node, pid))
 }
 
 fn publish(address: &str, ids: impl Iterator<Item = String>) {
-    let mut connection = Connection::open(address).expect("it listens");
+    let mut connection = Connection::open(address).expect("connect to the node");
     for id in ids {
         let body = json!({"topic": "t", "id": id, "payload": format!("payload of {id}")});
         let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
-        assert_eq!(reply.expect("an answer").status, 200);
+        assert_eq!(reply.expect("get a response").status, 200);
     }
 }
 
@@ -102,24 +102,24 @@ fn in_order(calls: &[Call], id: &str) {
     let answered = calls.iter().find(|call| {
         call.arguments.contains("HTTP/1.1 200 OK") && call.arguments.contains(&answer)
     });
-    let answered = answered.unwrap_or_else(|| panic!("no answer to {id} in the record"));
+    let answered = answered.unwrap_or_else(|| panic!("the trace has no response for {id}"));
     let payload = format!("payload of {id}");
     let written: Vec<&Call> = calls
         .iter()
         .filter(|call| call.arguments.contains(&payload) && !call.arguments.contains("HTTP/1.1"))
         .filter(|call| call.result > 0 && call.ended < answered.began)
         .collect();
-    assert!(!written.is_empty(), "{id} was answered before it was written");
+    assert!(!written.is_empty(), "{id} was acknowledged before it was written");
     let synced = written.iter().any(|write| {
         let mut later = calls.iter().filter(|call| call.began > write.ended);
         later.any(|call| call.syncs(write.descriptor()) && call.ended < answered.began)
     });
-    assert!(synced, "{id} was answered before a sync of what it was written to returned");
+    assert!(synced, "{id} was acknowledged before its write was synced");
 }
 
 #[test]
 fn no_success_leaves_before_its_sync_returned() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let record = folder.path().join("record");
     let Some((node, pid)) = start_traced(&folder.path().join("data"), &record) else {
         println!("SKIPPED: strace is missing or may not trace");
@@ -135,13 +135,13 @@ fn no_success_leaves_before_its_sync_returned() {
     });
     signal(pid, "TERM");
     assert_eq!(node.ended().code(), Some(0));
-    let record = eventually("the record", || std::fs::read_to_string(&record).ok());
+    let record = eventually("the trace file", || std::fs::read_to_string(&record).ok());
     let calls = calls(&record);
     let all = ids(0, SERIAL).chain((1..=WRITERS).flat_map(|writer| ids(writer, EACH)));
     all.for_each(|id| in_order(&calls, &id));
     let syncs = calls.iter().filter(|call| call.name == "fdatasync" || call.name == "fsync");
     let syncs = syncs.count();
-    assert!(syncs >= SERIAL, "{syncs} syncs for {SERIAL} messages one after the other");
+    assert!(syncs >= SERIAL, "{syncs} syncs for {SERIAL} sequential messages");
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn a_copy_counts_before_it_has_what_is_old() {
     nodes.settled("a cluster", |shown| all_healthy(shown, 4) && vote(shown, 3));
     let made = request(&nodes.node(0).address, "PUT", "/topics/t", r#"{"replication":3}"#);
     assert_eq!(made.status, 200, "{}", made.json());
-    eventually("three copies", || {
+    eventually("three replicas", || {
         (partition(&nodes, 0)["in_sync"].as_array()?.len() == 3).then_some(())
     });
     assert!((0..OLD).all(|id| publish(&nodes, id % 4, id)));
@@ -47,8 +47,8 @@ fn a_copy_counts_before_it_has_what_is_old() {
     let holds = |at: &usize| {
         before["replicas"].as_array().is_some_and(|all| all.contains(&json!(name(*at))))
     };
-    let leader = (0..4).find(|at| before["leader"] == name(*at)).expect("one of them");
-    let free = (0..4).find(|at| !holds(at)).expect("one has no copy");
+    let leader = (0..4).find(|at| before["leader"] == name(*at)).expect("a matching node exists");
+    let free = (0..4).find(|at| !holds(at)).expect("one node has no replica");
     let rest: Vec<usize> = (0..4).filter(|at| *at != leader && *at != free).collect();
 
     // One node dies permanently, and its replica moves to the node that has none.
@@ -59,33 +59,33 @@ fn a_copy_counts_before_it_has_what_is_old() {
     let output = run(command(SPRAWLCTL).args(["-n", &at, "cluster", "decommission", &gone]));
     assert!(output.status.success(), "{output:?}");
     let is_tail = |nodes: &Nodes| partition(nodes, leader)["tail"] == json!([name(free)]);
-    eventually("a copy with what is new", || is_tail(&nodes).then_some(()));
-    println!("a copy counts again {:?} after a node was killed", began.elapsed());
+    eventually("a backfilling replica", || is_tail(&nodes).then_some(()));
+    println!("a new replica is in sync {:?} after a node was killed", began.elapsed());
 
     // A second node dies. Without the backfilling replica, the ISR would be too small.
     let vote_three = |shown: &Value| {
         vote(shown, 3) && nodes_of(shown).iter().any(|one| one["node_id"] == gone && !votes(one))
     };
-    nodes.settled("three others who vote", vote_three);
+    nodes.settled("three other voters", vote_three);
     let began = Instant::now();
     nodes.kill(rest[1]);
-    eventually("it is written to", || publish(&nodes, free, OLD).then_some(()));
-    println!("and {:?} after another one was, the topic is written to", began.elapsed());
+    eventually("a publish succeeds", || publish(&nodes, free, OLD).then_some(()));
+    println!("the topic accepts writes {:?} after a second node was killed", began.elapsed());
     assert!(is_tail(&nodes), "{}", partition(&nodes, leader));
 
     // After a restart the replica is still backfilling, now without a rate limit.
-    nodes.nodes[free].take().expect("it runs").stop();
+    nodes.nodes[free].take().expect("the node is running").stop();
     start(&mut nodes, free, "0");
     start(&mut nodes, rest[1], "64KiB");
-    eventually("three whole copies", || {
+    eventually("three complete replicas", || {
         let shown = partition(&nodes, leader);
         let is_whole = shown["tail"] == json!([]) && shown["in_sync"].as_array()?.len() == 3;
         is_whole.then_some(())
     });
-    nodes.settled("three nodes of which all vote", |shown| all_healthy(shown, 3) && vote(shown, 3));
+    nodes.settled("three voters", |shown| all_healthy(shown, 3) && vote(shown, 3));
     // With the original leader gone, all of its messages must still be readable.
     nodes.kill(leader);
-    let found = eventually("all of it", || {
+    let found = eventually("all messages are readable", || {
         let served = partition(&nodes, free);
         let is_led = !served["leader"].is_null() && served["leader"] != name(leader);
         let found = is_led.then(|| read_all(&nodes.node(free).address, "t"))?;

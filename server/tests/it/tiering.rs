@@ -24,7 +24,7 @@ pub(crate) const SOON: [&str; 6] =
 /// Creates the object store directory, which must exist before a node starts.
 pub(crate) fn objects(folder: &Path) -> String {
     let path = folder.join("objects");
-    std::fs::create_dir(&path).expect("there is none yet");
+    std::fs::create_dir(&path).expect("create the directory");
     path.into_os_string().into_string().expect("UTF-8")
 }
 
@@ -91,7 +91,7 @@ fn are_found_by_time(address: &str, messages: &[Value]) {
         let path = format!("/topics/{TOPIC}/messages?max=1&at={}", time.expect("a time"));
         let found = get(address, &path).json();
         let first = messages.iter().find(|one| one["timestamp"].as_str() >= time);
-        assert_eq!(found["messages"][0], *first.expect("itself at least"), "{path}");
+        assert_eq!(found["messages"][0], *first.expect("at least the message itself matches"), "{path}");
     }
 }
 
@@ -102,7 +102,7 @@ fn come_to_a_subscription(nodes: &Nodes, published: usize) {
     assert_eq!(request(&nodes.node(0).address, "POST", "/subscribe", &body).status, 200);
     let mut came = BTreeSet::new();
     let mut turns = (0..nodes.nodes.len()).cycle();
-    eventually("all of it comes to a subscription", || {
+    eventually("all messages are delivered", || {
         let address = &nodes.node(turns.next()?).address;
         let given = get(address, "/subscriptions/all/messages?max=1000&wait=1s").json();
         let messages = given["messages"].as_array()?;
@@ -116,7 +116,7 @@ fn come_to_a_subscription(nodes: &Nodes, published: usize) {
 
 #[test]
 fn a_cluster_archives_through_kills_and_reads_from_both_sides_of_the_seam() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let store = objects(folder.path());
     let flags = archive_in(&store);
     archives_through_kills(&flags);
@@ -142,7 +142,7 @@ pub(crate) fn archives_through_kills(flags: &[&str]) {
         nodes.start_with(leader, &flags);
         whole(&nodes);
     }
-    let kept = eventually("an archive of all, and disks that keep little", || {
+    let kept = eventually("all messages are archived and most are evicted", || {
         let shown: Vec<Value> =
             nodes.live().map(|at| get(&nodes.node(at).address, "/store").json()).collect();
         let cloud: u64 = shown.iter().map(|one| count(one, "cloud")).sum();
@@ -160,15 +160,15 @@ pub(crate) fn archives_through_kills(flags: &[&str]) {
 
 #[test]
 fn a_store_that_is_away_is_said_and_caught_up_with() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let store = objects(folder.path());
     let flags = archive_in(&store);
     let node = Node::start_with(&folder.path().join("data"), &flags);
     // Imitate an unmounted archive disk.
     let aside = folder.path().join("aside");
-    std::fs::rename(&store, &aside).expect("it was there");
+    std::fs::rename(&store, &aside).expect("the directory exists");
     publish(&node.address, 0..500);
-    let shown = eventually("a problem that is said", || {
+    let shown = eventually("an archive problem is reported", || {
         let shown = get(&node.address, "/store").json();
         (shown["archive"]["problems"] != json!([])).then_some(shown)
     });
@@ -178,8 +178,8 @@ fn a_store_that_is_away_is_said_and_caught_up_with() {
     again.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("other")).args(&flags);
     let said = run(&mut again);
     assert!(String::from_utf8_lossy(&said.stderr).contains("is its disk mounted?"), "{said:?}");
-    std::fs::rename(&aside, &store).expect("it was kept");
-    eventually("an archive of all", || {
+    std::fs::rename(&aside, &store).expect("move the directory back");
+    eventually("all messages are archived", || {
         let shown = get(&node.address, "/store").json();
         (count(&shown, "cloud") == 500 && count(&shown, "disk") == 0).then_some(())
     });
@@ -189,13 +189,13 @@ fn a_store_that_is_away_is_said_and_caught_up_with() {
 
 #[test]
 fn a_compacted_topic_keeps_the_newest_value_of_each_key() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let store = objects(folder.path());
     let flags = archive_in(&store);
     let node = Node::start_with(&folder.path().join("data"), &flags);
-    let mut connection = Connection::open(&node.address).expect("it listens");
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
     let path = format!("/topics/{TOPIC}");
-    let reply = connection.send("PUT", &path, br#"{"compaction":true}"#).expect("an answer");
+    let reply = connection.send("PUT", &path, br#"{"compaction":true}"#).expect("get a response");
     assert_eq!((reply.status, &reply.json()["compaction"]), (200, &json!(true)));
     // A thousand updates to ten keys, the last of which is a tombstone.
     for round in 0..100 {
@@ -206,7 +206,7 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key() {
         };
         let body = Value::from((0..10).map(value).collect::<Vec<_>>()).to_string();
         let reply = connection.send("POST", "/publish/batch", body.as_bytes());
-        assert_eq!(reply.expect("an answer").status, 200);
+        assert_eq!(reply.expect("get a response").status, 200);
     }
     // The newest messages are not compacted until more accumulate.
     let left = eventually("a topic that is compacted", || {
@@ -226,7 +226,7 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key() {
 
 #[test]
 fn a_lost_cluster_comes_back_from_the_object_store() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let store = objects(folder.path());
     let flags = archive_in(&store);
     comes_back(folder.path(), &flags);
@@ -252,7 +252,7 @@ pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
     };
     subscribe(&node, "other", TOPIC);
     subscribe(&node, "reader", TOPIC);
-    eventually("an archive of all, with the metadata", || {
+    eventually("all messages and the metadata are archived", || {
         let archives = get(&node.address, "/store/archives").json();
         let known = &archives["archives"][0]["subscriptions"];
         let is_known = *known == json!(["other", "reader"]);
@@ -264,7 +264,7 @@ pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_sprawlctl"));
         let output = run(command.args(["-n", &node.address, "--output", "json"]).args(words));
         assert!(output.status.success(), "{words:?}: {output:?}");
-        let line = String::from_utf8(output.stdout).expect("text");
+        let line = String::from_utf8(output.stdout).expect("valid text");
         serde_json::from_str::<Value>(line.trim()).expect("one JSON value")
     };
     let checked = sprawlctl(&["restore", "--check", TOPIC]);
@@ -286,13 +286,13 @@ pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
     assert_eq!(pulled["messages"][0]["offset"], 0, "{pulled}");
     let again = get(&node.address, "/store/archives").json();
     let archives = again["archives"].as_array().expect("a list");
-    let lost = archives.iter().find(|one| one["is_own"] == false).expect("the lost one");
-    let mut connection = Connection::open(&node.address).expect("it listens");
+    let lost = archives.iter().find(|one| one["is_own"] == false).expect("the lost cluster's archive");
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
     let path = "/store/archives/restore";
     for (topic, status) in [(TOPIC, 200), ("unknown", 404)] {
         // Repeating the restore succeeds without recreating the topic.
         let body = json!({"cluster_id": lost["cluster_id"], "topic": topic}).to_string();
-        let reply = connection.send("POST", path, body.as_bytes()).expect("an answer");
+        let reply = connection.send("POST", path, body.as_bytes()).expect("get a response");
         assert_eq!(reply.status, status, "{topic}: {}", reply.json());
     }
     is_whole(&node.address, MESSAGES + 100);
@@ -305,7 +305,7 @@ fn a_partition_that_no_disk_holds_any_more_comes_back() {
     let flags = [&archive_in(&store)[..], &["--compress-peers"]].concat();
     let seeds = nodes.seeds.clone();
     nodes.start_together(&[0, 1, 2], &[&["--seeds", &seeds], &flags[..]].concat());
-    nodes.settled("three nodes that vote", |shown| all_healthy(shown, 3) && vote(shown, 3));
+    nodes.settled("three voters", |shown| all_healthy(shown, 3) && vote(shown, 3));
     nodes.voters_changed(3);
     let path = format!("/topics/{TOPIC}");
     let made = request(&nodes.node(0).address, "PUT", &path, r#"{"replication":1}"#);
@@ -322,28 +322,28 @@ fn a_partition_that_no_disk_holds_any_more_comes_back() {
             (&json!(500), &json!(true))
         );
     }
-    eventually("an archive of all", || {
+    eventually("all messages are archived", || {
         (restorable(&nodes.node(holder).address) == Some(500)).then_some(())
     });
     // A new disk may take over the node's name only after an operator declares the old disk lost.
     nodes.kill(holder);
-    std::fs::remove_dir_all(nodes.data(holder)).expect("its disk is gone");
+    std::fs::remove_dir_all(nodes.data(holder)).expect("remove the data directory");
     nodes.start_with(holder, &flags);
-    let refused = nodes.nodes[holder].take().expect("it runs");
+    let refused = nodes.nodes[holder].take().expect("the node is running");
     let log = nodes.folder.path().join(format!("{holder}.log"));
     assert_eq!(refused.ended().code(), Some(1));
-    let said = std::fs::read_to_string(log).expect("its log");
+    let said = std::fs::read_to_string(log).expect("read the node's log");
     assert!(said.contains("only the disk of"), "{said}");
     let address = nodes.node(others[0]).address.clone();
     let name = nodes.name(holder);
     let gone = ["-n", &address, "cluster", "decommission", "--at-once", &name];
     assert!(run(command(SPRAWLCTL).args(gone)).status.success());
-    nodes.settled("one node less", |shown| all_healthy(shown, 2));
+    nodes.settled("the node is removed", |shown| all_healthy(shown, 2));
     nodes.start_with(holder, &flags);
     let sprawlctl = |words: &[&str]| {
         let mut command = command(SPRAWLCTL);
         let output = run(command.args(["-n", &address, "--output", "json"]).args(words));
-        (output.status.success(), String::from_utf8(output.stdout).expect("text"))
+        (output.status.success(), String::from_utf8(output.stdout).expect("valid text"))
     };
     eventually("a topic that is lost", || {
         let archives = get(&address, "/store/archives").json();
@@ -361,6 +361,6 @@ fn a_partition_that_no_disk_holds_any_more_comes_back() {
     assert_eq!(
         sprawlctl(&["restore", "--lost"]),
         (true, String::new()),
-        "nothing is lost any more"
+        "no partition is still lost"
     );
 }

@@ -13,7 +13,7 @@ const ENCODED: &str = "eHl6enktcGx1Z2gtc2VjcmV0";
 
 #[test]
 fn no_log_holds_a_payload() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let node = Node::start_with(&data, &["--log-level", "trace"]);
     let at = &node.address;
@@ -50,6 +50,6 @@ fn no_log_holds_a_payload() {
 fn silent(name: &str, log: &str) {
     for secret in [SECRET, ENCODED] {
         let line = log.lines().find(|line| line.contains(secret));
-        assert_eq!(line, None, "{name} holds a payload");
+        assert_eq!(line, None, "{name} contains a payload");
     }
 }

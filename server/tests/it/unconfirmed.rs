@@ -11,14 +11,14 @@ const MESSAGES: usize = 500;
 
 /// Lists the files under a directory, recursively.
 fn files(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
-    let inside = std::fs::read_dir(folder).expect("a folder").map(|file| file.expect("it").path());
+    let inside = std::fs::read_dir(folder).expect("create temp dir").map(|file| file.expect("a directory entry").path());
     inside.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
 #[test]
 fn the_disks_keep_all_while_a_node_archives_elsewhere() {
     let mut nodes = Nodes::new(3);
-    let elsewhere = tempfile::tempdir().expect("a folder");
+    let elsewhere = tempfile::tempdir().expect("create temp dir");
     let stores = [objects(nodes.folder.path()), objects(elsewhere.path())];
     for at in 0..3 {
         nodes.start_with(at, &archive_in(&stores[0]));
@@ -26,7 +26,7 @@ fn the_disks_keep_all_while_a_node_archives_elsewhere() {
     whole(&nodes);
     let kept = |nodes: &Nodes, at| count(&get(&nodes.node(at).address, "/store").json(), "disk");
     let is_given_up = |nodes: &Nodes| {
-        eventually("disks that keep nothing", || {
+        eventually("all messages are evicted", || {
             nodes.live().all(|at| kept(nodes, at) == 0).then_some(())
         });
     };
@@ -35,15 +35,15 @@ fn the_disks_keep_all_while_a_node_archives_elsewhere() {
     nodes.kill(2);
     nodes.start_with(2, &archive_in(&stores[1]));
     let name = nodes.name(2);
-    nodes.settled("its next run", |shown| boot(shown, &name) == 2);
+    nodes.settled("the node's second boot", |shown| boot(shown, &name) == 2);
     whole(&nodes);
     publish(&nodes.node(0).address, MESSAGES..2 * MESSAGES);
-    eventually("what is wrong, said by whoever leads", || {
+    eventually("the leader reports the store mismatch", || {
         let shown = |at| get(&nodes.node(at).address, "/store").json()["archive"].to_string();
         nodes.live().any(|at| shown(at).contains("another object store")).then_some(())
     });
     // Followers learn the latest commit offset slightly later.
-    eventually("all of it on the disks", || {
+    eventually("all new messages are on every disk", || {
         nodes.live().all(|at| kept(&nodes, at) == MESSAGES as u64).then_some(())
     });
     // Anything uploaded to the wrong store is uploaded again to the right one.
@@ -58,13 +58,13 @@ fn the_disks_keep_all_while_a_node_archives_elsewhere() {
 
 #[test]
 fn a_lone_node_archives_in_another_folder_when_it_is_told_so() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let elsewhere = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let elsewhere = tempfile::tempdir().expect("create temp dir");
     let stores = [objects(folder.path()), objects(elsewhere.path())];
     let data = folder.path().join("data");
     let disk = |node: &Node| count(&get(&node.address, "/store").json(), "disk");
     let is_given_up = |node: &Node| {
-        eventually("a disk that keeps nothing", || (disk(node) == 0).then_some(()));
+        eventually("all messages are evicted", || (disk(node) == 0).then_some(()));
     };
     let node = Node::start_with(&data, &archive_in(&stores[0]));
     publish(&node.address, 0..MESSAGES);
@@ -72,7 +72,7 @@ fn a_lone_node_archives_in_another_folder_when_it_is_told_so() {
     node.kill();
     let node = Node::start_with(&data, &archive_in(&stores[1]));
     publish(&node.address, MESSAGES..2 * MESSAGES);
-    eventually("what is wrong", || {
+    eventually("the store mismatch is reported", || {
         let shown = get(&node.address, "/store").json()["archive"].to_string();
         shown.contains("another object store").then_some(())
     });
@@ -84,8 +84,8 @@ fn a_lone_node_archives_in_another_folder_when_it_is_told_so() {
     // Empty the object store, and have the node adopt it.
     publish(&node.address, 2 * MESSAGES..2 * MESSAGES + 1);
     node.kill();
-    std::fs::remove_dir_all(&stores[0]).expect("it was there");
-    std::fs::create_dir(&stores[0]).expect("it was removed");
+    std::fs::remove_dir_all(&stores[0]).expect("the directory exists");
+    std::fs::create_dir(&stores[0]).expect("recreate the directory");
     let node = Node::start_with(&data, &archive_in(&stores[0]));
     publish(&node.address, 2 * MESSAGES + 1..3 * MESSAGES);
     let adopted = run(command(SPRAWLCTL).args(["-n", &node.address, "archive", "adopt"]));
@@ -97,7 +97,7 @@ fn a_lone_node_archives_in_another_folder_when_it_is_told_so() {
 
 #[test]
 fn an_object_that_is_gone_is_made_anew_before_the_disk_gives_it_up() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let store = objects(folder.path());
     let (data, flags) = (folder.path().join("data"), archive_in(&store));
     let node = Node::start_with(&data, &flags);
@@ -106,13 +106,13 @@ fn an_object_that_is_gone_is_made_anew_before_the_disk_gives_it_up() {
     assert_eq!(request(&node.address, "PUT", &format!("/topics/{TOPIC}"), "{}").status, 200);
     assert_eq!(request(&node.address, "POST", "/store/tiers", &pinned).status, 200);
     publish(&node.address, 0..MESSAGES);
-    eventually("an archive of all", || {
+    eventually("all messages are archived", || {
         let shown = get(&node.address, "/store").json();
         (count(&shown, "cloud") == MESSAGES as u64).then_some(())
     });
     remove_logs(&store);
     assert_eq!(request(&node.address, "POST", "/store/tiers", &free).status, 200);
-    eventually("a disk that keeps nothing", || {
+    eventually("all messages are evicted", || {
         let shown = get(&node.address, "/store").json();
         (count(&shown, "disk") == 0).then_some(())
     });
@@ -135,5 +135,5 @@ fn remove_logs(store: &str) {
     let is_log = |path: &std::path::PathBuf| path.iter().any(|part| part == "log");
     let logs: Vec<_> = files(store.as_ref()).into_iter().filter(is_log).collect();
     assert!(!logs.is_empty(), "{:?}", files(store.as_ref()));
-    logs.iter().for_each(|path| std::fs::remove_file(path).expect("it is removed"));
+    logs.iter().for_each(|path| std::fs::remove_file(path).expect("remove the object"));
 }

@@ -31,7 +31,7 @@ fn replicated(nodes: &Nodes, wanted: usize) {
             && one["leader"].is_string()
     };
     let all = || nodes.live().all(|at| (0..CLIENTS).all(|client| is_whole(at, client)));
-    eventually("whole copies of every topic", || all().then_some(()));
+    eventually("complete replicas of every topic", || all().then_some(()));
 }
 
 /// Restarts nodes, and waits until the cluster is healthy and fully replicated.
@@ -48,12 +48,12 @@ fn a_rolling_restart_is_seen_by_no_client_that_tries_again() {
     let mut nodes = started(3);
     let load = Load::begin(&nodes, CLIENTS, PAUSE);
     replicated(&nodes, 3);
-    let mut stopped = Times::new("of 3 each told to stop in turn: it ends");
-    let mut gaps = Times::new("of 3 each told to stop in turn: gap of a client");
+    let mut stopped = Times::new("3 nodes, rolling restart: time to stop");
+    let mut gaps = Times::new("3 nodes, rolling restart: client gap");
     for _ in 0..rounds() {
         for at in 0..3 {
             let began = Instant::now();
-            let node = nodes.nodes[at].take().expect("it runs");
+            let node = nodes.nodes[at].take().expect("the node is running");
             assert_eq!(node.stop().code(), Some(0));
             stopped.note(began);
             load.all_served_since(Instant::now());
@@ -61,7 +61,7 @@ fn a_rolling_restart_is_seen_by_no_client_that_tries_again() {
             gaps.extend(load.gaps_since(began));
         }
     }
-    println!("{} messages are there", load.judge(&nodes));
+    println!("{} messages verified", load.judge(&nodes));
 }
 
 #[test]
@@ -72,8 +72,8 @@ fn nodes_that_come_and_go_share_the_work() {
         let address = format!("http://{}", nodes.node(at).address);
         let left = run(command(SPRAWLCTL).args(["-n", &address, "cluster", "leave"]));
         assert!(left.status.success(), "{left:?}");
-        assert_eq!(nodes.nodes[at].take().expect("it runs").ended().code(), Some(1));
-        std::fs::remove_dir_all(nodes.data(at)).expect("its folder");
+        assert_eq!(nodes.nodes[at].take().expect("the node is running").ended().code(), Some(1));
+        std::fs::remove_dir_all(nodes.data(at)).expect("remove the data directory");
     });
     nodes.settled("a cluster of three", |shown| all_healthy(shown, 3));
     let load = Load::begin(&nodes, CLIENTS, PAUSE);
@@ -85,15 +85,15 @@ fn nodes_that_come_and_go_share_the_work() {
     nodes.settled("a cluster of five", |shown| all_healthy(shown, 5));
     let asked = run(command(SPRAWLCTL).args(["-n", &address, "cluster", "rebalance"]));
     assert!(asked.status.success(), "{asked:?}");
-    let shown = nodes.settled("all five share", |shown| all_healthy(shown, 5) && even(shown));
-    println!("two nodes came: even after {:?}: {:?}", began.elapsed(), loads(&shown));
+    let shown = nodes.settled("five balanced nodes", |shown| all_healthy(shown, 5) && even(shown));
+    println!("two nodes joined: balanced after {:?}: {:?}", began.elapsed(), loads(&shown));
     replicated(&nodes, 3);
-    println!("longest gap of a client meanwhile: {:?}", load.gaps_since(began).iter().max());
+    println!("longest client gap: {:?}", load.gaps_since(began).iter().max());
 
     for way in ["decommission", "leave"] {
         goes(&mut nodes, &load, way);
     }
-    println!("{} messages are there", load.judge(&nodes));
+    println!("{} messages verified", load.judge(&nodes));
 }
 
 /// Permanently removes the leader of the first topic. `subcommand` is `decommission`, sent to
@@ -102,7 +102,7 @@ fn goes(nodes: &mut Nodes, load: &Load, way: &str) {
     let led_by = nodes.owners()[&topic(0)].clone();
     let at = nodes.at(&led_by.as_str().into());
     let is_asked = |other: &usize| (way == "leave") == (*other == at);
-    let asked = nodes.live().find(is_asked).expect("one of them");
+    let asked = nodes.live().find(is_asked).expect("a matching node exists");
     let address = format!("http://{}", nodes.node(asked).address);
     let began = Instant::now();
     let mut sprawlctl = command(SPRAWLCTL);
@@ -110,17 +110,17 @@ fn goes(nodes: &mut Nodes, load: &Load, way: &str) {
     sprawlctl.args((way != "leave").then_some(&led_by));
     let said = run(&mut sprawlctl);
     assert!(said.status.success(), "{said:?}");
-    let node = nodes.nodes[at].take().expect("it runs");
+    let node = nodes.nodes[at].take().expect("the node is running");
     assert_eq!(node.ended().code(), Some(1));
-    println!("{way}: a node has ended after {:?}", began.elapsed());
+    println!("{way}: the node exited after {:?}", began.elapsed());
     load.all_served_since(Instant::now());
     load.goes_to(nodes);
     let count = nodes.live().count();
     let shared = |shown: &Value| all_healthy(shown, count) && even(shown);
-    let shown = nodes.settled("those who stay share", shared);
-    println!("even after {:?}: {:?}", began.elapsed(), loads(&shown));
+    let shown = nodes.settled("the remaining nodes are balanced", shared);
+    println!("balanced after {:?}: {:?}", began.elapsed(), loads(&shown));
     replicated(nodes, 3);
-    println!("longest gap of a client meanwhile: {:?}", load.gaps_since(began).iter().max());
+    println!("longest client gap: {:?}", load.gaps_since(began).iter().max());
 }
 
 /// The nodes to fail in a round.
@@ -135,8 +135,8 @@ enum Victims {
 }
 
 const VICTIMS: [(Victims, &str); 4] = [
-    (Victims::MetadataLeader, "the leader of the metadata"),
-    (Victims::PartitionLeader, "the leader of a partition"),
+    (Victims::MetadataLeader, "the metadata leader"),
+    (Victims::PartitionLeader, "a partition leader"),
     (Victims::BothLeaders, "both leaders"),
     (Victims::Third, "a third"),
 ];
@@ -164,9 +164,9 @@ fn strike(how: &str, round: impl Fn(&mut Nodes, &[usize], &Load)) {
     let mut nodes = started(6);
     let load = Load::begin(&nodes, CLIENTS, PAUSE);
     replicated(&nodes, 3);
-    let mut all = Times::new(format!("of 6 some {how}: gap of a client"));
+    let mut all = Times::new(format!("6 nodes, any victims {how}: client gap"));
     for (victims, who) in VICTIMS {
-        let mut gaps = Times::new(format!("of 6 {who} {how}: gap of a client"));
+        let mut gaps = Times::new(format!("6 nodes, {who} {how}: client gap"));
         for number in 0..rounds() {
             let struck = victims.find(&nodes, number);
             let began = Instant::now();
@@ -175,7 +175,7 @@ fn strike(how: &str, round: impl Fn(&mut Nodes, &[usize], &Load)) {
             all.extend(load.gaps_since(began));
         }
     }
-    println!("{} rounds, {} messages are there", 4 * rounds(), load.judge(&nodes));
+    println!("{} rounds, {} messages verified", 4 * rounds(), load.judge(&nodes));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn leaders_and_thirds_are_killed_and_nothing_acknowledged_is_lost() {
 
 #[test]
 fn leaders_and_thirds_stand_still_and_go_on_and_nothing_acknowledged_is_lost() {
-    strike("standing still", |nodes, struck, load| {
+    strike("paused", |nodes, struck, load| {
         let others: Vec<usize> = nodes.live().filter(|at| !struck.contains(at)).collect();
         nodes.signal(struck, "STOP");
         // Once the nodes are marked down, their sessions have expired.

@@ -43,7 +43,7 @@ fn play(scenario: &str) {
         println!("SKIPPED: python3 with the package websockets is missing");
         return;
     };
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let output = run(Command::new(python).args([SCENARIOS, scenario, &node.address]));
     let said = String::from_utf8_lossy(&output.stderr);
@@ -87,7 +87,7 @@ fn a_stop_says_good_bye() {
         println!("SKIPPED: python3 with the package websockets is missing");
         return;
     };
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let heard = folder.path().join("heard");
     let file = std::fs::File::create(&heard).expect("a file");
@@ -106,15 +106,15 @@ fn a_stop_says_good_bye() {
 
 #[test]
 fn what_is_no_handshake_gets_a_problem_document() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    let mut connection = Connection::open(&node.address).expect("it listens");
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
     let subscribe = br#"{"id":"s","topics":["t"]}"#;
-    assert_eq!(connection.send("POST", "/subscribe", subscribe).expect("an answer").status, 200);
+    assert_eq!(connection.send("POST", "/subscribe", subscribe).expect("get a response").status, 200);
     let mut ask = |path: &str, headers: &[&str]| {
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let request = format!("GET {path} HTTP/1.1\r\nhost: h\r\n{headers}\r\n");
-        let reply = connection.send_raw(request.as_bytes()).expect("an answer");
+        let reply = connection.send_raw(request.as_bytes()).expect("get a response");
         assert_eq!(reply.header("content-type"), Some("application/problem+json"), "{request}");
         let version = reply.header("sec-websocket-version").map(str::to_owned);
         (reply.status, version)

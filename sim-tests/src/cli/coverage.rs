@@ -26,7 +26,7 @@ impl Coverage {
     pub(super) fn run(self) -> u8 {
         if self.world == World::Third {
             eprintln!(
-                "a third's death has no classes of faults: name --world node, cluster or both"
+                "--world third has no fault classes; use --world node, cluster or both"
             );
             return exit::USAGE;
         }

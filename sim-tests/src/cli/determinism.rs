@@ -47,7 +47,7 @@ impl Determinism {
         match self.check() {
             Ok(code) => code,
             Err(error) => {
-                eprintln!("the runs could not be compared: {error}");
+                eprintln!("failed to compare the runs: {error}");
                 exit::USAGE
             }
         }
@@ -78,8 +78,8 @@ impl Determinism {
         run.extend(self.short.then_some("--short"));
         let (plain, tampered) = pair(with, &run, &["--tamper"])?;
         let noticed = plain != tampered;
-        let said = if noticed { "noticed" } else { "NOT NOTICED" };
-        println!("one payload byte changed on purpose: {said}");
+        let said = if noticed { "detected" } else { "NOT DETECTED" };
+        println!("self-test with one changed payload byte: {said}");
         println!("{}", parting(with, &run, &["--tamper"])?);
         let known = self.conclude(&golden)?;
         Ok(if different == 0 && noticed && known { 0 } else { exit::NONDETERMINISM })
@@ -118,10 +118,10 @@ impl Determinism {
     fn conclude(&self, golden: &Golden) -> std::io::Result<bool> {
         if self.bless {
             if self.from > 0 || self.seeds < SEEDS {
-                println!("not kept: that takes the seeds from 0 on, {SEEDS} at least");
+                println!("golden hashes not written: --bless needs --from 0 and at least {SEEDS} seeds");
                 return Ok(false);
             }
-            println!("kept: {}", golden.keep()?.display());
+            println!("wrote {}", golden.keep()?.display());
             return Ok(true);
         }
         for line in golden.different() {
@@ -129,9 +129,7 @@ impl Determinism {
         }
         if !golden.different().is_empty() {
             println!(
-                "where the code was changed that may be meant: then `cargo sim check-determinism \
-                 --seeds {SEEDS} --bless`; otherwise a toolchain, a profile or a dependency gives \
-                 other runs, and kept seeds stand for nothing"
+                "if a code change explains this, run `cargo sim check-determinism --seeds {SEEDS} --bless`; otherwise the toolchain, the profile or a dependency changed the runs, and recorded seeds no longer reproduce"
             );
         }
         Ok(golden.different().is_empty())
@@ -144,7 +142,7 @@ pub(super) fn pair(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io:
     let hash = |output: Output| {
         let hash = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         // Two crashed processes would print equal, empty hashes.
-        let ended = || std::io::Error::other(format!("a run ended with {}", output.status));
+        let ended = || std::io::Error::other(format!("a run exited with {}", output.status));
         output.status.success().then_some(hash).ok_or_else(ended)
     };
     let [first, second] = twice(with, &[run, &["--hash"]].concat(), more)?;
@@ -156,7 +154,7 @@ fn parting(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<
     let logs = twice(with, &[run, &["--log", "full"]].concat(), more)?;
     let [first, second] = logs.each_ref().map(|log| String::from_utf8_lossy(&log.stdout));
     Ok(first_difference(&first, &second)
-        .unwrap_or_else(|| "  run again, they are alike".to_owned()))
+        .unwrap_or_else(|| "  the runs did not differ when repeated".to_owned()))
 }
 
 /// Describes the first line that differs between two logs: its start, and the differing part of
@@ -168,7 +166,7 @@ fn first_difference(first: &str, second: &str) -> Option<String> {
     let shown = |line: &str, from| line.chars().skip(from).take(SHOWN_MAX).collect::<String>();
     let (head, from) = (shown(one, 0), alike.saturating_sub(SHOWN_MAX / 2));
     let (one, other) = (shown(one, from), shown(other, from));
-    Some(format!("  they part at line {number}: {}\n  < {one}\n  > {other}", head.trim()))
+    Some(format!("  first difference at line {number}: {}\n  < {one}\n  > {other}", head.trim()))
 }
 
 fn twice(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<[Output; 2]> {
@@ -188,7 +186,7 @@ mod tests {
     fn the_first_line_that_differs_is_shown_where_it_does() {
         let log = |end| format!("same\n{}{end}\nlast {end}", "x".repeat(500));
         assert_eq!(first_difference(&log('a'), &log('a')), None);
-        let said = first_difference(&log('a'), &log('b')).expect("they differ");
+        let said = first_difference(&log('a'), &log('b')).expect("the logs differ");
         assert!(said.contains("line 2") && said.contains("xa\n") && said.ends_with("xb"), "{said}");
     }
 }

@@ -48,11 +48,11 @@ impl Diff {
         });
         let alike = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
         if alike == one.len() && alike == other.len() {
-            println!("the same {alike} events");
+            println!("the runs are identical ({alike} events)");
             return Ok(0);
         }
         let first = alike as u64 + 1;
-        println!("the first difference is event {first}, of {} and {}", one.len(), other.len());
+        println!("first difference at event {first}; the runs have {} and {} events", one.len(), other.len());
         for side in &sides {
             println!("{}{}:", side.0, if side.2 { self.bug.argument() } else { String::new() });
             let log = Log::Between(first.saturating_sub(self.context), first + AFTER);

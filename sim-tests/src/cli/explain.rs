@@ -34,12 +34,12 @@ impl Explain {
             command: format!("{} replay {}", self.which.bug.tool(), self.which),
             commit: commit(),
             violations: violations.map(|(&name, text)| (name.to_owned(), text.clone())).collect(),
-            plan: serde_json::to_value(&case).expect("a plan is data"),
+            plan: serde_json::to_value(&case).expect("a plan serializes to JSON"),
             chain: format!("{chain:016x} over {events} events"),
         };
         let text = page(&heading, &story);
         std::fs::write(&self.output, &text).map_err(|error| {
-            eprintln!("'{}' could not be written: {error}", self.output.display());
+            eprintln!("failed to write '{}': {error}", self.output.display());
             exit::USAGE
         })?;
         println!("{}: {} KiB", self.output.display(), text.len() >> 10);

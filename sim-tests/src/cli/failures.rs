@@ -20,22 +20,22 @@ pub(super) fn report(origin: Option<&str>, bug: &Bug, case: &Case, ran: &Ran) {
     match (origin, kept) {
         (Some(origin), Ok(path)) => {
             println!("{tool} replay {origin}{bug}   # at commit {at}");
-            println!("  or, when the seeds have moved: {tool} replay {}{bug}", path.display());
+            println!("  or, if the seed's plan has changed since: {tool} replay {}{bug}", path.display());
         }
         (Some(origin), Err(why)) => {
             println!("{tool} replay {origin}{bug}   # at commit {at}");
-            println!("  its plan could not be kept: {why}");
+            println!("  failed to save the plan: {why}");
         }
         (None, Ok(path)) => {
             println!("{tool} replay {}{bug}   # at commit {at}", path.display());
         }
-        (None, Err(why)) => println!("a plan that was bred failed, and could not be kept: {why}"),
+        (None, Err(why)) => println!("a mutated plan failed, and could not be saved: {why}"),
     }
     for (invariant, detail) in ran.violations() {
         println!("  {invariant}: {detail}");
     }
     if let Some(why) = ran.vacuous() {
-        println!("  the run says nothing: {why}");
+        println!("  vacuous run: {why}");
     }
 }
 
@@ -44,15 +44,15 @@ pub(super) fn keep(name: &str, case: &Case) -> std::io::Result<PathBuf> {
     let folder = Path::new(FOLDER);
     std::fs::create_dir_all(folder)?;
     let path = folder.join(format!("{name}.json"));
-    std::fs::write(&path, serde_json::to_vec_pretty(case).expect("a plan is data"))?;
+    std::fs::write(&path, serde_json::to_vec_pretty(case).expect("a plan serializes to JSON"))?;
     Ok(path)
 }
 
 /// Loads a plan from a file.
 pub(super) fn kept(path: &str) -> Result<Case, String> {
     let text =
-        std::fs::read(path).map_err(|error| format!("'{path}' is no seed and no file: {error}"))?;
-    serde_json::from_slice(&text).map_err(|error| format!("'{path}' is no plan: {error}"))
+        std::fs::read(path).map_err(|error| format!("'{path}' is neither a seed nor a readable file: {error}"))?;
+    serde_json::from_slice(&text).map_err(|error| format!("'{path}' is not a valid plan: {error}"))
 }
 
 /// Returns the short hash of the checked-out git commit, or `unknown`.

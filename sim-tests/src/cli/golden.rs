@@ -31,8 +31,8 @@ impl Golden {
         match self.kept.lines().find(|line| line.starts_with(&run)) {
             Some(kept) if kept == line => {}
             kept => {
-                let kept = kept.map_or("not known", |kept| &kept[run.len()..]);
-                self.different.push(format!("{run}is {hash}, and was {kept}"));
+                let kept = kept.map_or("no recorded hash", |kept| &kept[run.len()..]);
+                self.different.push(format!("{run}has hash {hash}, expected {kept}"));
             }
         }
         self.lines.push(line);

@@ -28,7 +28,7 @@ const HOURS_MAX: f64 = 100_000.0;
 /// Parses the duration of a run in hours.
 fn hours(text: &str) -> Result<f64, String> {
     let hours = text.parse().ok().filter(|hours| *hours > 0.0 && *hours <= HOURS_MAX);
-    hours.ok_or_else(|| format!("write a number above 0, {HOURS_MAX} at most"))
+    hours.ok_or_else(|| format!("expected a number above 0 and at most {HOURS_MAX}"))
 }
 
 #[derive(Args)]
@@ -156,12 +156,12 @@ impl Sum {
         let known = self.tally.all_known();
         let [p99] = known.at([99]);
         if known.len() >= ENOUGH && p99 > KNOWN_P99 {
-            let detail = format!("p99 of {} changes is {p99:?}", known.len());
+            let detail = format!("p99 propagation time of {} changes is {p99:?}", known.len());
             self.violations.entry("ChangeKnownWithin").or_insert(detail);
         }
         let [p50] = self.tally.detected_by_all.at([50]);
         if p50 > DETECTED_P50 {
-            let detail = format!("the median of deaths is {p50:?}");
+            let detail = format!("median crash detection time is {p50:?}");
             self.violations.entry("FailureDetectedWithin").or_insert(detail);
         }
     }
@@ -177,39 +177,39 @@ impl Sum {
             let [p50, p99, max] = spans.at([50, 99, 100]);
             println!("{name:<34} {:>7}  p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}", spans.len());
         };
-        line("known to all: every change", &self.tally.all_known());
+        line("propagation: all changes", &self.tally.all_known());
         for (kind, spans) in &self.tally.known {
-            line(&format!("known to all: {kind:?}").to_lowercase(), spans);
+            line(&format!("propagation: {kind:?}").to_lowercase(), spans);
         }
         for (kind, spans) in &self.tally.known_paused {
-            line(&format!("  past a pause: {kind:?}").to_lowercase(), spans);
+            line(&format!("  with a pause: {kind:?}").to_lowercase(), spans);
         }
-        line("death known to a node", &self.tally.detected);
-        line("death known to all", &self.tally.detected_by_all);
+        line("crash detected by one node", &self.tally.detected);
+        line("crash detected by all nodes", &self.tally.detected_by_all);
         let (doubted, wrong) = (self.tally.doubted, self.tally.false_verdicts);
-        println!("live nodes doubted {doubted} times; false verdicts: {wrong}");
+        println!("live nodes suspected: {doubted}, declared failed: {wrong}");
         let runs = self.runs as f64;
         let (bytes, datagrams) = (self.traffic.0 / runs, self.traffic.1 / runs);
         if self.churned.changes() > 0 {
             let Tally { doubted, false_verdicts, .. } = self.churned;
             let changes = self.churned.changes();
             println!(
-                "amid faults: {changes} changes, {doubted} doubts, {false_verdicts} false verdicts"
+                "under churn: {changes} changes; live nodes suspected: {doubted}, declared failed: {false_verdicts}"
             );
         }
-        println!("sent per node and second: {bytes:.0} bytes, {datagrams:.1} datagrams");
+        println!("sent per node per second: {bytes:.0} bytes, {datagrams:.1} datagrams");
         if let Some(kib) = resident_kib() {
-            println!("memory of the process: {} MiB", kib / 1_024);
+            println!("peak memory: {} MiB", kib / 1_024);
         }
         if !self.converged.is_empty() {
-            let most = self.converged.iter().max().expect("there is one");
+            let most = self.converged.iter().max().expect("the list is not empty");
             println!("converged after healing: {} runs, max {most:.1?}", self.converged.len());
         }
         for invariant in self.violations.keys() {
             println!("violated: {invariant}: {}", self.violations[invariant]);
         }
         if self.violations.is_empty() {
-            println!("violated: nothing");
+            println!("violated: none");
         }
     }
 

@@ -57,9 +57,8 @@ pub(crate) mod exit {
 }
 
 #[derive(Parser)]
-#[command(name = "cargo sim", version, about = "Sprawl nodes in a seeded simulation")]
-#[command(after_help = "Exit codes: 0 all held, 10 safety, 11 liveness, 12 panic, \
-                        13 nondeterminism, 14 vacuous or too few runs, 2 usage.")]
+#[command(name = "cargo sim", version, about = "Deterministic simulation of Sprawl nodes")]
+#[command(after_help = "Exit codes: 0 success, 10 safety violation, 11 liveness violation, 12 panic, 13 nondeterminism, 14 vacuous or too few runs, 2 usage error.")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -121,7 +120,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Tables(command) => command.run(),
         #[cfg(not(zoo))]
         Command::Zoo => {
-            eprintln!("the planted bugs are in a build of their own: run `cargo sim-zoo zoo`");
+            eprintln!("planted bugs need a separate build; run `cargo sim-zoo zoo`");
             exit::USAGE
         }
     };
@@ -138,7 +137,7 @@ fn quiet_panics() {
 
 /// Parses a duration such as `90s`, `10m` or `2h`.
 fn span(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("'{text}' is no span of time: write 90s, 10m or 2h");
+    let wrong = || format!("invalid duration '{text}'; expected a value such as 90s, 10m or 2h");
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
     let (number, unit) = text.split_at(unit_at);
     let number: u64 = number.parse().map_err(|_| wrong())?;

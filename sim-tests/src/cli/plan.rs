@@ -14,7 +14,7 @@ impl Plan {
     pub(super) fn run(self) -> u8 {
         match self.which.case() {
             Ok(case) => {
-                println!("{}", serde_json::to_string_pretty(&case).expect("a plan is data"));
+                println!("{}", serde_json::to_string_pretty(&case).expect("a plan serializes to JSON"));
                 0
             }
             Err(code) => code,

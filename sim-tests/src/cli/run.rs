@@ -72,7 +72,7 @@ pub(super) fn nodes(text: &str) -> Result<Nodes, String> {
         (Ok(least), Ok(most)) if 0 < least && least <= most && most <= NODES_MAX => {
             Ok(Nodes { least, most })
         }
-        _ => Err(format!("write a number from 1 to {NODES_MAX}, or two as in 3-9")),
+        _ => Err(format!("expected a number from 1 to {NODES_MAX}, or a range such as 3-9")),
     }
 }
 

@@ -44,14 +44,14 @@ impl Shrink {
         let ran = case.run(Watch::none(), plant);
         let Some(invariant) = self.sought(&ran) else {
             let broken: Vec<_> = ran.violations().keys().copied().collect();
-            let broken = if broken.is_empty() { "nothing".to_owned() } else { broken.join(", ") };
-            eprintln!("the run breaks {broken}: there is nothing to look for in a smaller one");
+            let broken = if broken.is_empty() { "none".to_owned() } else { broken.join(", ") };
+            eprintln!("nothing to shrink: the run has no matching violation (violated: {broken})");
             return Err(exit::USAGE);
         };
         println!("{invariant}: {}", ran.violations()[invariant]);
-        let plan = serde_json::to_value(&case).expect("a plan is data");
+        let plan = serde_json::to_value(&case).expect("a plan serializes to JSON");
         let bar = ProgressBar::new_spinner().with_style(
-            ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("constant"),
+            ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("the template is valid"),
         );
         let mut trials = Trials {
             invariant,
@@ -64,18 +64,18 @@ impl Shrink {
         };
         let small = shrink(plan, case.parts(), &mut trials);
         trials.bar.finish_and_clear();
-        let small: Case = serde_json::from_value(small).expect("it was run");
+        let small: Case = serde_json::from_value(small).expect("the shrunk plan was run, so it is valid");
         let after = small.run(Watch::none(), plant);
         self.compare((&case, &ran), (&small, &after), trials.runs);
         let path = match &self.output {
             Some(path) => {
-                let text = serde_json::to_vec_pretty(&small).expect("a plan is data");
+                let text = serde_json::to_vec_pretty(&small).expect("a plan serializes to JSON");
                 std::fs::write(path, text).map(|()| path.clone())
             }
             None => keep(&format!("{}-small", case.name()), &small),
         };
         let path = path.map_err(|error| {
-            eprintln!("the plan could not be kept: {error}");
+            eprintln!("failed to save the plan: {error}");
             exit::USAGE
         })?;
         let bug = &self.which.bug;
@@ -161,7 +161,7 @@ impl<P: Fn() + Sync + Copy> Oracle for Trials<P> {
                 let runs = self.runs;
                 self.bar.set_message(format!("{faults} faults, {nodes} nodes, {runs} runs"));
                 self.bar.tick();
-                return Some(serde_json::to_value(case).expect("a plan is data"));
+                return Some(serde_json::to_value(case).expect("a plan serializes to JSON"));
             }
         }
         None

@@ -49,7 +49,7 @@ impl Soak {
         let plant = self.bug.plant();
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let from = self.from.unwrap_or(now.as_secs() * STRIDE);
-        println!("seeds from {from} on");
+        println!("starting at seed {from}");
         let kinds = self.world.kinds(Scenario::default());
         let pools: Vec<Shared> = kinds.into_iter().map(|kind| (kind, Mutex::default())).collect();
         let live = |seed: u64| {
@@ -72,8 +72,8 @@ impl Soak {
             }
         });
         let code = sums.conclude();
-        for (what, Tally { runs, new }) in [("from seeds", sown), ("bred from kept ones", bred)] {
-            println!("plans {what}: {runs}, of which {new} reached something new and were kept");
+        for (what, Tally { runs, new }) in [("from seeds", sown), ("from mutation", bred)] {
+            println!("plans {what}: {runs}, of which {new} reached new coverage");
         }
         code
     }

@@ -74,7 +74,7 @@ impl Sweep {
     ) {
         let bar = ProgressBar::new(self.seeds).with_style(
             ProgressStyle::with_template("{bar:30} {pos}/{len} seeds, {elapsed} of {duration}")
-                .expect("the template is constant"),
+                .expect("the template is valid"),
         );
         let first = self.from..self.from.saturating_add(self.seeds);
         let seeds = Seeds { first, then_from: self.then_from };

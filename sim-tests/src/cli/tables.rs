@@ -26,7 +26,7 @@ pub(super) struct Tables {
 impl Tables {
     pub(super) fn run(self) -> u8 {
         self.try_run().unwrap_or_else(|error| {
-            eprintln!("the tables could not be made: {error}");
+            eprintln!("failed to generate the tables: {error}");
             exit::USAGE
         })
     }
@@ -42,16 +42,16 @@ impl Tables {
             ("invariants", invariants()?),
             ("planted bugs", bugs()?),
         ] {
-            let lacks = || io::Error::other(format!("{DOCUMENT} has no place for the {name}"));
+            let lacks = || io::Error::other(format!("{DOCUMENT} has no marker for the table '{name}'"));
             text = replaced(&text, name, &table).ok_or_else(lacks)?;
         }
         if self.bless {
             std::fs::write(path(DOCUMENT), text)?;
         } else if text != before {
-            println!("{DOCUMENT} is behind the code: run `cargo sim-zoo tables --bless`");
+            println!("{DOCUMENT} is out of date; run `cargo sim-zoo tables --bless`");
             return Ok(exit::COVERAGE);
         }
-        println!("the tables of {DOCUMENT} are what the code says");
+        println!("the tables in {DOCUMENT} are up to date");
         Ok(0)
     }
 }
@@ -82,12 +82,12 @@ fn comment(source: &str, value: impl Debug) -> io::Result<String> {
             None => lines.clear(),
         }
     }
-    Err(io::Error::other(format!("no comment says what {value:?} is")))
+    Err(io::Error::other(format!("{value:?} has no doc comment")))
 }
 
 fn faults<T: Debug>(file: &str, classes: &[Class<T>], names: Vec<&str>) -> io::Result<String> {
     let source = read(&format!("sim-tests/src/{file}"))?;
-    let mut table = "| class | most in a run | what happens |\n|---|---|---|\n".to_owned();
+    let mut table = "| class | maximum per run | effect |\n|---|---|---|\n".to_owned();
     for (class, name) in classes.iter().zip(names) {
         let what = comment(&source, (class.draw)(&mut Draw::new(0, 0)))?;
         table += &format!("| {name} | {} | {what} |\n", class.most);
@@ -101,7 +101,7 @@ fn invariants() -> io::Result<String> {
     let document = read("docs/ARCHITECTURE.md")?;
     let section = document.split("\n## ").filter(|section| section.starts_with("Invariants"));
     let rows = section.flat_map(str::lines).filter_map(|line| line.strip_prefix("| **"));
-    let mut table = "| invariant | of | planted bugs that it must catch |\n".to_owned();
+    let mut table = "| invariant | kind | planted bugs that it must catch |\n".to_owned();
     table += "|---|---|---|\n";
     for name in rows.filter_map(|row| row.split('*').next()) {
         let kind = if is_liveness(name) { "liveness" } else { "safety" };
@@ -114,8 +114,8 @@ fn invariants() -> io::Result<String> {
 
 fn bugs() -> io::Result<String> {
     let (source, record) = (read("core/src/zoo.rs")?, Record::read()?);
-    let mut table = "| bug | what it does | rule | invariant | sought in ".to_owned();
-    table += "| seeds, median | runs, median | runs, most |\n|---|---|---|---|---|---|---|---|\n";
+    let mut table = "| bug | effect | rule | invariant | world and conditions ".to_owned();
+    table += "| median seeds | median runs | maximum runs |\n|---|---|---|---|---|---|---|---|\n";
     for planted @ Planted { bug, rule, invariant, world, needs } in ZOO {
         let (id, what) = (planted.id(), comment(&source, bug)?);
         let world = format!("{world:?}").to_lowercase();

@@ -77,7 +77,7 @@ impl Expansion {
 /// Rejects `--scenario` outside the mass-failure world.
 pub(super) fn check_scenario(scenario: Option<Scenario>, is_third: bool) -> Result<(), String> {
     if scenario.is_some() && !is_third {
-        return Err("--scenario is for --world third".to_owned());
+        return Err("--scenario requires --world third".to_owned());
     }
     Ok(())
 }

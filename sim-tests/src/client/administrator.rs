@@ -75,7 +75,7 @@ async fn purge(shared: &Shared, http: &mut Http, topic: u32, dice: &mut Draw) {
     let Some(body) = answer.ok() else { return };
     let start = body["partitions"][0]["start_offset"].as_u64().unwrap_or(0);
     if start < before {
-        let detail = format!("topic {topic} was purged below {before} and begins at {start}");
+        let detail = format!("topic {topic} was purged below offset {before}, but starts at {start}");
         shared.findings.violated("PurgedMeansGone", detail);
     }
     shared.history().count(history::PURGED, before - page.start.min(before));
@@ -153,7 +153,7 @@ async fn remake(shared: &Shared, http: &mut Http, turn: u64, gone: &mut Vec<Stri
     shared.trace.client(&("remake", turn, &ids));
     shared.history().count(history::DELETED, u64::from(ids.is_some()));
     if let Some(other) = ids.iter().flatten().find(|other| gone.contains(other)) {
-        let detail = format!("{other} of a deleted topic came to {OWN} in turn {turn}");
+        let detail = format!("message {other} of a deleted topic was delivered to {OWN} in round {turn}");
         shared.findings.violated("PurgedMeansGone", detail);
     }
     gone.extend(stored.then_some(id));

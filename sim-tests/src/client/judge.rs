@@ -48,7 +48,7 @@ pub(crate) async fn read_back(shared: &Shared, topic: u32) -> ReadBack {
                 Answer::Came(500, _) => back.damaged = true,
                 Answer::Came(404, _) => {}
                 other => {
-                    let detail = format!("reading topic {topic} back at {from}: {other:?}");
+                    let detail = format!("failed to read back topic {topic} at offset {from}: {other:?}");
                     shared.findings.violated("EveryRequestResolves", detail);
                 }
             }
@@ -60,7 +60,7 @@ pub(crate) async fn read_back(shared: &Shared, topic: u32) -> ReadBack {
         if page.next >= page.end || page.next <= from {
             if page.next != page.end {
                 let (next, end) = (page.next, page.end);
-                let detail = format!("topic {topic} is read to {next}, its end is {end}");
+                let detail = format!("reading topic {topic} stopped at offset {next}, but its end is {end}");
                 shared.findings.violated("EveryRequestResolves", detail);
             }
             return back;
@@ -109,7 +109,7 @@ pub(crate) async fn read_letters(
 
 fn take_letter(shared: &Shared, message: &Value) {
     let Some(letter) = letter(message) else {
-        let detail = format!("among the dead letters is what is none: {message}");
+        let detail = format!("malformed dead letter: {message}");
         return shared.findings.violated("NoPhantom", detail);
     };
     shared.trace.client(&(&letter.id, letter.place, &letter.subscription));

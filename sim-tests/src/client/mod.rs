@@ -131,7 +131,7 @@ impl Shared {
     /// Parses, checks and records a message that the node returned to a reader or subscriber.
     fn saw(&self, message: &Value, asked: Asked) -> Option<Seen> {
         let Some(seen) = seen(message) else {
-            let detail = format!("an answer holds what is no message: {message}");
+            let detail = format!("a response contains a malformed message: {message}");
             self.findings.violated("NoPhantom", detail);
             return None;
         };

@@ -73,7 +73,7 @@ async fn by_id(shared: &Shared, http: &mut Http, dice: &mut Draw) {
     for message in messages.into_iter().flatten() {
         let seen = shared.saw(message, asked);
         if let Some(other) = seen.filter(|seen| seen.id != id) {
-            let detail = format!("{id} was asked for, and {} came", other.id);
+            let detail = format!("a lookup of id {id} returned message {}", other.id);
             shared.findings.violated("NoPhantom", detail);
         }
         shared.history().count(history::FOUND_BY_ID, 1);

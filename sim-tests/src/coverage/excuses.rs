@@ -13,12 +13,11 @@ const EXCUSES: [(&str, Phase, &str); 7] = [
     (
         "power failure of all, again and again",
         Phase::GroupCut,
-        "a log is cut where another one was elected by some, and here all begin anew",
+        "the Raft log is truncated when only some nodes elect a new leader, but here all nodes restart together",
     ),
 ];
 
-const NOT_BESIDE: &str = "no disk is destroyed while the copy beside it is damaged, and what is \
-                          read of a damaged one is mended at once";
+const NOT_BESIDE: &str = "no disk is destroyed while another replica is corrupt, and corruption is repaired as soon as it is read";
 
 /// Returns the reason why a fault class is exempt from hitting a phase, if it is.
 pub(crate) fn excuse(class: &str, phase: Phase) -> Option<&'static str> {

@@ -123,11 +123,11 @@ mod tests {
         seen.passes(Phase::Lead, at(2_500));
         seen.passes(Phase::Match, at(2_501));
         let reached = seen.reached();
-        assert_eq!(reached.met("pause", Phase::Cut), 0, "it was over");
+        assert_eq!(reached.met("pause", Phase::Cut), 0, "the phase was too early");
         assert_eq!(reached.met("pause", Phase::Trim), 1);
         assert_eq!(reached.met("pause", Phase::Lead), 1);
-        assert_eq!(reached.met("pause", Phase::Match), 0, "it came too late");
-        assert_eq!(reached.met("crash", Phase::Trim), 0, "there was none");
+        assert_eq!(reached.met("pause", Phase::Match), 0, "the phase was too late");
+        assert_eq!(reached.met("crash", Phase::Trim), 0, "no crash was injected");
     }
 
     #[test]

@@ -104,7 +104,7 @@ impl Phase {
     ];
 
     /// The phases tracked for a cluster: all except `Delay`.
-    pub(crate) const OF_A_CLUSTER: &[Self] = Self::ALL.split_last().expect("there are some").1;
+    pub(crate) const OF_A_CLUSTER: &[Self] = Self::ALL.split_last().expect("the list of phases is not empty").1;
 
     /// The phases tracked for a single node.
     pub(crate) const OF_A_NODE: [Self; 9] = [

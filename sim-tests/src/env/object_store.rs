@@ -269,7 +269,7 @@ mod tests {
         runtime.block_on(async {
             let mut dice = Draw::new(1, 1);
             let plans = std::iter::repeat_with(|| BucketPlan::draw(&mut dice, true, 1_000, 0));
-            let plan = plans.flatten().next().expect("some have one");
+            let plan = plans.flatten().next().expect("some plans have an object store");
             let bucket = Bucket::new(plan, Draw::new(1, 2), Instant::now(), Findings::default());
             sprawl_io::testing::object_store::check(&bucket, "test/").await;
         });

@@ -28,11 +28,11 @@ impl Stand {
     const ALL: [(Self, char, &'static str); 7] = [
         (Self::Ended, '.', "no process"),
         (Self::Dark, 'x', "no power"),
-        (Self::Starts, 's', "starts"),
-        (Self::Follows, 'f', "follows"),
+        (Self::Starts, 's', "starting"),
+        (Self::Follows, 'f', "follower"),
         (Self::Runs, 'c', "candidate"),
-        (Self::Leads, 'L', "leads the metadata"),
-        (Self::Ends, 'e', "told to end"),
+        (Self::Leads, 'L', "metadata leader"),
+        (Self::Ends, 'e', "shutting down"),
     ];
 
     /// Returns a node's status after a Raft event, or `None` if the event does not change it.
@@ -93,8 +93,8 @@ impl Columns {
     /// Returns a legend of the letters.
     pub(crate) fn legend() -> String {
         let letters = Stand::ALL.iter().map(|(_, letter, means)| format!("{letter} {means}"));
-        let letters: Vec<_> = letters.chain([format!("{STILL} stands still")]).collect();
-        format!("a column for each machine: {}", letters.join(", "))
+        let letters: Vec<_> = letters.chain([format!("{STILL} paused")]).collect();
+        format!("one column per machine: {}", letters.join(", "))
     }
 }
 
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(columns.to_string(), "f . L ");
         columns.stands_still(2, true);
         columns.set(2, Stand::Dark);
-        assert_eq!(columns.to_string(), "f . x ", "who has no power does not stand still");
+        assert_eq!(columns.to_string(), "f . x ", "a machine without power is not paused");
     }
 
     #[test]

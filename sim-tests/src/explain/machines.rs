@@ -14,14 +14,14 @@ pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
     match input {
         ShardInput::Requested { request: Request::Describe, .. } => {}
         ShardInput::Requested { id, request } => {
-            story.happens(at, Kind::Client, None, || format!("asked {}: {request:?}", id.0));
+            story.happens(at, Kind::Client, None, || format!("request {}: {request:?}", id.0));
         }
         ShardInput::Asked { id, ask, .. } => story.asked(at, *id, ask),
         ShardInput::Called { result: Ok(answer), .. } => {
             story.arrives(at, answer);
         }
         ShardInput::Called { result: Err(failed), .. } => {
-            story.happens(at, Kind::Call, None, || format!("no answer: {failed:?}"));
+            story.happens(at, Kind::Call, None, || format!("no response: {failed:?}"));
         }
         ShardInput::Replicated { messages, .. } => {
             for message in messages {
@@ -38,7 +38,7 @@ pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
             story.happens(at, Kind::Disk, None, || "a sync failed".to_owned());
         }
         ShardInput::DiskSpace(space) => {
-            story.happens(at, Kind::Disk, None, || format!("the disk is {space:?}"));
+            story.happens(at, Kind::Disk, None, || format!("disk space: {space:?}"));
         }
         ShardInput::ReadDone { result: Err(unreadable), .. } => {
             story.happens(at, Kind::Disk, Some(unreadable.partition), || unreadable.to_string());
@@ -54,15 +54,15 @@ pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
                     format!("{} compacted segments with {bytes} bytes", segments.len())
                 }
                 Ok(ArchiveDone::State(state)) => {
-                    format!("the partition begins with a state of {} bytes", state.len())
+                    format!("partition starts from a checkpoint of {} bytes", state.len())
                 }
                 Ok(ArchiveDone::Unread(unreadable)) => unreadable.to_string(),
-                Ok(ArchiveDone::Unseen(disk)) => format!("{disk} does not archive there"),
+                Ok(ArchiveDone::Unseen(disk)) => format!("{disk} uses a different object store"),
                 Ok(ArchiveDone::Seen(below)) => {
-                    format!("what lies below entry {below} is in the object store still")
+                    format!("verified that the entries below {below} are still in the object store")
                 }
-                Ok(ArchiveDone::Done) => format!("the object store has done {number}"),
-                Err(why) => format!("the object store has not done {number}: {why}"),
+                Ok(ArchiveDone::Done) => format!("object store job {number} succeeded"),
+                Err(why) => format!("object store job {number} failed: {why}"),
             };
             story.happens(at, Kind::Disk, Some(*partition), text);
         }
@@ -98,18 +98,18 @@ pub(crate) fn shard_does(story: &Story, at: Lane, effects: &[ShardEffect]) {
             ShardEffect::Answer { id, answer } => story.answers(at, *id, answer),
             ShardEffect::Reply { response: Response::Described(_), .. } => {}
             ShardEffect::Reply { id, response } => {
-                story.happens(at, Kind::Client, None, || format!("answers {}: {response:?}", id.0));
+                story.happens(at, Kind::Client, None, || format!("response {}: {response:?}", id.0));
             }
             ShardEffect::Store(store) => {
                 story.happens(at, Kind::Disk, Some(store.partition), || written(store));
             }
             ShardEffect::Archive { partition, number, work, .. } => {
-                let text = || format!("wants of the object store {number}: {work:?}");
+                let text = || format!("object store job {number} starts: {work:?}");
                 story.happens(at, Kind::Disk, Some(*partition), text);
             }
             ShardEffect::Recall { partition, segment, wanted, .. } => {
                 let (first, last) = (segment.first, segment.last);
-                let text = || format!("recalls {wanted:?} of entries {first} to {last}");
+                let text = || format!("remote read of {wanted:?} from entries {first} to {last}");
                 story.happens(at, Kind::Disk, Some(*partition), text);
             }
             ShardEffect::Erase { partition } => {
@@ -132,11 +132,11 @@ fn said(message: &ReplicaMessage) -> String {
         ReplicaMessage::Match { epoch, round, starts, .. } => {
             let starts = starts.iter().map(|(epoch, index)| format!("{epoch} from {index}"));
             let starts = starts.collect::<Vec<_>>().join(", ");
-            format!("match in epoch {epoch}, round {round}; reigns: {starts}")
+            format!("reconcile in epoch {epoch}, round {round}; leader epochs: {starts}")
         }
         ReplicaMessage::MatchAnswer { epoch, matched, lacks, .. } => {
-            let lacks = lacks.map(|from| format!(", lacks what is older from {from} on"));
-            format!("matched in epoch {epoch}: {matched:?}{}", lacks.unwrap_or_default())
+            let lacks = lacks.map(|from| format!(", needs backfill from {from}"));
+            format!("reconcile response in epoch {epoch}: {matched:?}{}", lacks.unwrap_or_default())
         }
         ReplicaMessage::Append { epoch, previous, records, commit, .. } => {
             let (first, count) = (previous.index.0 + 1, records.len() as u64);
@@ -150,23 +150,23 @@ fn said(message: &ReplicaMessage) -> String {
         }
         ReplicaMessage::AppendAnswer { epoch, durable, last, gap, .. } => {
             let gap = if *gap { ", with a gap" } else { "" };
-            format!("has in epoch {epoch}: durable up to {durable}, received up to {last}{gap}")
+            format!("append response in epoch {epoch}: durable up to {durable}, received up to {last}{gap}")
         }
-        ReplicaMessage::Lacks { from, .. } => format!("lacks what is older from {from} on"),
+        ReplicaMessage::Lacks { from, .. } => format!("backfill request from {from}"),
         ReplicaMessage::Older { from, records } => {
-            format!("older: {} entries from {from} on", records.len())
+            format!("backfill: {} entries from {from}", records.len())
         }
         ReplicaMessage::Install { epoch, at, piece, .. } => {
-            format!("state in epoch {epoch}: {} bytes at {at}", piece.len())
+            format!("snapshot chunk in epoch {epoch}: {} bytes at {at}", piece.len())
         }
         ReplicaMessage::InstallAnswer { epoch, have, .. } => {
-            format!("has {have} bytes of the state in epoch {epoch}")
+            format!("received {have} snapshot bytes in epoch {epoch}")
         }
         ReplicaMessage::Unmatched { epoch, round } => {
-            format!("not matched in epoch {epoch}, round {round}")
+            format!("not reconciled in epoch {epoch}, round {round}")
         }
         ReplicaMessage::Stale { epoch, accepted } => {
-            format!("epoch {epoch} is over: {accepted} was accepted")
+            format!("epoch {epoch} is stale: epoch {accepted} was accepted")
         }
     }
 }
@@ -182,7 +182,7 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
     };
     let name = |disk: DiskId| match machine(disk) {
         Some(Lane::Machine(number)) => number.to_string(),
-        Some(Lane::World | Lane::Clients) | None => "one that is gone".to_owned(),
+        Some(Lane::World | Lane::Clients) | None => "(removed node)".to_owned(),
     };
     let mut changes = Vec::new();
     for new in after.partitions.values() {
@@ -196,7 +196,7 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
         }
         let led = new.led_by();
         let lane = led.and_then(machine).unwrap_or(Lane::World);
-        let led = led.map_or("led by nobody".to_owned(), |disk| {
+        let led = led.map_or("no leader".to_owned(), |disk| {
             format!("led by machine {} in epoch {}", name(disk), new.epoch)
         });
         let members = new.in_sync.iter();
@@ -204,7 +204,7 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
         let members = members.collect::<Vec<_>>().join(", ");
         let frozen = if new.frozen { ", frozen" } else { "" };
         let (topic, version) = (&new.topic, new.version);
-        let text = format!("'{topic}', {led}; what counts: {members}{frozen}, version {version}");
+        let text = format!("'{topic}', {led}; ISR: {members}{frozen}, version {version}");
         changes.push((lane, Kind::Partition, Some(new.id), text));
     }
     for (disk, node) in &after.nodes {
@@ -213,7 +213,7 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
             && let Some(lane) = machine(*disk)
         {
             let what = if node.down.is_some() { "down" } else { "up" };
-            let text = format!("the metadata say that {} is {what}, run {}", node.name, node.boot);
+            let text = format!("metadata marks {} as {what}, boot {}", node.name, node.boot);
             changes.push((lane, Kind::Control, None, text));
         }
     }
@@ -227,10 +227,10 @@ fn written(store: &Store) -> String {
     let ends = ends.map(|(first, last)| (first.header().index, last.header().index));
     let parts = [
         store.accepted.map(|epoch| format!("epoch {epoch} accepted")),
-        store.cut_after.map(|last| format!("cut after {last}")),
+        store.cut_after.map(|last| format!("truncate after {last}")),
         ends.map(|(first, last)| format!("entries {first} to {last}")),
-        store.checkpoint.as_ref().map(|state| format!("the state at {}", state.applied)),
-        store.cut.map(|first| format!("cut below {first}")),
+        store.checkpoint.as_ref().map(|state| format!("checkpoint at {}", state.applied)),
+        store.cut.map(|first| format!("trim below {first}")),
     ];
     let parts: Vec<_> = parts.into_iter().flatten().collect();
     format!("write {} begins: {}", store.number as u32, parts.join(", "))

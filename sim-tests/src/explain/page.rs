@@ -33,7 +33,7 @@ pub(crate) fn page(heading: &Heading, story: &Story) -> String {
     let nothing = Told::default();
     let told = story.told.as_ref().map(|told| told.lock().unwrap_or_else(PoisonError::into_inner));
     let whole = Whole { heading, told: told.as_deref().unwrap_or(&nothing) };
-    let data = serde_json::to_string(&whole).expect("a story is data");
+    let data = serde_json::to_string(&whole).expect("a timeline serializes to JSON");
     // Escape `</`, so that no text can close the enclosing script element.
     include_str!("page.html").replacen(PLACE, &data.replace("</", "<\\/"), 1)
 }
@@ -52,8 +52,8 @@ mod tests {
             chain: String::new(),
         };
         let page = page(&heading, &Story::default());
-        assert!(page.contains("<\\/script><b>"), "the text is in it");
-        assert_eq!(page.matches("</script>").count(), 1, "and one script ends");
+        assert!(page.contains("<\\/script><b>"), "the text is escaped");
+        assert_eq!(page.matches("</script>").count(), 1, "the page has exactly one closing script tag");
         assert!(!page.contains(PLACE));
     }
 }

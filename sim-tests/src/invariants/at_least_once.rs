@@ -52,11 +52,11 @@ fn check_message(
     }
     let (id, offset, count) = (&seen.id, seen.offset, received.map_or(0, |held| held.count));
     if received.is_none() && message.sent_ms > answered_ms {
-        let detail = format!("{name} began at {answered_ms} ms; {id} came never");
+        let detail = format!("{name} was created at {answered_ms} ms, but never received the later message {id}");
         findings.violated("SubscribedMeansFromHere", detail);
     } else if received.is_some() || !subscription.latest {
         let detail =
-            format!("{name} received {id} at {offset} {count} times, and it is not done with");
+            format!("{name} has not acknowledged {id} at {offset} after {count} deliveries");
         findings.violated("AtLeastOnce", detail);
     }
 }
@@ -121,14 +121,14 @@ mod tests {
             broken(&history)
         };
         let terms = |history: &mut History, terms| {
-            history.published.get_mut("a").expect("a message").terms = terms;
+            history.published.get_mut("a").expect("the message is in the history").terms = terms;
         };
         let ttl = |ttl| Terms { ttl_ms: Some(ttl), ..Terms::default() };
         assert_eq!(with(&|history| terms(history, ttl(900))), [""; 0]);
         assert_eq!(with(&|history| terms(history, ttl(1_001))), ["AtLeastOnce"]);
         assert_eq!(with(&|history| history.begins(0, sprawl_core::ids::Offset(1), 1)), [""; 0]);
         let filter = |history: &mut History| {
-            let subscribed = history.subscribed.get_mut("s").expect("a subscription");
+            let subscribed = history.subscribed.get_mut("s").expect("the subscription is in the history");
             subscribed.filter = Some(Filter::Kinds(Vec::new()));
         };
         assert_eq!(with(&filter), [""; 0]);

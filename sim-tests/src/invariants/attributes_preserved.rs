@@ -66,7 +66,7 @@ mod tests {
         draft.envelope.headers.push(("kind".to_owned(), "b".to_owned()));
         let (delay, ttl) = (Duration::from_millis(20), Some(Duration::from_millis(50)));
         let terms = Terms { delay, ttl, priority: Priority::MAX, expected: None };
-        Submission { source: Source(1), topic: "t".parse().expect("a name"), draft, terms }
+        Submission { source: Source(1), topic: "t".parse().expect("the topic name is valid"), draft, terms }
     }
 
     #[test]

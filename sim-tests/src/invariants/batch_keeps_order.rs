@@ -20,7 +20,7 @@ pub(crate) fn check_batch(
             && let Some(before) = newest.insert((topic, *partition), *offset)
             && before > *offset
         {
-            let detail = format!("{id} is in '{topic}' at {offset}, one before it at {before}");
+            let detail = format!("{id} is at {offset} in '{topic}', but an earlier message of its batch is at {before}");
             findings.violated("BatchKeepsOrder", detail);
         }
     }
@@ -34,7 +34,7 @@ mod tests {
     #[test]
     fn only_a_repeat_or_a_message_of_another_log_stands_before_the_one_before() {
         let second = |topic, partition, offset, duplicate| {
-            let batch = ["t", topic].map(|name| (String::new(), name.parse().expect("a name")));
+            let batch = ["t", topic].map(|name| (String::new(), name.parse().expect("the topic name is valid")));
             let first = Response::Published { partition: 0, offset: Offset(5), duplicate: false };
             let second = Response::Published { partition, offset: Offset(offset), duplicate };
             broken(|findings| check_batch(&batch, &[first, second], findings))

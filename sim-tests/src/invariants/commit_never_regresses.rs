@@ -21,7 +21,7 @@ impl CommitNeverRegresses {
     /// Checks a partition's commit index after a step.
     pub(crate) fn stepped(&mut self, id: PartitionId, commit: EntryIndex, findings: &Findings) {
         if let Some(before) = self.commits.insert(id, commit).filter(|before| *before > commit) {
-            let detail = format!("partition {id} went from {before} back to {commit}");
+            let detail = format!("partition {id}: the commit index decreased from {before} to {commit}");
             findings.violated("CommitNeverRegresses", detail);
         }
     }

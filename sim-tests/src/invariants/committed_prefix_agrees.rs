@@ -26,8 +26,7 @@ impl CommittedPrefixAgrees {
         let (known, first) = *self.chains.entry((partition, commit)).or_insert((chain, machine));
         if known != chain {
             let detail = format!(
-                "partition {partition} up to {commit}: machine {machine} applied {chain:x}, \
-                 machine {first} {known:x}"
+                "partition {partition} up to {commit}: machine {machine} has hash {chain:x}, but machine {first} has {known:x}"
             );
             findings.violated("CommittedPrefixAgrees", detail);
         }

@@ -8,13 +8,13 @@ use crate::history::{History, Seen};
 pub(crate) fn check_seen(history: &History, seen: &Seen, findings: &Findings) {
     let place = format!("{} at {}/{}/{}", seen.id, seen.topic, seen.partition, seen.offset);
     match history.published.get(&seen.id) {
-        None => findings.violated("NoPhantom", format!("{place}: nobody published it")),
+        None => findings.violated("NoPhantom", format!("{place} was never published")),
         Some(message) if message.topic != seen.topic => {
-            let detail = format!("{place}: it was published to topic {}", message.topic);
+            let detail = format!("{place} was published to topic {}", message.topic);
             findings.violated("NoPhantom", detail);
         }
         Some(message) if message.payload != seen.payload => {
-            let detail = format!("{place}: its payload is not the published one");
+            let detail = format!("{place} has a different payload than was published");
             findings.violated("NoCorruptByteServed", detail);
         }
         Some(_) => {}

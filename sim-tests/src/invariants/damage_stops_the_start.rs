@@ -30,7 +30,7 @@ impl Verdict {
     /// Checks a node that has started from the disk.
     pub(crate) fn runs(self, machine: usize, findings: &Findings) {
         if !self.comes_up {
-            let detail = format!("machine {machine} runs, and does not say: {}", self.says);
+            let detail = format!("machine {machine} is running, but should have exited with '{}'", self.says);
             findings.violated(self.invariant, detail);
         }
     }
@@ -40,7 +40,7 @@ impl Verdict {
     pub(crate) fn ended(self, exit: &Exit, findings: &Findings) {
         if !exit.has_left() && !exit.reason.contains(self.says) {
             let detail =
-                format!("machine {}: {}, and not: {}", exit.machine, exit.reason, self.says);
+                format!("machine {} exited with '{}', expected '{}'", exit.machine, exit.reason, self.says);
             findings.violated(self.invariant, detail);
         }
     }

@@ -7,17 +7,17 @@ use crate::history::{DeadLetter, History};
 /// Records and checks a dead letter that was read.
 pub(crate) fn check_letter(history: &mut History, letter: DeadLetter, findings: &Findings) {
     let DeadLetter { place, topic, offset, id, subscription, payload } = &letter;
-    let from = format!("{id} of {topic}/{offset} for {subscription}, at {place},");
+    let from = format!("dead letter {place} ({id} of {topic}/{offset}, for {subscription})");
     match history.published.get(id) {
-        None => findings.violated("NoPhantom", format!("{from} was published by nobody")),
+        None => findings.violated("NoPhantom", format!("{from} was never published")),
         Some(message) if message.topic != *topic || message.payload != *payload => {
-            let detail = format!("{from} is not what was published");
+            let detail = format!("{from} differs from the published message");
             findings.violated("NoCorruptByteServed", detail);
         }
         Some(_) => {}
     }
     if let Some(before) = history.buried.note(letter) {
-        let detail = format!("{from} stands among the dead letters at {before} too");
+        let detail = format!("{from} duplicates dead letter {before}");
         findings.violated("DeadLettersOnce", detail);
     }
 }

@@ -61,7 +61,7 @@ impl Delivered {
         let most = self.max_deliver + pulled.epoch.saturating_sub(1);
         if got.count > most {
             let count = got.count;
-            let detail = format!("{id} of '{topic}' {partition}/{offset} came {count} > {most}");
+            let detail = format!("{id} of '{topic}' at {partition}/{offset} was delivered {count} times; the limit is {most}");
             return Err(Broken { invariant: "MaxDeliveries", detail });
         }
         let Some(acked_ms) = got.acked_ms.filter(|acked_ms| *acked_ms < pulled.asked_ms) else {
@@ -72,8 +72,7 @@ impl Delivered {
         }
         let (asked_ms, epoch) = (pulled.asked_ms, pulled.epoch);
         let detail = format!(
-            "{id} of '{topic}' {partition}/{offset}, acknowledged at {acked_ms} ms, came again to \
-             a pull at {asked_ms} ms in epoch {epoch}"
+            "{id} of '{topic}' at {partition}/{offset} was acknowledged at {acked_ms} ms, but redelivered to a pull sent at {asked_ms} ms in epoch {epoch}"
         );
         Err(Broken { invariant: "CursorNeverRegresses", detail })
     }
@@ -83,7 +82,7 @@ impl Delivered {
         if (1..=self.max_deliver).contains(&u64::from(attempt)) {
             return Ok(());
         }
-        let detail = format!("{id} came as attempt {attempt} of {}", self.max_deliver);
+        let detail = format!("{id} was delivered as attempt {attempt} of {}", self.max_deliver);
         Err(Broken { invariant: "MaxDeliveries", detail })
     }
 
@@ -117,7 +116,7 @@ mod tests {
     use super::*;
 
     fn place() -> Place {
-        ("mail.0".parse().expect("a name"), 0, Offset(7))
+        ("mail.0".parse().expect("the topic name is valid"), 0, Offset(7))
     }
 
     fn subscribed(latest: bool, before: &[&str]) -> Delivered {

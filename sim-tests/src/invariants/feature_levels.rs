@@ -84,7 +84,7 @@ impl FeatureLevels {
 
 fn check(source: &str, used: u32, allowed: u32, findings: &Findings) {
     if used > allowed {
-        let detail = format!("{source} used a form of level {used} at cluster level {allowed}");
+        let detail = format!("{source} used an encoding of level {used} at cluster level {allowed}");
         findings.violated("FormsFitLevel", detail);
     }
 }
@@ -94,7 +94,7 @@ pub(crate) fn check_directory_format(level: u32, identity_file: &[u8], findings:
     let needed = format_of_level(level);
     // A fault may have corrupted the file since the start.
     if let Some(format) = format_of(identity_file).filter(|format| *format < needed) {
-        let detail = format!("a directory of format {format} stored a form of format {needed}");
+        let detail = format!("a directory of format {format} stored data that needs format {needed}");
         findings.violated("DirectoryFormatCoversData", detail);
     }
 }

@@ -37,15 +37,15 @@ impl Held {
         }
         let is_another = known.zip(self.entry.as_ref()).is_some_and(|(one, other)| one != other);
         let wrong = if end < committed {
-            format!("its log ends at {end}; {committed} is committed")
+            format!("its log ends at {end} although {committed} is committed")
         } else if is_as_written && is_another {
-            format!("has another entry at {committed} than was committed")
+            format!("its entry at {committed} differs from the committed one")
         } else if is_as_written && (self.is_damaged || self.is_filling && !is_tail) {
-            "lacks some of what is retained".to_owned()
+            "it is missing retained entries".to_owned()
         } else {
             return;
         };
-        let detail = format!("partition {partition}: machine {machine} counts, and {wrong}");
+        let detail = format!("partition {partition}: machine {machine} is in the ISR, but {wrong}");
         findings.violated("InSyncHoldsCommitted", detail);
     }
 }

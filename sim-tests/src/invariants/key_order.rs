@@ -99,7 +99,7 @@ impl PullsUnderWay {
     pub(crate) fn stuck(&self, since: Duration) -> Option<String> {
         let mut stuck = self.pulls.values().filter(|(_, began)| *began < since);
         let (subscription, began) = stuck.next()?;
-        Some(format!("a pull of {subscription} began at {began:?} and has no answer"))
+        Some(format!("a pull of {subscription} started at {began:?} and has no response"))
     }
 }
 
@@ -134,8 +134,8 @@ mod tests {
         let keyed = Terms { key: Some("k".to_owned()), ..Terms::default() };
         assert_eq!(broken(&keyed, &[(1, 1, 1), (2, 1, 1), (5, 1, 1)]), [""; 0]);
         assert_eq!(broken(&keyed, &[(2, 1, 1), (1, 1, 1)]), ["KeyOrder"]);
-        assert_eq!(broken(&keyed, &[(2, 1, 1), (1, 2, 1)]), [""; 0], "a repeat");
-        assert_eq!(broken(&keyed, &[(2, 1, 1), (1, 1, 2)]), [""; 0], "another run");
+        assert_eq!(broken(&keyed, &[(2, 1, 1), (1, 2, 1)]), [""; 0], "a redelivery");
+        assert_eq!(broken(&keyed, &[(2, 1, 1), (1, 1, 2)]), [""; 0], "a different boot");
         let delayed = Terms { delay_ms: 1, ..keyed };
         assert_eq!(broken(&delayed, &[(2, 1, 1), (1, 1, 1)]), [""; 0]);
         assert_eq!(broken(&Terms::default(), &[(2, 1, 1), (1, 1, 1)]), [""; 0]);
@@ -149,9 +149,9 @@ mod tests {
         let after = [(4, 1, 1, true), (2, 1, 1, false), (3, 1, 1, false), (5, 1, 1, false)];
         assert_eq!(broken(&after), [""; 0]);
         let back = [(3, 1, 1, false), (5, 1, 1, true), (2, 1, 1, true)];
-        assert_eq!(broken(&back), ["KeyOrder"], "it goes back behind what came before both");
+        assert_eq!(broken(&back), ["KeyOrder"], "the offset is below one delivered before the overlap");
         let later = [(4, 1, 1, true), (5, 1, 1, false), (9, 1, 1, false), (7, 1, 1, false)];
-        assert_eq!(broken(&later), ["KeyOrder"], "the overlap was over long before");
+        assert_eq!(broken(&later), ["KeyOrder"], "the overlap had ended");
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
         let pull = |shard, id| (ShardId(shard), RequestId(id));
         pulls.began(pull(0, 1), "s", now(1));
         pulls.began(pull(1, 1), "t", now(1));
-        assert_eq!(pulls.overlaps("s"), 0, "another subscription is another matter");
+        assert_eq!(pulls.overlaps("s"), 0, "pulls of other subscriptions do not overlap");
         pulls.began(pull(1, 2), "s", now(2));
         assert_eq!((pulls.overlaps("s"), pulls.overlaps("t")), (1, 0));
         pulls.ended(pull(0, 1));
@@ -170,6 +170,6 @@ mod tests {
         assert!(pulls.stuck(now(1)).is_none() && pulls.stuck(now(2)).is_some());
         pulls.restarted();
         pulls.began(pull(0, 1), "s", now(4));
-        assert_eq!(pulls.overlaps("s"), 1, "a new process works on nothing of the old one's");
+        assert_eq!(pulls.overlaps("s"), 1, "a restart clears the pulls in flight");
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn check_served(id: &str, tried: Tried, findings: &Findings) {
     let Tried { from_ms, to_ms, unanswered_ms, shed } = tried;
     let alone = unanswered_ms.is_none_or(|at| at + FORGOTTEN_MS < from_ms);
     if shed && alone && to_ms - from_ms < WAIT_MS {
-        let detail = format!("{id} was sent at {from_ms} ms, and refused for load at {to_ms} ms");
+        let detail = format!("{id} was sent at {from_ms} ms and shed at {to_ms} ms");
         findings.violated("LightLoadIsServed", detail);
     }
 }
@@ -49,8 +49,8 @@ mod tests {
         assert_eq!(broken(40_010, None, false), [""; 0]);
         assert_eq!(broken(40_010, None, true), ["LightLoadIsServed"]);
         assert_eq!(broken(44_000, None, true), ["LightLoadIsServed"]);
-        assert_eq!(broken(45_001, None, true), [""; 0], "it has waited");
-        assert_eq!(broken(40_010, Some(30_000), true), [""; 0], "another may wait");
+        assert_eq!(broken(45_001, None, true), [""; 0], "the queue timeout has passed");
+        assert_eq!(broken(40_010, Some(30_000), true), [""; 0], "an earlier request may still be queued");
         assert_eq!(broken(40_010, Some(9_000), true), ["LightLoadIsServed"]);
     }
 }

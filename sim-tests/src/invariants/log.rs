@@ -49,7 +49,7 @@ impl Log {
         if before.is_some_and(|before| before != record.checksum()) {
             let (epoch, index) = (header.epoch, header.index);
             let detail =
-                format!("partition {partition}: epoch {epoch}, index {index} is two things");
+                format!("partition {partition}: two different entries at epoch {epoch}, index {index}");
             self.violated("EpochIndexNamesOneEntry", detail);
         }
     }
@@ -75,12 +75,12 @@ impl Log {
             self.violated("OffsetsDense", detail);
         }
         if let Some(before) = before {
-            let detail = format!("partition {partition}: {id} stands at {before} and at {offset}");
+            let detail = format!("partition {partition}: {id} is stored at both {before} and {offset}");
             self.violated("NoDuplicateId", detail);
         }
         if let Some((number, before)) = number {
             let detail =
-                format!("partition {partition}: {number:?} stands at {before} and at {offset}");
+                format!("partition {partition}: {number:?} is stored at both {before} and {offset}");
             self.violated("NumberStandsOnce", detail);
         }
     }
@@ -92,12 +92,12 @@ impl Log {
         let id = &message.envelope.id;
         match held.and_then(|held| held.messages.get(offset.0 as usize)) {
             None => {
-                let detail = format!("partition {partition}: {id} at {offset} is not on the disk");
+                let detail = format!("partition {partition}: {id} was acknowledged at {offset}, but is not durable");
                 self.violated("AckMeansDurable", detail);
             }
             Some(stored) if !is_same(stored, message) => {
                 let stored = &stored.envelope.id;
-                let detail = format!("partition {partition}: {offset} is {stored}, not {id}");
+                let detail = format!("partition {partition}: offset {offset} holds {stored}, not the acknowledged {id}");
                 self.violated("AckBindsContent", detail);
             }
             Some(_) => {}

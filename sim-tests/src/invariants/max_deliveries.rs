@@ -19,7 +19,7 @@ pub(crate) fn check_count(
     let (count, most) = (received.count, subscribed.max_deliver + starts);
     if count > most {
         let (id, offset, max) = (&seen.id, seen.offset, subscribed.max_deliver);
-        let detail = format!("{id} at {offset} came {count} times; {max}, and {starts} starts");
+        let detail = format!("{id} at {offset} was delivered {count} times; the limit is {max} plus {starts} for restarts");
         findings.violated("MaxDeliveries", detail);
     }
 }

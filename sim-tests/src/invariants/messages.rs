@@ -41,7 +41,7 @@ pub(crate) fn check_published(id: &str, message: &Published, findings: &Findings
         }
     }
     if message.terms.expected.is_some_and(|expected| expected != first.1.0) {
-        let detail = format!("{id} was acknowledged at {first:?}: {:?}", message.terms);
+        let detail = format!("{id} was acknowledged at {first:?}, which violates its condition: {:?}", message.terms);
         findings.violated("StandsAsExpected", detail);
     }
 }
@@ -67,12 +67,12 @@ pub(crate) fn check_messages(
             let found = at.get(&(message.topic, partition, offset));
             if found != Some(&id.as_str()) {
                 let place = format!("{}/{partition}/{offset}", message.topic);
-                let detail = format!("{id} was acknowledged at {place}, where {found:?} stands");
+                let detail = format!("{id} was acknowledged at {place}, but that offset holds {found:?}");
                 findings.violated("NothingAckedIsLost", detail);
             }
         }
         if message.is_refused() && at.values().any(|found| found == id) {
-            findings.violated("RefusedMeansAbsent", format!("{id} was refused, and is there"));
+            findings.violated("RefusedMeansAbsent", format!("{id} was rejected but is in the log"));
         }
     }
 }
@@ -155,9 +155,9 @@ mod tests {
     #[test]
     fn a_conditional_message_stands_where_its_condition_says() {
         let mut acked = history(vec![acknowledged(0)]);
-        acked.published.get_mut("a").expect("a message").terms.expected = Some(0);
+        acked.published.get_mut("a").expect("the message is in the history").terms.expected = Some(0);
         assert_eq!(broken(&acked, &back(&["a"], false)), [""; 0]);
-        acked.published.get_mut("a").expect("a message").terms.expected = Some(1);
+        acked.published.get_mut("a").expect("the message is in the history").terms.expected = Some(1);
         assert_eq!(broken(&acked, &back(&["a"], false)), ["StandsAsExpected"]);
     }
 
@@ -165,13 +165,13 @@ mod tests {
     fn what_expired_or_was_removed_is_not_lost() {
         let mut acked = history(vec![acknowledged(0)]);
         let mut back = back(&[], false);
-        let read = back.get_mut(&0).expect("it was read");
+        let read = back.get_mut(&0).expect("the topic was read back");
         read.start = Offset(1);
         assert_eq!(broken(&acked, &back), [""; 0]);
         back.insert(0, ReadBack { at_ms: 1_000, ..ReadBack::default() });
-        acked.published.get_mut("a").expect("a message").terms.ttl_ms = Some(950);
+        acked.published.get_mut("a").expect("the message is in the history").terms.ttl_ms = Some(950);
         assert_eq!(broken(&acked, &back), [""; 0]);
-        acked.published.get_mut("a").expect("a message").terms.ttl_ms = Some(951);
+        acked.published.get_mut("a").expect("the message is in the history").terms.ttl_ms = Some(951);
         assert_eq!(broken(&acked, &back), ["NothingAckedIsLost"]);
     }
 }

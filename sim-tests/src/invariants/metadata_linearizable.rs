@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_topic_is_as_was_acknowledged_until_another_change_is_asked_for() {
-        let (mut changes, name) = (MetadataLinearizable::default(), "t".parse().expect("a name"));
+        let (mut changes, name) = (MetadataLinearizable::default(), "t".parse().expect("the topic name is valid"));
         changes.agreed(&name, true);
         assert_eq!(judged(&changes), [&["MetadataLinearizable"][..], &HOLDS]);
         changes.asked(&name);

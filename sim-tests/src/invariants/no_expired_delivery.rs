@@ -11,7 +11,7 @@ pub(crate) fn check_alive(history: &History, seen: &Seen, asked: Asked, findings
         && asked.from_ms > over + history.tolerance_ms
     {
         let (id, offset, at) = (&seen.id, seen.offset, asked.from_ms);
-        let detail = format!("{id} at {offset} expired by {over} ms; asked at {at} ms, it came");
+        let detail = format!("{id} at {offset} expired by {over} ms, but was served to a request sent at {at} ms");
         findings.violated("NoExpiredDelivery", detail);
     }
 }

@@ -12,7 +12,7 @@ pub(crate) fn check_due(history: &History, seen: &Seen, asked: Asked, findings: 
     let due = message.sent_ms + message.terms.delay_ms;
     if message.terms.delay_ms > 0 && asked.to_ms + history.tolerance_ms < due {
         let (id, offset, at) = (&seen.id, seen.offset, asked.to_ms);
-        let detail = format!("{id} at {offset} is due at {due} ms and came at {at} ms");
+        let detail = format!("{id} at {offset} is due at {due} ms, but was delivered at {at} ms");
         findings.violated("NotBeforeDelay", detail);
     }
 }

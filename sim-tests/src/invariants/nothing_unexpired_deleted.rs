@@ -35,8 +35,7 @@ pub(crate) fn check_removals(history: &History, findings: &Findings) {
         if !may_be_gone(history, message, offset.0, first.at_ms) {
             let (topic, sent, at) = (message.topic, message.sent_ms, first.at_ms);
             let detail = format!(
-                "{id} at {topic}/{offset}, sent at {sent} ms, was removed by {at} ms, when the \
-                 topic began at {}",
+                "{id} at {topic}/{offset}, sent at {sent} ms, was already removed at {at} ms, when the topic started at offset {}",
                 first.start
             );
             findings.violated("NothingUnexpiredDeleted", detail);
@@ -69,8 +68,8 @@ mod tests {
         let of = |retention_ms| Keeping { retention_ms: Some(retention_ms), ..Keeping::default() };
         assert_eq!(broken(of(2_000), 6, 3_000, 0), [""; 0]);
         assert_eq!(broken(of(2_000), 6, 2_900, 0), ["NothingUnexpiredDeleted"]);
-        assert_eq!(broken(of(2_000), 5, 1_001, 0), [""; 0], "it is still there");
-        assert_eq!(broken(of(2_000), 6, 1_001, 6), [""; 0], "somebody asked for it");
+        assert_eq!(broken(of(2_000), 5, 1_001, 0), [""; 0], "the message is still retained");
+        assert_eq!(broken(of(2_000), 6, 1_001, 6), [""; 0], "the message was purged on request");
         assert_eq!(broken(Keeping::default(), 6, 99_000, 5), ["NothingUnexpiredDeleted"]);
         let bytes = Keeping { retention_bytes: Some(1), ..Keeping::default() };
         assert_eq!(broken(bytes, 6, 1_001, 0), [""; 0]);

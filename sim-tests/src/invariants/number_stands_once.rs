@@ -23,7 +23,7 @@ pub(crate) fn check_numbers(
             let first = *told.entry((message.topic, number)).or_insert(place);
             if first != place {
                 let detail =
-                    format!("{id} of {number:?} was said to be at {first:?} and {place:?}");
+                    format!("{id} with {number:?} was acknowledged at both {first:?} and {place:?}");
                 findings.violated("NumberStandsOnce", detail);
             }
             let read = back.get(&message.topic);
@@ -33,7 +33,7 @@ pub(crate) fn check_numbers(
             let found = read.and_then(|read| read.at(place));
             let of = found.and_then(|seen| history.published.get(&seen.id));
             if of.and_then(|found| found.terms.number.as_ref()) != Some(number) {
-                let detail = format!("{id} of {number:?} is not at {place:?}: {found:?}");
+                let detail = format!("{id} with {number:?} was acknowledged at {place:?}, but that offset holds {found:?}");
                 findings.violated("NothingAckedIsLost", detail);
             }
         }
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn all_tries_of_a_number_are_told_one_place_and_it_is_there() {
         assert_eq!(broken([3, 3], "a"), [""; 0]);
-        assert_eq!(broken([3, 3], "b"), [""; 0], "the first that came is the one that stands");
+        assert_eq!(broken([3, 3], "b"), [""; 0], "the first attempt to arrive is stored");
         assert_eq!(broken([3, 4], "a"), ["NumberStandsOnce"]);
         assert_eq!(broken([3, 3], "c"), ["NothingAckedIsLost"]);
         assert_eq!(broken([3, 3], "nothing that was published"), ["NothingAckedIsLost"]);

@@ -17,7 +17,7 @@ impl OneClusterPerSeeds {
         let Some(cluster) = view.cluster else { return };
         let first = *self.first.get_or_insert(cluster);
         if first != cluster {
-            let detail = format!("there are the clusters {first} and {cluster}");
+            let detail = format!("two clusters were bootstrapped: {first} and {cluster}");
             findings.violated("OneClusterPerSeeds", detail);
         }
     }

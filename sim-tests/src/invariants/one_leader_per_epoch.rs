@@ -29,7 +29,7 @@ impl OneLeaderPerEpoch {
         let first = *self.leaders.entry((partition, *epoch)).or_insert(machine);
         if first != machine {
             let detail =
-                format!("partition {partition}: machines {first} and {machine} lead epoch {epoch}");
+                format!("partition {partition}: machines {first} and {machine} both lead epoch {epoch}");
             findings.violated("OneLeaderPerEpoch", detail);
         }
     }

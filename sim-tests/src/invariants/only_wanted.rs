@@ -11,7 +11,7 @@ pub(crate) fn check_wanted(history: &History, name: &str, seen: &Seen, findings:
         return;
     };
     if !subscribed.topics.contains(&seen.topic) || !subscribed.wants(&message.terms) {
-        let detail = format!("{name} received {} of topic {}", seen.id, seen.topic);
+        let detail = format!("{name} received {} of topic {}, which does not match its topics or filter", seen.id, seen.topic);
         findings.violated("OnlyWanted", detail);
     }
 }

@@ -31,7 +31,7 @@ mod tests {
     use crate::invariants::samples::{HOLDS, broken, letters};
 
     fn check(acknowledged: &str, log: &str) -> Vec<&'static str> {
-        let topic: TopicName = "t".parse().expect("a name");
+        let topic: TopicName = "t".parse().expect("the topic name is valid");
         let stored = letters(acknowledged).into_iter();
         let stored =
             stored.map(|(id, at)| (id, ((topic.clone(), 0, at), Instant::now()))).collect();

@@ -30,19 +30,19 @@ pub(crate) struct Page {
 pub(crate) fn check_page(history: &mut History, page: &Page, asked: Asked, findings: &Findings) {
     let at = |what: &str| {
         let Page { topic, from, next, start, end, .. } = page;
-        format!("topic {topic} from {from}: {what}; next {next}, of {start}..{end}")
+        format!("fetch of topic {topic} from {from}: {what}; next {next}, log range {start}..{end}")
     };
     history.begins(page.topic, Offset(page.start), asked.to_ms);
     let mut least = page.from;
     for seen in &page.messages {
         if seen.offset.0 < least || seen.offset.0 >= page.next {
-            let detail = at(&format!("{} comes at {} after {least}", seen.id, seen.offset));
+            let detail = at(&format!("{} is out of order at {}; the lowest offset allowed is {least}", seen.id, seen.offset));
             findings.violated("MonotonicPoll", detail);
         }
         least = seen.offset.0 + 1;
     }
     if page.next < page.from.min(page.end) || page.next > page.end {
-        findings.violated("MonotonicPoll", at("it leads back, or beyond the end"));
+        findings.violated("MonotonicPoll", at("the next offset moves back or past the end"));
     }
     let given: Vec<u64> = page.messages.iter().map(|seen| seen.offset.0).collect();
     for offset in page.from.max(page.start)..page.next {
@@ -65,7 +65,7 @@ pub(crate) fn check_skipped(history: &History, findings: &Findings) {
         let Some(message) = history.published.get(id) else { continue };
         let expired = message.expires_from().is_some_and(|at| at <= when + history.tolerance_ms);
         if !expired && !history.gave_way(message, *offset, when) {
-            let detail = format!("{id} at {topic}/{offset} was passed over by {when} ms");
+            let detail = format!("{id} at {topic}/{offset} was skipped by a fetch at {when} ms");
             findings.violated("NoSkip", detail);
         }
     }
@@ -93,8 +93,7 @@ pub(crate) fn check_sought(
             let passed = (*start..*found).contains(&offset);
             if passed && message.sent_ms > time_ms + tolerance && !is_over(message, *at_ms) {
                 let detail = format!(
-                    "{id} at {topic}/{offset}, sent at {} ms, stands before {found}, which was \
-                     found for {time_ms} ms",
+                    "{id} at {topic}/{offset} was sent at {} ms, but a seek to {time_ms} ms returned the later offset {found}",
                     message.sent_ms
                 );
                 findings.violated("NoSkip", detail);
@@ -108,7 +107,7 @@ pub(crate) fn check_sought(
                 || is_damaged(message.topic) && may_be_gone(history, message, at.0, *when)
         });
         if !removed && !is_over(message, *when) {
-            let detail = format!("{id} at {:?} was not found by {when} ms", message.place());
+            let detail = format!("{id} at {:?} was not found by a lookup at {when} ms", message.place());
             findings.violated("NoSkip", detail);
         }
     }
@@ -189,10 +188,10 @@ mod tests {
             findings.violations().into_keys().collect::<Vec<_>>()
         };
         let broken = |start, ttl_ms| look(start, ttl_ms, None, false);
-        assert_eq!(look(0, None, Some(1_000), false), ["NoSkip"], "somebody would know");
-        assert_eq!(look(0, None, Some(1_000), true), [""; 0], "nobody could be told");
-        assert_eq!(look(0, None, Some(9_000), true), ["NoSkip"], "it was too young to go");
-        assert_eq!(look(0, None, None, true), ["NoSkip"], "nothing may go");
+        assert_eq!(look(0, None, Some(1_000), false), ["NoSkip"], "a reader would have seen the removal");
+        assert_eq!(look(0, None, Some(1_000), true), [""; 0], "the start of a corrupt topic is unknown");
+        assert_eq!(look(0, None, Some(9_000), true), ["NoSkip"], "the message was too young to be removed");
+        assert_eq!(look(0, None, None, true), ["NoSkip"], "the topic has no retention limit");
         assert_eq!(broken(0, None), ["NoSkip"]);
         assert_eq!(broken(6, None), [""; 0], "it was removed");
         assert_eq!(broken(0, Some(2_000)), [""; 0], "it had expired");

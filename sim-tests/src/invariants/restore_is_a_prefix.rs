@@ -34,7 +34,7 @@ impl Original<'_> {
         let was_removed = |id, at| is_trimmed && at < begins && stood(id, at);
         let new = back.iter().find(|(id, at)| found.get(*id) != Some(at) && !was_removed(id, **at));
         (lost.is_some() || new.is_some() || first > begins && !is_trimmed).then(|| {
-            format!("was archived up to {end}, and begins at {first}: lost {lost:?}, new {new:?}")
+            format!("was archived up to {end} and restored from {first}: missing {lost:?}, unexpected {new:?}")
         })
     }
 }

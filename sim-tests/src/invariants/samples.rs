@@ -32,9 +32,9 @@ pub(super) fn letters(log: &str) -> Found {
 }
 
 pub(super) fn draft(id: &str, number: Option<u64>, payload: &str) -> Draft {
-    let producer = "p".parse().expect("a name");
+    let producer = "p".parse().expect("the producer name is valid");
     let envelope = Envelope {
-        id: id.parse().expect("an id"),
+        id: id.parse().expect("the message id is valid"),
         key: None,
         sequence: number.map(|number| Sequence { producer, number }),
         content_type: None,

@@ -68,7 +68,7 @@ impl Sent {
             let place = (topic.clone(), number, offset);
             let known = self.seen.entry(place).or_insert_with(|| id.clone());
             if *known != id {
-                let detail = format!("'{topic}' read {known} at {offset}, and {id} later");
+                let detail = format!("'{topic}' returned {known} at {offset}, and later {id}");
                 findings.violated("CommittedIsImmutable", detail);
             }
         }
@@ -83,7 +83,7 @@ impl Sent {
     ) {
         let first = self.first_kept(topic, after);
         if !before.iter().filter(|(_, at)| **at >= first).eq(after) {
-            let detail = format!("'{topic}' reads otherwise through another node");
+            let detail = format!("'{topic}' has different contents when read through another node");
             findings.violated("NothingAckedIsLost", detail);
         }
     }
@@ -109,7 +109,7 @@ impl Sent {
                 Some(_) if self.early.contains(topic) && is_trusted() => fates.forgotten += 1,
                 messages => {
                     let stands = messages.and_then(|messages| messages.get(id));
-                    let detail = format!("{id} was stored in '{topic}' at {offset}: {stands:?}");
+                    let detail = format!("{id} was acknowledged in '{topic}' at {offset}, but was read back at {stands:?}");
                     findings.violated("NothingAckedIsLost", detail);
                 }
             }
@@ -121,15 +121,15 @@ impl Sent {
                     || self.expiring.contains_key(id)
             };
             if !found.get(&(topic.clone(), *number)).map_or(gone.contains(topic), is_there) {
-                let detail = format!("{id} was read in '{topic}' at {offset}, and is not there");
+                let detail = format!("{id} was read in '{topic}' at {offset}, but is missing from the read-back");
                 findings.violated("NothingObservedIsLost", detail);
             }
         }
         for id in found.values().flat_map(BTreeMap::keys).chain(self.seen.values()) {
             if self.refused.contains(id) {
-                findings.violated("RefusedMeansAbsent", format!("{id} was refused and stands"));
+                findings.violated("RefusedMeansAbsent", format!("{id} was rejected but is in the log"));
             } else if !self.tried.contains(id) {
-                findings.violated("NoPhantom", format!("nobody published {id}"));
+                findings.violated("NoPhantom", format!("{id} was never published"));
             }
         }
         fates
@@ -158,14 +158,14 @@ impl Sent {
 pub(crate) fn note_record(record: &Record, all: &mut Found, findings: &Findings) {
     let offset = record.header().offset;
     let Ok(Body::Message(Draft { envelope, payload })) = record.body() else {
-        return findings.violated("NoPhantom", format!("no message is at {offset}"));
+        return findings.violated("NoPhantom", format!("the record at {offset} is not a message"));
     };
     let id = envelope.id.as_str().to_owned();
     if payload != id.as_bytes() {
-        findings.violated("NoCorruptByteServed", format!("{id} at {offset}"));
+        findings.violated("NoCorruptByteServed", format!("{id} at {offset} has the wrong payload"));
     }
     if let Some(first) = all.insert(id.clone(), offset) {
-        findings.violated("NoDuplicateId", format!("{id} is at {first} and {offset}"));
+        findings.violated("NoDuplicateId", format!("{id} is stored at both {first} and {offset}"));
     }
 }
 
@@ -179,7 +179,7 @@ fn check_dense(topic: &TopicName, all: &Found, expired: u64, findings: &Findings
         pair[0] == pair[1] || missing > expired
     };
     if let Some(pair) = offsets.windows(2).find(is_wrong) {
-        let detail = format!("'{topic}' has nothing between {} and {}", pair[0], pair[1]);
+        let detail = format!("'{topic}' has a gap or a duplicate between offsets {} and {}", pair[0], pair[1]);
         findings.violated("OffsetsDense", detail);
     }
 }
@@ -192,7 +192,7 @@ mod tests {
     use crate::invariants::samples::{HOLDS, broken, draft, letters, sealed};
 
     fn topic() -> TopicName {
-        "t".parse().expect("a name")
+        "t".parse().expect("the topic name is valid")
     }
 
     /// Returns a history of attempts `a` to `e`, in which `stored` was acknowledged and `e`

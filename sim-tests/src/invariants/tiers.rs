@@ -83,7 +83,7 @@ impl Tiers {
             && let Some(newest) = self.newest.values().find(names)
         {
             let Manifest { partition, applied, .. } = newest.manifest;
-            let detail = format!("{name} is removed, and the manifest at {applied} names it");
+            let detail = format!("{name} was deleted while the manifest at {applied} references it");
             self.violated("NoReferencedObjectDeleted", partition, &detail);
         }
     }
@@ -99,8 +99,7 @@ impl Tiers {
         }
         if safe < end {
             let detail = format!(
-                "the disks give up what lies below offset {end}, and {safe} is in no object that \
-                 is named and there"
+                "messages below offset {end} were evicted, but offset {safe} is in no referenced, existing object"
             );
             self.violated("EvictedMeansUploaded", partition, &detail);
         }
@@ -126,7 +125,7 @@ impl Tiers {
         });
         let before = newest.manifest;
         if !newest.agrees(&manifest, segments.clone().map(|(segment, _)| segment)) {
-            let detail = format!("partition {partition}: {manifest:?} beside {before:?}");
+            let detail = format!("partition {partition}: {manifest:?} conflicts with {before:?}");
             self.broken.push(Broken { invariant: "ManifestLinear", detail });
         }
         if applied < before.applied {
@@ -150,17 +149,17 @@ impl Tiers {
         let segments = self.newest[&partition].segments.clone();
         for ((one, _), (next, _)) in segments.iter().zip(segments.iter().skip(1)) {
             if (next.first, next.start) != (one.last.next(), one.end) {
-                self.violated("ManifestLinear", partition, &format!("{next:?} follows {one:?}"));
+                self.violated("ManifestLinear", partition, &format!("{next:?} is not contiguous with {one:?}"));
             }
         }
         let old: BTreeSet<&String> = old.iter().map(|(_, name)| name).collect();
         for (segment, name) in segments.iter().filter(|(_, name)| !old.contains(name)) {
             if before.applied > EntryIndex(0) && segment.epoch < before.epoch {
-                let detail = format!("{name} is named after an entry of epoch {}", before.epoch);
+                let detail = format!("{name} of an earlier epoch was added after an entry of epoch {}", before.epoch);
                 self.violated("StaleUploaderRefused", partition, &detail);
             }
             if self.objects.get(name) == Some(&Object::Removed) {
-                let detail = format!("{name} was removed, and an entry that names it is committed");
+                let detail = format!("an entry that references the deleted object {name} was committed");
                 self.violated("NoReferencedObjectDeleted", partition, &detail);
             }
         }
@@ -172,7 +171,7 @@ impl Tiers {
         let Some(seam) = seam.filter(|seam| seam.offset > start) else { return };
         let mut ends = self.newest[&partition].segments.iter().map(|(one, _)| (one.last, one.end));
         if !ends.any(|(last, end)| (last.next(), end) == (seam.first, seam.offset)) {
-            self.violated("SeamExact", partition, &format!("no segment ends before {seam:?}"));
+            self.violated("SeamExact", partition, &format!("no segment ends at the local log start {seam:?}"));
         }
         self.evicted(partition, seam.offset);
     }

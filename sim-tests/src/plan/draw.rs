@@ -18,7 +18,7 @@ impl Draw {
 
     /// Samples uniformly from `low..=high`.
     pub(crate) fn range(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "an empty range: {low}..={high}");
+        assert!(low <= high, "empty range: {low}..={high}");
         let span = u128::from(high - low) + 1;
         low + ((u128::from(self.0.next_u64()) * span) >> 64) as u64
     }

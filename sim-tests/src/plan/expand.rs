@@ -175,8 +175,8 @@ mod tests {
         for seed in 0..200 {
             let plan = plan(seed, false);
             assert_eq!(plan, super::plan(seed, false));
-            let text = serde_json::to_string(&plan).expect("a plan is data");
-            assert_eq!(serde_json::from_str::<Plan>(&text).expect("it was a plan"), plan);
+            let text = serde_json::to_string(&plan).expect("a plan serializes to JSON");
+            assert_eq!(serde_json::from_str::<Plan>(&text).expect("a serialized plan parses"), plan);
         }
     }
 
@@ -185,7 +185,7 @@ mod tests {
         for class in classes() {
             let has = |seed| plan(seed, false).faults.iter().any(|f| f.what.class() == class);
             let on = (0..100).filter(|&seed| has(seed)).count();
-            assert!((25..75).contains(&on), "{class} is on in {on} of 100");
+            assert!((25..75).contains(&on), "{class} is enabled in {on} of 100 seeds");
         }
     }
 }

@@ -247,7 +247,7 @@ mod tests {
         ];
         for (what, used) in uses {
             let on = (0..100).filter(|&seed| used(&plan(seed))).count();
-            assert!((20..75).contains(&on), "{what} is on in {on} of 100");
+            assert!((20..75).contains(&on), "{what} is enabled in {on} of 100 seeds");
         }
     }
 }

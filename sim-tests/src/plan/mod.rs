@@ -318,7 +318,7 @@ impl Plan {
     pub(crate) fn is_run(&self) -> Result<(), String> {
         match self.version {
             VERSION => Ok(()),
-            other => Err(format!("plan version {other}; this build runs {VERSION}")),
+            other => Err(format!("unsupported plan version {other}; this build supports version {VERSION}")),
         }
     }
 

@@ -56,22 +56,22 @@ impl Origin {
     pub(crate) fn checked(self) -> Result<Self, String> {
         match (self.kind, self.nodes) {
             (Kind::Third(_), Some(nodes)) if nodes < 3 => {
-                Err(format!("a third of {nodes} nodes is nobody; name 3 or more"))
+                Err(format!("--world third needs at least 3 nodes, but --nodes is {nodes}"))
             }
             (Kind::Third(_), _) if self.short => {
-                Err("--short is for --world node or cluster".to_owned())
+                Err("--short requires --world node or cluster".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
             }
             (Kind::Third(_) | Kind::Node, _) if self.chaos.is_some() => {
-                Err("--chaos is for --world cluster".to_owned())
+                Err("--chaos requires --world cluster".to_owned())
             }
             (Kind::Cluster, _) if self.chaos.is_some_and(|span| span > CHAOS_MAX) => {
-                Err(format!("--chaos is {CHAOS_MAX:?} at most"))
+                Err(format!("--chaos must be at most {CHAOS_MAX:?}"))
             }
-            (Kind::Third(_), _) if self.calm => Err("no third dies in --profile calm".to_owned()),
-            (Kind::Node, Some(_)) => Err("--nodes is for --world cluster or third".to_owned()),
+            (Kind::Third(_), _) if self.calm => Err("--world third cannot be combined with --profile calm".to_owned()),
+            (Kind::Node, Some(_)) => Err("--nodes requires --world cluster or third".to_owned()),
             (Kind::Third(_) | Kind::Cluster | Kind::Node, _) => Ok(self),
         }
     }
@@ -245,8 +245,8 @@ impl Ran {
     pub(crate) fn vacuous(&self) -> Option<&str> {
         match self {
             Self::Node(outcome) => outcome.vacuous.as_deref(),
-            Self::Cluster(outcome) => outcome.is_vacuous().then_some("too little was read back"),
-            Self::Third(_, seen) => seen.is_vacuous().then_some("too little was acknowledged"),
+            Self::Cluster(outcome) => outcome.is_vacuous().then_some("too few messages were read back"),
+            Self::Third(_, seen) => seen.is_vacuous().then_some("too few messages were acknowledged"),
         }
     }
 

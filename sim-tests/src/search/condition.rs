@@ -75,7 +75,7 @@ pub(crate) fn named(name: &str) -> Result<String, String> {
     let mut all: Vec<String> = all.into_iter().map(of_class).collect();
     all.sort();
     all.dedup();
-    let unknown = || format!("there is no such condition; there are {}", all.join(", "));
+    let unknown = || format!("unknown condition; valid conditions are: {}", all.join(", "));
     all.iter().find(|known| *known == name).cloned().ok_or_else(unknown)
 }
 

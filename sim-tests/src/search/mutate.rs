@@ -32,7 +32,7 @@ impl Pool {
         self.seen.extend(reached.marks());
         let is_new = self.seen.len() > before;
         if is_new {
-            self.plans.push(serde_json::to_value(case).expect("a plan is data"));
+            self.plans.push(serde_json::to_value(case).expect("a plan serializes to JSON"));
         }
         is_new
     }
@@ -131,9 +131,9 @@ mod tests {
     fn a_plan_is_kept_for_what_none_before_it_reached() {
         let (mut pool, one) = (Pool::default(), case(1, Kind::Cluster));
         assert!(pool.keep(&one, &reached(1)));
-        assert!(!pool.keep(&one, &reached(1)), "it is known");
-        assert!(pool.keep(&one, &reached(8)), "eight times is another thing than once");
-        assert!(!pool.keep(&one, &reached(9)), "nine times is not another than eight");
+        assert!(!pool.keep(&one, &reached(1)), "the coverage is not new");
+        assert!(pool.keep(&one, &reached(8)), "8 hits are in a different bucket than 1");
+        assert!(!pool.keep(&one, &reached(9)), "9 hits are in the same bucket as 8");
         assert_eq!(pool.plans.len(), 2);
     }
 
@@ -146,18 +146,18 @@ mod tests {
                 pool.keep(&case(seed, kind), &reached(1 << seed));
             }
             let bred: Vec<Case> = (0..200).filter_map(|seed| pool.bred(seed)).collect();
-            assert_eq!(bred.len(), 200, "each is a plan");
+            assert_eq!(bred.len(), 200, "every mutation is a valid plan");
             for case in &bred {
-                case.is_run().expect("this build runs it");
+                case.is_run().expect("the plan is valid");
                 assert!(case.size().0 <= FAULTS_MAX);
-                let plan = serde_json::to_value(case).expect("a plan is data");
+                let plan = serde_json::to_value(case).expect("a plan serializes to JSON");
                 let times: Vec<u64> =
                     plan["faults"].as_array().expect("a list").iter().map(at).collect();
-                assert!(times.is_sorted(), "by time");
+                assert!(times.is_sorted(), "faults are sorted by time");
                 let ends = plan["chaos_ms"].as_u64().expect("a number");
-                assert!(times.iter().all(|at| *at <= ends), "none comes when all has healed");
+                assert!(times.iter().all(|at| *at <= ends), "no fault comes after healing");
             }
-            assert_eq!(pool.bred(7), pool.bred(7), "the same seed, the same plan");
+            assert_eq!(pool.bred(7), pool.bred(7), "the same seed gives the same plan");
             assert_ne!(bred[7], bred[8]);
         }
     }

@@ -25,7 +25,7 @@ struct Held {
 
 impl Memory {
     fn held(&self) -> MutexGuard<'_, Held> {
-        self.0.lock().expect("nothing panics while it holds the lock")
+        self.0.lock().expect("lock is not poisoned")
     }
 }
 

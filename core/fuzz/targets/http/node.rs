@@ -39,9 +39,9 @@ impl World {
     pub(crate) fn begin() -> Self {
         let runtime = Runtime::with_seed_and_config(1, madsim::Config::default());
         let (node, client) = runtime.block_on(async {
-            let ip = "10.0.0.1".parse().expect("an address");
+            let ip = "10.0.0.1".parse().expect("valid address");
             let node = Handle::current().create_node().name("node").ip(ip).init(live).build();
-            let ip = "10.0.1.1".parse().expect("an address");
+            let ip = "10.0.1.1".parse().expect("valid address");
             let client = Handle::current().create_node().name("client").ip(ip).build();
             let ready = client.spawn(async {
                 while TcpStream::connect(NODE).await.is_err() {
@@ -78,7 +78,7 @@ impl World {
             let _ = tokio::time::timeout(PATIENCE, exchange).await;
             said
         };
-        self.runtime.block_on(async { self.client.spawn(asked).await.expect("no panic") })
+        self.runtime.block_on(async { self.client.spawn(asked).await.expect("the client does not panic") })
     }
 }
 
@@ -96,11 +96,11 @@ impl Drop for World {
 async fn live() {
     let name = Name::Default("node".to_owned());
     let budget = ShardOptions::default();
-    let cluster = Cluster::alone(Nobody.local(), NODE.parse().expect("an address"));
+    let cluster = Cluster::alone(Nobody.local(), NODE.parse().expect("valid address"));
     let options = Options { name, shards: 2, cluster, budget, archive: None, entropy: [1; 32] };
     let clock = WorldClock(Instant::now());
     let started = start(Memory::default(), clock, Untraced, Nobody, options).await;
-    let node = started.expect("an empty disk starts");
+    let node = started.expect("a node starts on an empty disk");
     let listener = TcpListener::bind("0.0.0.0:9070").await.expect("the port is free");
     let limits = Limits { body_bytes_max: 64 << 10, ..Limits::default() };
     let address = "10.0.0.1:7946".to_owned();
@@ -115,7 +115,7 @@ struct WorldClock(Instant);
 
 impl Clock for WorldClock {
     fn now(&self) -> Now {
-        let passed = u64::try_from(self.0.elapsed().as_millis()).expect("a short time");
+        let passed = u64::try_from(self.0.elapsed().as_millis()).expect("elapsed time fits in u64");
         let (since_start, wall) = (Time(0) + self.0.elapsed(), WallTime(EPOCH_MS + passed));
         Now { since_start, wall }
     }

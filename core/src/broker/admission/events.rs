@@ -53,13 +53,13 @@ impl Announcer {
             status.commit_latency.as_millis(),
         );
         let id = format!("load-{}-{}", self.name, self.count);
-        let id = id.parse().expect("digits and hyphens are an id");
+        let id = id.parse().expect("digits and hyphens form a valid message id");
         let content_type = Some("application/json".into());
         let envelope =
             Envelope { id, key: None, sequence: None, content_type, headers: Vec::new() };
         let draft = Draft { envelope, payload: Bytes::from(payload) };
         let source = Source::NODE;
-        let topic = TOPIC.parse().expect("it is a name");
+        let topic = TOPIC.parse().expect("the events topic has a valid name");
         let terms = Terms { ttl: Some(KEPT), ..Terms::default() };
         Some(Submission { source, topic, draft, terms })
     }

@@ -150,8 +150,8 @@ impl Lobby {
     /// Dequeues the next publishes in fair order.
     pub(super) fn next(&mut self) -> Option<Waiting> {
         let from = self.turns.next()?;
-        let client = self.clients.get(&from).expect("who has a turn waits");
-        let partition = client.turns.next().expect("a client waits for something");
+        let client = self.clients.get(&from).expect("a scheduled client has queued publishes");
+        let partition = client.turns.next().expect("a queued client has a scheduled partition");
         Some(self.take(from, partition, true))
     }
 
@@ -163,9 +163,9 @@ impl Lobby {
 
     /// Removes a client's first entry for a partition.
     fn take(&mut self, from: Source, partition: PartitionId, has_turn: bool) -> Waiting {
-        let client = self.clients.get_mut(&from).expect("it waits");
-        let queue = client.queues.get_mut(&partition).expect("it waits for that");
-        let place = queue.pop_front().expect("a queue is not empty");
+        let client = self.clients.get_mut(&from).expect("the client has queued publishes");
+        let queue = client.queues.get_mut(&partition).expect("the client has a queue for the partition");
+        let place = queue.pop_front().expect("empty queues are removed");
         let Place { number, bytes, deadline, waiting } = place;
         self.deadlines.remove(&(deadline, number, from, partition));
         if let Some(Place { number, deadline, .. }) = queue.front() {
@@ -185,7 +185,7 @@ impl Lobby {
             self.turns.leave(from);
         }
         self.bytes -= bytes;
-        let held = self.partitions.get_mut(&partition).expect("it is counted");
+        let held = self.partitions.get_mut(&partition).expect("the partition has queued bytes");
         *held -= bytes;
         if *held == 0 {
             self.partitions.remove(&partition);
@@ -223,15 +223,15 @@ impl Lobby {
     pub(super) fn check(&self) -> Result<(), String> {
         let held: usize = self.clients.values().map(|client| client.bytes).sum();
         if held != self.bytes || self.partitions.values().sum::<usize>() != self.bytes {
-            return Err(format!("{held} bytes wait, counted {}", self.bytes));
+            return Err(format!("clients have {held} bytes queued, but the total is {}", self.bytes));
         }
         let mut queues = self.clients.values().flat_map(|client| client.queues.values());
         if queues.clone().count() != self.deadlines.len() {
-            return Err(format!("{} deadlines of as many queues", self.deadlines.len()));
+            return Err(format!("{} deadlines do not match the number of queues", self.deadlines.len()));
         }
         let alone = queues.next().is_some_and(|queue| queue.len() == 1) && queues.next().is_none();
         if self.bytes > self.room && !alone {
-            return Err(format!("{} bytes wait, the bound is {}", self.bytes, self.room));
+            return Err(format!("{} bytes queued, the limit is {}", self.bytes, self.room));
         }
         Ok(())
     }
@@ -249,13 +249,13 @@ mod tests {
     const LATER: Time = Time(1_000);
 
     fn waiting(from: u64, partition: u64, number: u64, priority: Priority) -> Waiting {
-        let id = format!("{from}-{number}").parse().expect("an id");
+        let id = format!("{from}-{number}").parse().expect("a valid id");
         let envelope =
             Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         let payload = Bytes::from(vec![0; 1_024 - OVERHEAD_BYTES]);
         let draft = Draft { envelope, payload };
         let terms = Terms { priority, ..Terms::default() };
-        let topic = "topic".parse().expect("a name");
+        let topic = "a valid name".parse().expect("a name");
         let submission = Submission { source: Source(from), topic, draft, terms };
         let messages = vec![(ReplyTo::Client(RequestId(number)), submission)];
         Waiting { partition: PartitionId(partition), messages }
@@ -270,7 +270,7 @@ mod tests {
                 return (number, full);
             }
         }
-        unreachable!("a lobby has an end")
+        unreachable!("the queue is bounded")
     }
 
     #[test]
@@ -290,7 +290,7 @@ mod tests {
             fill(&mut lobby, client, 1, Priority::NORMAL);
         }
         let taken = ROOM / 1_024 - (lobby.room() - lobby.bytes()) / 1_024;
-        assert!((600..=800).contains(&taken), "two thirds, and the first of each: {taken}");
+        assert!((600..=800).contains(&taken), "expected two thirds, plus the first publish of each client: {taken}");
         let (other, _) = fill(&mut lobby, 200, 2, Priority::NORMAL);
         assert!(other > 100, "{other}");
     }
@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn a_client_with_nothing_waiting_is_taken_where_greedy_ones_fill_its_topic() {
         let mut lobby = Lobby::new(ROOM);
-        let high = Priority::new(9).expect("a priority");
+        let high = Priority::new(9).expect("a valid priority");
         for client in 1..5 {
             fill(&mut lobby, client, 1, high);
         }
@@ -311,8 +311,8 @@ mod tests {
     #[test]
     fn the_unimportant_is_sent_away_first() {
         let mut lobby = Lobby::new(ROOM);
-        let low = Priority::new(1).expect("a priority");
-        let high = Priority::new(9).expect("a priority");
+        let low = Priority::new(1).expect("a valid priority");
+        let high = Priority::new(9).expect("a valid priority");
         let (few, _) = fill(&mut lobby, 1, 1, low);
         let (more, _) = fill(&mut lobby, 1, 1, Priority::NORMAL);
         let (most, _) = fill(&mut lobby, 1, 1, high);
@@ -324,11 +324,11 @@ mod tests {
     fn turns_go_round_clients_and_each_partition_keeps_its_order() {
         let mut lobby = Lobby::new(ROOM);
         for number in 0..8 {
-            lobby.enter(waiting(1, 1, number, Priority::NORMAL), LATER).expect("room");
+            lobby.enter(waiting(1, 1, number, Priority::NORMAL), LATER).expect("the queue has space");
         }
         for number in 0..4 {
             let partition = 1 + number % 2;
-            lobby.enter(waiting(2, partition, number, Priority::NORMAL), LATER).expect("room");
+            lobby.enter(waiting(2, partition, number, Priority::NORMAL), LATER).expect("the queue has space");
         }
         let order: Vec<String> = std::iter::from_fn(|| lobby.next())
             .map(|one| one.messages[0].1.draft.envelope.id.to_string())
@@ -346,10 +346,10 @@ mod tests {
     #[test]
     fn who_has_waited_too_long_is_given_up() {
         let mut lobby = Lobby::new(ROOM);
-        lobby.enter(waiting(1, 1, 0, Priority::NORMAL), Time(10)).expect("room");
-        lobby.enter(waiting(1, 1, 1, Priority::NORMAL), Time(20)).expect("room");
+        lobby.enter(waiting(1, 1, 0, Priority::NORMAL), Time(10)).expect("the queue has space");
+        lobby.enter(waiting(1, 1, 1, Priority::NORMAL), Time(20)).expect("the queue has space");
         assert!(lobby.next().is_some());
-        assert!(lobby.give_up(Time(10)).is_none(), "it has gone in");
+        assert!(lobby.give_up(Time(10)).is_none(), "a dequeued publish does not expire");
         assert!(lobby.give_up(Time(20)).is_some());
         assert!(lobby.is_empty() && lobby.wakeup().is_none());
     }
@@ -359,21 +359,21 @@ mod tests {
         let mut lobby = Lobby::new(ROOM);
         for number in 0..20 {
             let deadline = if number < 10 { Time(10) } else { LATER };
-            lobby.enter(waiting(1, 1, number, Priority::NORMAL), deadline).expect("room");
-            lobby.enter(waiting(2, 2, number, Priority::NORMAL), LATER).expect("room");
+            lobby.enter(waiting(1, 1, number, Priority::NORMAL), deadline).expect("the queue has space");
+            lobby.enter(waiting(2, 2, number, Priority::NORMAL), LATER).expect("the queue has space");
         }
         assert_eq!(std::iter::from_fn(|| lobby.give_up(Time(10))).count(), 10);
         assert_eq!(lobby.check(), Ok(()));
         let taken = std::iter::from_fn(|| lobby.next()).take(10);
         let of_first = taken.filter(|one| one.partition == PartitionId(1)).count();
-        assert_eq!(of_first, 5, "it lost what it waited for, and not its share too");
+        assert_eq!(of_first, 5, "expired publishes must not reduce the client's share");
     }
 
     #[test]
     fn nothing_is_remembered_of_those_who_had_their_turn() {
         let mut lobby = Lobby::new(ROOM);
         for number in 0..1_000 {
-            lobby.enter(waiting(1, 1, number, Priority::NORMAL), LATER).expect("room");
+            lobby.enter(waiting(1, 1, number, Priority::NORMAL), LATER).expect("the queue has space");
             if number > 0 {
                 assert!(lobby.next().is_some());
             }

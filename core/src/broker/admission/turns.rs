@@ -82,7 +82,7 @@ mod tests {
     fn turns(sharers: &mut Turns<char>, amount: impl Fn(char) -> u64, count: usize) -> String {
         let mut order = String::new();
         for _ in 0..count {
-            let key = sharers.next().expect("somebody waits");
+            let key = sharers.next().expect("a key is waiting");
             order.push(key);
             sharers.charge(key, amount(key));
         }
@@ -115,7 +115,7 @@ mod tests {
         sharers.join('b');
         let mut order = String::new();
         for _ in 0..12 {
-            let key = sharers.next().expect("somebody waits");
+            let key = sharers.next().expect("a key is waiting");
             order.push(key);
             sharers.charge(key, 100);
             if key == 'b' {
@@ -134,7 +134,7 @@ mod tests {
             sharers.join(key);
             sharers.charge(key, 1);
             sharers.leave(key);
-            let next = sharers.next().expect("the first one waits");
+            let next = sharers.next().expect("key 0 is waiting");
             sharers.charge(next, 10);
         }
         assert_eq!(sharers.waiting(), 1);

@@ -151,7 +151,7 @@ mod tests {
         let window = settle(Duration::from_micros(200), 400 << 20);
         assert!(window.limit() > 2 << 20, "{}", window.limit());
         assert!(window.latency() < 5 * TARGET_MIN, "{:?}", window.latency());
-        let rate = window.rate().expect("somebody waited") >> 20;
+        let rate = window.rate().expect("the window was saturated") >> 20;
         assert!((300..=400).contains(&rate), "{rate} MiB/s");
     }
 
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn a_disk_with_slow_syncs_is_not_starved() {
         let window = settle(Duration::from_millis(60), 100 << 20);
-        let rate = window.rate().expect("somebody waited") >> 20;
+        let rate = window.rate().expect("the window was saturated") >> 20;
         assert!(rate > 30, "{rate} of 100 MiB/s");
     }
 

@@ -22,10 +22,10 @@ pub use self::subscriber::{
 };
 pub(crate) use self::subscriber::{Next, Run, Subscriber};
 pub use super::request::AckToken;
-use super::request::Verdict;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::delivery::*;
+use super::request::Verdict;
 
 use super::log::{Attempt, Cursor, Note, Record, Runs};
 use super::status::Backlog;
@@ -410,14 +410,14 @@ impl Deliveries {
             self.touched.extend(std::mem::take(&mut self.caught_up));
         }
         while self.parked.first().is_some_and(|(due, ..)| *due <= now.cluster) {
-            let (_, id, offset) = self.parked.pop_first().expect("there is one");
+            let (_, id, offset) = self.parked.pop_first().expect("the set is not empty");
             if let Some(subscriber) = self.subscribers.get_mut(&id) {
                 subscriber.matured(offset, now.cluster);
             }
             self.touched.insert(id);
         }
         while self.burials_again.first().is_some_and(|(at, ..)| *at <= now.time) {
-            let (_, id, offset) = self.burials_again.pop_first().expect("there is one");
+            let (_, id, offset) = self.burials_again.pop_first().expect("the set is not empty");
             self.burials.push_back((id, offset));
         }
     }
@@ -573,7 +573,7 @@ impl Deliveries {
     pub(crate) fn check(&self) -> Result<(), String> {
         let leases: usize = self.subscribers.values().map(Subscriber::leases).sum();
         if leases != self.deadlines.len() {
-            return Err(format!("{leases} leases, {} deadlines", self.deadlines.len()));
+            return Err(format!("{leases} leases, but {} lease deadlines", self.deadlines.len()));
         }
         self.subscribers.values().try_for_each(Subscriber::check)
     }

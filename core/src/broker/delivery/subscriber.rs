@@ -387,24 +387,24 @@ impl Subscriber {
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.leases.len() > WINDOW_MESSAGES_MAX {
             return Err(format!(
-                "{} leases, the bound is {WINDOW_MESSAGES_MAX}",
+                "{} leases, the limit is {WINDOW_MESSAGES_MAX}",
                 self.leases.len()
             ));
         }
         let longest = self.leases.values().map(|lease| lease.bytes).max().unwrap_or(0);
         if self.leased_bytes - longest >= WINDOW_BYTES_MAX && longest > 0 {
             let bytes = self.leased_bytes;
-            return Err(format!("{bytes} bytes leased, the bound is {WINDOW_BYTES_MAX}"));
+            return Err(format!("{bytes} bytes leased, the limit is {WINDOW_BYTES_MAX}"));
         }
         let aside = self.parked.keys().chain(self.burying.keys()).copied();
         let held = self.leases.keys().copied().chain(self.ready.offsets()).chain(aside);
         let mut held: Vec<Offset> = held.collect();
         if let Some(offset) = held.iter().find(|offset| self.cursor.contains(**offset)) {
-            return Err(format!("message {offset} is acknowledged and held"));
+            return Err(format!("message {offset} is acknowledged but still tracked for delivery"));
         }
         held.sort_unstable();
         if let Some(pair) = held.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("message {} is held twice", pair[0]));
+            return Err(format!("message {} is in two delivery states at once", pair[0]));
         }
         self.cursor.check()
     }

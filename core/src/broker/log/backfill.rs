@@ -51,7 +51,7 @@ impl Filling {
         let Self { next, until: (until, _), durable, .. } = self;
         if durable >= next || *next > until.next() {
             return Err(format!(
-                "filled to {durable} durably, next {next}, to be filled to {until}"
+                "backfill is durable to {durable}, continues at {next}, and ends at {until}"
             ));
         }
         self.window.check()
@@ -111,7 +111,7 @@ impl Replica {
     /// does not match the snapshot.
     pub(crate) fn fill(&mut self, record: &Record, of_leader: bool) -> Result<(), BadEntry> {
         let malformed = |what| Err(BadEntry::Malformed(format!("{:?}: {what}", record.header())));
-        let Some(filling) = &mut self.filling else { return malformed("nothing is missing") };
+        let Some(filling) = &mut self.filling else { return malformed("no backfill is in progress") };
         let header = record.header();
         let step = Step::read(record)?;
         let reached = (step.epoch, step.end(), step.time);
@@ -124,10 +124,10 @@ impl Replica {
         };
         let (until, leads_to) = filling.until;
         if header.index != filling.next || !follows {
-            return malformed("it does not follow what is there");
+            return malformed("entry does not follow the previous one");
         }
         if !is_its || header.index > until || header.index == until && reached != leads_to {
-            return malformed("the state was not made from it");
+            return malformed("entry does not match the snapshot");
         }
         filling.window.remember(&step);
         (filling.next, filling.follows) = (header.index.next(), Some(reached));
@@ -196,15 +196,15 @@ mod tests {
         assert!((1..4).all(|at| first.feed(EntryIndex(at), note(at, trim()).bytes().clone())));
         let mut given = first.finish();
         given.apply_to(EntryIndex(3));
-        assert!(given.store_due(), "something was removed");
+        assert!(given.store_due(), "a trim requests a checkpoint");
         let mut replica = Replica::installed(PARTITION, given.state, EntryIndex(2));
-        replica.take(&note(4, trim())).expect("it follows");
+        replica.take(&note(4, trim())).expect("the entry follows the log");
         replica.persist(EntryIndex(4));
         replica.apply_to(EntryIndex(4));
         // No checkpoint can be written now, so a due one would be requested endlessly.
         assert!(replica.is_filling() && !replica.store_due());
         for at in [2, 3] {
-            replica.fill(&note(at, trim()), true).expect("it follows");
+            replica.fill(&note(at, trim()), true).expect("the entry follows the log");
         }
         replica.filled_to(EntryIndex(3));
         assert!(!replica.is_filling() && replica.store_due());

@@ -41,7 +41,7 @@ pub(crate) enum Evicted {
 impl Memory {
     pub(crate) fn push(&mut self, record: Record) {
         if let Some(last) = self.records.back() {
-            assert_eq!(record.header().index, last.header().index.next(), "no holes in memory");
+            assert_eq!(record.header().index, last.header().index.next(), "cached entries must be consecutive");
         }
         self.messages += u64::from(record.header().is_message);
         self.bytes += record.footprint();

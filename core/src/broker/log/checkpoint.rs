@@ -105,17 +105,17 @@ impl Stored {
         let begins = [self.window_first, self.blocks.first(), self.epochs.first()];
         let (next, seam) = (self.applied.next(), self.archive.seam());
         if seam.is_some_and(|seam| seam.first > next || seam.offset > self.end) {
-            return Err(format!("{seam:?} behind {next}"));
+            return Err(format!("local log start {seam:?} is beyond the next entry {next}"));
         }
         let is_there = |index: &EntryIndex| (EntryIndex(1)..=self.applied).contains(index);
         if self.start > self.end || !begins.iter().flatten().all(is_there) {
             let Self { start, end, applied, .. } = self;
-            return Err(format!("{start}..{end}, from entries {begins:?} to {applied}"));
+            return Err(format!("invalid offsets {start}..{end}, or first entries {begins:?} outside 1..={applied}"));
         }
         let offsets = self.producers.values().map(|newest| newest.offset);
         let distinct: BTreeSet<Offset> = offsets.filter(|offset| *offset < self.end).collect();
         if distinct.len() != self.producers.len() || distinct.len() > PRODUCERS_MAX {
-            return Err(format!("{} producers at {}", self.producers.len(), distinct.len()));
+            return Err(format!("{} producers with {} distinct valid offsets", self.producers.len(), distinct.len()));
         }
         self.epochs.check()?;
         self.blocks.check()?;
@@ -179,7 +179,7 @@ impl State {
         let is_hollow = match *mark {
             MARK_HOLLOW => true,
             MARK_WHOLE => false,
-            mark => return Err(BadCheckpoint::Contradiction(format!("the mark {mark:?}"))),
+            mark => return Err(BadCheckpoint::Contradiction(format!("invalid backfill marker {mark:?}"))),
         };
         let (mut stored, mut parts) = decode(&sealed[..sealed.len() - mark.len()])?;
         super::leases::unpack(&mut stored.cursors, &mut parts)?;
@@ -241,11 +241,11 @@ fn decode(frame: &[u8]) -> Result<(Stored, Parts), BadFrame> {
 /// Error for a corrupt checkpoint. If the log is complete, recovery rebuilds the state from it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadCheckpoint {
-    #[error("checksum mismatch: the state is not the one that was stored")]
+    #[error("checkpoint checksum mismatch")]
     Checksum,
     #[error(transparent)]
     Frame(#[from] BadFrame),
-    #[error("the state contradicts itself: {0}")]
+    #[error("inconsistent checkpoint: {0}")]
     Contradiction(String),
 }
 
@@ -266,7 +266,7 @@ mod tests {
         let mut state = State::default();
         change(&mut state);
         let stored = state.checkpoint(PARTITION).bytes;
-        State::open(PARTITION, &stored).map(|(state, _)| state).expect_err("a state that cannot be")
+        State::open(PARTITION, &stored).map(|(state, _)| state).expect_err("the checkpoint should be rejected")
     }
 
     #[test]

@@ -132,8 +132,8 @@ mod tests {
         let (end, now) = (Offset(records.len() as u64), WallTime(1_000));
         let terms = CompactionTerms { by_key: true, end, now, forgets: forgets.map(WallTime) };
         let mut compaction = Compaction::new(terms);
-        records.iter().for_each(|record| compaction.see(record).expect("it reads"));
-        let keeps = |record: &&Record| compaction.keeps(record).expect("it reads");
+        records.iter().for_each(|record| compaction.see(record).expect("a valid entry"));
+        let keeps = |record: &&Record| compaction.keeps(record).expect("a valid entry");
         records.iter().filter(keeps).map(|record| record.header().offset.0).collect()
     }
 
@@ -151,7 +151,7 @@ mod tests {
         let records: Vec<Record> = (0..).zip(all).map(of).collect();
         assert_eq!(left(&records, None), [1, 3, 4]);
         assert_eq!(left(&records, Some(10)), [3, 4]);
-        assert_eq!(left(&records, Some(500)), [4], "the last one stays, whatever it is");
+        assert_eq!(left(&records, Some(500)), [4], "the last message is always kept");
     }
 
     #[test]

@@ -165,10 +165,10 @@ impl Cursor {
         if let Some((first, end)) = self.above.iter().next()
             && first <= self.floor
         {
-            return Err(format!("run {first}..{end} at the floor {}", self.floor));
+            return Err(format!("range {first}..{end} is not above the floor {}", self.floor));
         }
         match self.attempts.keys().find(|&&offset| self.contains(offset)) {
-            Some(offset) => Err(format!("an attempt at {offset}, which is acknowledged")),
+            Some(offset) => Err(format!("attempt recorded for acknowledged offset {offset}")),
             None => Ok(()),
         }
     }

@@ -111,7 +111,7 @@ impl Window {
     /// Checks the size limit, and that a sample of the ids can be found.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.ids.len() > WINDOW_IDS_MAX {
-            return Err(format!("{} ids, the bound is {WINDOW_IDS_MAX}", self.ids.len()));
+            return Err(format!("{} ids exceed the limit of {WINDOW_IDS_MAX}", self.ids.len()));
         }
         self.ids.check()
     }
@@ -173,9 +173,9 @@ mod tests {
             let (older, newer) = steps.split_at(parted);
             let mut window = remembered(older, 0);
             window.extend(remembered(newer, older.last().map_or(0, |last| last.time.0)));
-            assert_eq!(window.len(), whole.len(), "parted at {parted}");
+            assert_eq!(window.len(), whole.len(), "split at {parted}");
             assert_eq!((window.first(), window.time), (whole.first(), whole.time));
-            assert_eq!(window.counted, whole.counted, "parted at {parted}");
+            assert_eq!(window.counted, whole.counted, "split at {parted}");
             assert!((1..=3).all(|one| window.find(id(one)) == whole.find(id(one))));
             assert_eq!(window.check(), Ok(()));
         }

@@ -281,13 +281,13 @@ impl Timing {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
     /// Shorter than a header, or longer than [`RECORD_BYTES_MAX`].
-    #[error("an entry of {0} bytes")]
+    #[error("invalid entry length of {0} bytes")]
     Length(usize),
     /// The entry was written by a newer version of Sprawl.
     #[error("entry format {0}; this build reads up to format {FORMAT}")]
     Format(u8),
     /// The checksum over the partition id and the entry does not match.
-    #[error("checksum mismatch: the bytes are not the ones that were written here")]
+    #[error("checksum mismatch: the entry is corrupt or misplaced")]
     Checksum,
     /// An unknown kind, a number above [`NUMBER_MAX`](crate::ids::NUMBER_MAX), or an undecodable
     /// body.
@@ -378,12 +378,12 @@ impl Record {
         bytes[HEADER_BYTES..HEADER_BYTES + 4].copy_from_slice(&frame_bytes.to_le_bytes());
         match body {
             Body::Message(draft) => {
-                assert!(header.is_message, "the header is that of the body");
+                assert!(header.is_message, "header and body kinds differ");
                 bytes.extend_from_slice(&draft.payload);
             }
-            Body::Note(_) => assert!(!header.is_message, "the header is that of the body"),
+            Body::Note(_) => assert!(!header.is_message, "header and body kinds differ"),
         }
-        assert!(bytes.len() <= RECORD_BYTES_MAX, "an entry of {} bytes", bytes.len());
+        assert!(bytes.len() <= RECORD_BYTES_MAX, "entry of {} bytes is too large", bytes.len());
         let checksum = checksum(partition, bytes);
         bytes[2..6].copy_from_slice(&checksum.to_le_bytes());
     }
@@ -410,12 +410,12 @@ impl Record {
         let is_message = match bytes[1] {
             KIND_MESSAGE => true,
             KIND_NOTE => false,
-            other => return Err(BadEntry::Malformed(format!("kind {other}"))),
+            other => return Err(BadEntry::Malformed(format!("unknown kind {other}"))),
         };
         let number = |at| u64::from_le_bytes(array(&bytes, at));
         let time = |at| WallTime::try_from(number(at));
         let priority = Priority::new(bytes[54])
-            .ok_or_else(|| BadEntry::Malformed(format!("priority {}", bytes[54])))?;
+            .ok_or_else(|| BadEntry::Malformed(format!("invalid priority {}", bytes[54])))?;
         let expires = Some(time(46)?).filter(|at| at.0 > 0);
         let header = Header {
             epoch: number(6).try_into()?,
@@ -484,7 +484,7 @@ impl Record {
         let frame = self
             .bytes
             .get(frame_start..frame_end)
-            .ok_or_else(|| BadEntry::Malformed(format!("a frame of {frame_bytes} bytes")))?;
+            .ok_or_else(|| BadEntry::Malformed(format!("invalid frame length {frame_bytes}")))?;
         if self.header.is_message {
             let payload = self.bytes.slice(frame_end..);
             Ok(Body::Message(Draft { envelope: wire::decode(frame)?, payload }))

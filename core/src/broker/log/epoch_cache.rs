@@ -64,10 +64,10 @@ impl Epochs {
     pub(crate) fn check(&self) -> Result<(), String> {
         let rises = |(a, b): (&(Epoch, EntryIndex), &(Epoch, EntryIndex))| a.0 < b.0 && a.1 < b.1;
         if !self.starts.iter().zip(self.starts.iter().skip(1)).all(rises) {
-            return Err(format!("epochs that do not rise: {:?}", self.starts));
+            return Err(format!("epoch starts are not increasing: {:?}", self.starts));
         }
         match self.starts.len() {
-            len if len > EPOCHS_MAX => Err(format!("{len} epochs, the bound is {EPOCHS_MAX}")),
+            len if len > EPOCHS_MAX => Err(format!("{len} epochs exceed the limit of {EPOCHS_MAX}")),
             _ => Ok(()),
         }
     }
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(parts(&[1, 1], &[1, 1, 1, 2]), at(2));
         assert_eq!(parts(&[1, 1, 1, 1], &[1, 1, 3]), at(2));
         assert_eq!(parts(&[1, 2, 2], &[1, 1, 3]), at(1));
-        assert_eq!(parts(&[1, 1, 3, 3], &[1, 1, 3]), at(4), "an old question cuts nothing");
+        assert_eq!(parts(&[1, 1, 3, 3], &[1, 1, 3]), at(4), "a stale request truncates nothing");
         assert_eq!(parts(&[2, 2], &[1, 3]), at(0));
         assert_eq!(parts(&[1], &[]), Common::Forgotten);
     }

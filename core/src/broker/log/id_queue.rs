@@ -139,7 +139,7 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
             if let Some(entry) = self.entries.get(at)
                 && self.position(id_of(entry.id)) != Some(at)
             {
-                return Err(format!("entry {at} of {end} is not found"));
+                return Err(format!("entry {at} of {end} cannot be found by its id"));
             }
         }
         Ok(())

@@ -80,7 +80,7 @@ mod tests {
         state.cursors.insert(id.clone(), cursor);
         let checkpoint = state.checkpoint(partition);
         assert_eq!(checkpoint.level(), SETTINGS_LEVEL);
-        let (mut opened, _) = State::open(partition, &checkpoint.bytes).expect("it was sealed");
+        let (mut opened, _) = State::open(partition, &checkpoint.bytes).expect("a valid checkpoint");
         assert_eq!(opened.cursors, state.cursors);
 
         let cursor = opened.cursors.get_mut(&id).expect("a cursor");

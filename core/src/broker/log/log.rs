@@ -41,7 +41,7 @@ impl Replica {
             || header.time < time
             || header.epoch < self.last_epoch
         {
-            let found = format!("{header:?} after epoch {} and {:?}", self.last_epoch, self.next);
+            let found = format!("{header:?} does not follow epoch {} and position {:?}", self.last_epoch, self.next);
             return Err(BadEntry::Malformed(found));
         }
         let step = Step::read(record)?;
@@ -70,7 +70,7 @@ impl Replica {
     ///
     /// Panics if that would remove a committed entry.
     pub(crate) fn cut_after(&mut self, last: EntryIndex) -> usize {
-        assert!(last >= self.commit(), "entry {last} is below commit {}", self.commit());
+        assert!(last >= self.commit(), "cannot truncate to entry {last}, below commit {}", self.commit());
         let stay = self.steps.partition_point(|step| step.index <= last);
         self.steps.truncate(stay);
         self.next = (self.state.applied.next(), self.state.end, self.state.time);
@@ -147,11 +147,11 @@ mod tests {
             let (index, offset, time) = (EntryIndex(number), Offset(number - 1), WallTime(time));
             let timing = Timing::default();
             let header = Header { epoch, index, offset, time, is_message: true, timing };
-            replica.take(&Record::seal(partition, header, &body)).expect("it follows");
+            replica.take(&Record::seal(partition, header, &body)).expect("the entry follows the log");
         }
         replica.persist(EntryIndex(3));
         replica.apply_to(EntryIndex(2));
-        assert!(replica.remembers(id("x").hash()), "the window has forgotten it, the log has not");
+        assert!(replica.remembers(id("the uncommitted entry has the id").hash()), "the window has forgotten it, the log has not");
         replica.apply_to(EntryIndex(3));
         assert!(replica.remembers(id("x").hash()));
         assert_eq!(replica.check(), Ok(()));

@@ -263,10 +263,10 @@ impl Replica {
 
     /// Becomes the leader and appends the `Start` entry.
     pub(crate) fn lead(&mut self, partition: &Partition, note: Note, now: WallTime) -> Record {
-        assert!(self.damaged.is_none(), "a damaged log leads nothing: {:?}", self.damaged);
+        assert!(self.damaged.is_none(), "a corrupt replica cannot lead: {:?}", self.damaged);
         assert!(
             partition.epoch > self.last_epoch || planted(Bug::EpochResumed),
-            "epoch {} of partition {} is not above {} of its last entry",
+            "epoch {} of partition {} is not above its last entry's epoch {}",
             partition.epoch,
             self.id,
             self.last_epoch,
@@ -353,7 +353,7 @@ impl Replica {
 
     fn append(&mut self, body: &Body, what: What, now: WallTime, room: &mut BytesMut) -> Record {
         let Role::Leading { epoch, .. } = self.role else {
-            panic!("only a leader appends: partition {}", self.id);
+            panic!("only the leader may append to partition {}", self.id);
         };
         let (index, offset, least) = self.next;
         let time = least.max(now);
@@ -373,8 +373,8 @@ impl Replica {
 
     /// Records that the log is durable on this node up to `index`.
     pub(crate) fn persist(&mut self, index: EntryIndex) {
-        assert!(index <= self.last(), "persisted {index} beyond the last entry {}", self.last());
-        assert!(index >= self.persisted, "persisted {index} after {}", self.persisted);
+        assert!(index <= self.last(), "persisted index {index} is beyond the last entry {}", self.last());
+        assert!(index >= self.persisted, "persisted index {index} is below the previous one, {}", self.persisted);
         self.persisted = index;
     }
 
@@ -480,7 +480,7 @@ impl Replica {
         (is_kept && !self.takes_itself_for_whole()).then(|| Unreadable {
             partition: self.id,
             index,
-            reason: "it is missing".to_owned(),
+            reason: "the entry is missing".to_owned(),
         })
     }
 
@@ -544,10 +544,10 @@ impl Replica {
         }
         let above = self.last().0 - self.commit().0;
         if self.steps.len() as u64 != above {
-            return Err(format!("{} steps for {above} entries", self.steps.len()));
+            return Err(format!("{} deltas for {above} uncommitted entries", self.steps.len()));
         }
         if self.steps.front().is_some_and(|step| step.index != self.commit().next()) {
-            return Err(format!("steps do not follow commit {}", self.commit()));
+            return Err(format!("uncommitted entries do not follow commit {}", self.commit()));
         }
         self.overlay.check()?;
         self.state.window.check()?;

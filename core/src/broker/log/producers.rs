@@ -93,7 +93,7 @@ impl Producers {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.newest.len() != self.order.len() {
-            return Err(format!("{} producers, {} in order", self.newest.len(), self.order.len()));
+            return Err(format!("{} producers, but {} in the eviction order", self.newest.len(), self.order.len()));
         }
         Ok(())
     }

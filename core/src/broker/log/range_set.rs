@@ -58,7 +58,7 @@ impl Runs {
         let mut last = None;
         for (first, end) in self.iter() {
             if last.is_some_and(|last| first <= last) || end <= first {
-                return Err(format!("run {first}..{end} after {last:?}"));
+                return Err(format!("range {first}..{end} is empty or touches the previous end {last:?}"));
             }
             last = Some(end);
         }

@@ -44,7 +44,7 @@ impl Recovery {
             None | Some((Err(_), false)) => (None, None),
             Some((Ok(stored), _)) => (Some(stored), None),
             Some((Err(error), true)) => {
-                let (index, reason) = (EntryIndex(1), format!("the state before it: {error}"));
+                let (index, reason) = (EntryIndex(1), format!("cannot read the preceding checkpoint: {error}"));
                 (None, Some(Unreadable { partition, index, reason }))
             }
         };
@@ -78,7 +78,7 @@ impl Recovery {
         let step = if index == self.next {
             self.step(bytes)
         } else {
-            Err(BadEntry::Malformed(format!("the log goes on at {index}: there is a hole")))
+            Err(BadEntry::Malformed(format!("gap in the log: the next entry is {index}")))
         };
         match step {
             Ok(step) => self.take(step),
@@ -96,7 +96,7 @@ impl Recovery {
         let record = Record::open(self.partition, bytes)?;
         if record.header().index != self.next {
             let found = record.header().index;
-            return Err(BadEntry::Malformed(format!("it is entry {found}")));
+            return Err(BadEntry::Malformed(format!("found entry {found} in its place")));
         }
         self.follows(record.header())?;
         let mut step = Step::read(&record)?;

@@ -341,12 +341,12 @@ impl Archive {
         let pairs = self.segments.iter().zip(self.segments.iter().skip(1));
         for (one, next) in pairs {
             if next.first != one.last.next() || next.start != one.end || next.from < one.to {
-                return Err(format!("{next:?} after {one:?}"));
+                return Err(format!("segment {next:?} does not follow {one:?}"));
             }
         }
         let all = self.segments.len() + self.retired.len();
         if all > SEGMENTS_MAX || self.segments.iter().any(|one| one.last < one.first) {
-            return Err(format!("{all} segments"));
+            return Err(format!("too many segments ({all}), or one ends before it starts"));
         }
         Ok(())
     }
@@ -386,7 +386,7 @@ mod tests {
     #[test]
     fn what_is_compacted_takes_the_place_of_what_it_was_made_of() {
         let mut archive = archive();
-        assert_eq!(archive.compactable(true, 0), [], "it is on the disks");
+        assert_eq!(archive.compactable(true, 0), [], "the segments are still on disk");
         archive.release(EntryIndex(21));
         let some = archive.compactable(true, 0);
         assert_eq!(some, [segment(1, 0), segment(1, 1)]);
@@ -394,7 +394,7 @@ mod tests {
         let Segment { last, end, to, .. } = some[1];
         let made = Segment { last, end, to, messages: 3, log_bytes: 300, compaction: 7, ..some[0] };
         archive.replace(&[made], Epoch(2), WallTime(400));
-        assert_eq!(archive.segments.len(), 3, "it is of another reign");
+        assert_eq!(archive.segments.len(), 3, "a segment of another epoch is ignored");
         archive.replace(&[made], Epoch(1), WallTime(400));
         archive.replace(&[made], Epoch(1), WallTime(400));
         assert_eq!((archive.segments.len(), archive.check()), (2, Ok(())));
@@ -408,7 +408,7 @@ mod tests {
             some[0].name(ClusterId(1), PartitionId(2))
         );
         archive.release(EntryIndex(31));
-        assert_eq!(archive.compactable(true, 0).len(), 2, "as much is new as is not");
+        assert_eq!(archive.compactable(true, 0).len(), 2, "half of the bytes are uncompacted");
     }
 
     #[test]
@@ -420,7 +420,7 @@ mod tests {
             archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
         }
         archive.release(EntryIndex(u64::MAX >> 1));
-        assert_eq!(archive.compactable(true, 0), [], "most of it was compacted before");
+        assert_eq!(archive.compactable(true, 0), [], "most bytes are already compacted");
         archive.add(&segment(1, MANY as u64), Epoch(1), EntryIndex(1));
         archive.release(EntryIndex(u64::MAX >> 1));
         assert_eq!(archive.compactable(true, 0).len(), MANY + 1);

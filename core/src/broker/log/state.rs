@@ -69,9 +69,9 @@ pub(crate) struct State {
 impl State {
     /// Applies the next committed entry.
     pub(crate) fn apply(&mut self, step: &Step) {
-        assert_eq!(step.index, self.applied.next(), "entries are applied in order");
-        assert!(step.epoch >= self.epoch, "epochs do not fall: {step:?} after {}", self.epoch);
-        assert_eq!(step.offset, self.end, "offsets are dense: {step:?}");
+        assert_eq!(step.index, self.applied.next(), "entries must be applied in order");
+        assert!(step.epoch >= self.epoch, "epoch of {step:?} is below {}", self.epoch);
+        assert_eq!(step.offset, self.end, "offsets must have no gaps: {step:?}");
         self.applied = step.index;
         if step.epoch > self.epoch {
             self.epoch = step.epoch;

@@ -160,7 +160,7 @@ impl Blocks {
         while let Some(next) = self.blocks.get(1)
             && next.offset <= below
         {
-            let gone = self.blocks.pop_front().expect("there are two");
+            let gone = self.blocks.pop_front().expect("there are at least two blocks");
             self.bytes -= gone.bytes;
         }
     }
@@ -182,12 +182,12 @@ impl Blocks {
             || sum > NUMBER_MAX.into()
             || self.blocks.len() > BLOCKS_MAX
         {
-            return Err(format!("{} blocks, {} bytes in {sum}", self.blocks.len(), self.bytes));
+            return Err(format!("invalid time index: {} blocks, {} bytes recorded, {sum} in blocks", self.blocks.len(), self.bytes));
         }
         let pairs = self.blocks.iter().zip(self.blocks.iter().skip(1));
         for (one, next) in pairs {
             if next.first <= one.first || next.offset < one.offset || next.from < one.to {
-                return Err(format!("{next:?} after {one:?}"));
+                return Err(format!("block {next:?} does not follow {one:?}"));
             }
         }
         Ok(())

@@ -45,8 +45,7 @@ const KEEPS_MAX: usize = 8;
 /// The local retention of archived entries of a topic that is pinned to memory or disk.
 const FOR_EVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
 
-const CROWDED: &str = "it has as many objects there as a partition may have: have it keep less, or \
-                       nodes make larger ones (--segment-size)";
+const CROWDED: &str = "the partition has the maximum number of segments in the object store; reduce its retention or raise --segment-size";
 
 /// An object store operation in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -462,14 +461,13 @@ impl Partition {
             (UnderWay::Sweep, ArchiveDone::Done) => self.archiving.is_swept = true,
             (UnderWay::Keep(kept), ArchiveDone::Done) => self.archiving.kept = Some(kept),
             (UnderWay::Confirm(store), _) if store != desk.bench.view.store => {
-                return Err("the nodes have agreed on another object store meanwhile".to_owned());
+                return Err("the cluster switched to another object store during verification".to_owned());
             }
             (UnderWay::Confirm(_), ArchiveDone::Unseen(disk)) => {
                 let node = desk.bench.view.nodes.get(&disk);
                 let name = node.map_or_else(|| disk.to_string(), |node| node.name.clone());
                 return Err(format!(
-                    "the disks keep what is archived: {name} does not archive here (it has another \
-                     object store than this node, none, or no access)"
+                    "archived entries stay on disk because {name} does not archive here (it has a different object store, none, or no access)"
                 ));
             }
             (UnderWay::Confirm(_), ArchiveDone::Compacted(segments))
@@ -487,7 +485,7 @@ impl Partition {
             (UnderWay::Remove(until), ArchiveDone::Done) => {
                 self.note_archive(Note::Forgotten { until }, desk);
             }
-            (work, done) => panic!("{work:?} is not answered by {done:?}"),
+            (work, done) => panic!("archive operation {work:?} returned the unexpected result {done:?}"),
         }
         Ok(())
     }
@@ -507,7 +505,7 @@ impl Partition {
         self.replicate(desk, |replication, scene| {
             taken = replication.restore(origin, state, scene);
         });
-        taken.map_err(|error| format!("the object {}: {error}", origin.name()))?;
+        taken.map_err(|error| format!("cannot restore from object {}: {error}", origin.name()))?;
         self.follow_view(self.replication.me(), desk);
         self.fix_cursors(desk);
         Ok(())

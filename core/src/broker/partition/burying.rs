@@ -112,7 +112,7 @@ impl Partition {
             place += &self.replica.last().to_string();
         }
         let hash = IdHash::of(place.as_bytes());
-        format!("dead-{:032x}", hash.0).parse().expect("hexadecimal digits are an id")
+        format!("dead-{:032x}", hash.0).parse().expect("hexadecimal digits form a valid message id")
     }
 
     /// Handles the result of one attempt to store a dead letter.

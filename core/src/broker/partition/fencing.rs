@@ -60,7 +60,7 @@ impl Partition {
         } else if self.view.frozen {
             desk.refuse(reply, Refused::Frozen);
         } else if self.fenced.0.len() >= FENCED_MAX {
-            desk.refuse(reply, Refused::Overloaded("too many requests wait for the replicas"));
+            desk.refuse(reply, Refused::Overloaded("16384 requests already wait for the partition's leader to be confirmed; retry later"));
         } else {
             let (index, since) = (self.replica.last().next(), desk.now.since_start);
             self.fenced.0.push_back(FencedResponse { index, since, reply, response });

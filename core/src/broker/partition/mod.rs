@@ -327,7 +327,7 @@ impl Partition {
             if deadline > now {
                 break;
             }
-            let (_, fetch) = self.fetches.pop_first().expect("there is one");
+            let (_, fetch) = self.fetches.pop_first().expect("the map is not empty");
             self.fetch_now(fetch, desk);
         }
         self.deliveries.mature(desk.moment());
@@ -455,7 +455,7 @@ impl Partition {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.fetches.len() > FETCHES_MAX {
-            return Err(format!("{} fetches, the bound is {FETCHES_MAX}", self.fetches.len()));
+            return Err(format!("{} waiting fetches, the limit is {FETCHES_MAX}", self.fetches.len()));
         }
         self.publishes.check()?;
         self.replication.check(&self.replica)?;

@@ -179,7 +179,7 @@ impl Partition {
             return Err(Refused::DiskFull);
         }
         if self.is_held_up(desk) {
-            return Err(Refused::Overloaded("too much waits for the partition's other replicas"));
+            return Err(Refused::Overloaded("too many bytes wait for replication to the partition's followers; retry later"));
         }
         if self.replica.is_state_full() {
             let why = "the partition's delivery state exceeds 256 MiB; acknowledge or purge \
@@ -187,7 +187,7 @@ impl Partition {
             return Err(Refused::Overloaded(why));
         }
         if !terms.delay.is_zero() && self.replica.state.delayed.len() >= DELAYED_MAX {
-            return Err(Refused::Overloaded("the partition has a million delayed messages"));
+            return Err(Refused::Overloaded("the partition already holds the maximum of 1000000 delayed messages"));
         }
         Ok(())
     }
@@ -321,7 +321,7 @@ impl Publishes {
     pub(super) fn check(&self) -> Result<(), String> {
         let repeats: usize = self.repeats.values().map(Vec::len).sum();
         if repeats != self.repeats_len || repeats > REPEATS_MAX {
-            return Err(format!("{repeats} repeats, the bound is {REPEATS_MAX}"));
+            return Err(format!("{repeats} waiting duplicates are miscounted or exceed the limit of {REPEATS_MAX}"));
         }
         Ok(())
     }

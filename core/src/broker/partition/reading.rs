@@ -98,7 +98,7 @@ impl Partition {
             return self.answer_fetch(&fetch, Vec::new(), desk);
         }
         if self.fetches.len() >= FETCHES_MAX {
-            let why = "too many readers wait for this partition";
+            let why = "16384 reads already wait for new messages in this partition; retry later";
             return desk.refuse(fetch.reply, Refused::Overloaded(why));
         }
         self.fetches.insert((fetch.until, fetch.reply), fetch);
@@ -224,7 +224,7 @@ impl Partition {
 
     /// Fails a read because `READS_MAX` reads are in flight.
     fn read_refused(&mut self, what: Reading, desk: &mut Desk<'_>) {
-        let refused = Refused::Overloaded("too many reads of the disk");
+        let refused = Refused::Overloaded("too many disk reads are in progress; retry later");
         self.reading_ended(what, refused, desk);
     }
 
@@ -252,7 +252,7 @@ impl Partition {
             }
             Reading::Carry(from) => self.on_carry_read(from, &[], desk),
             Reading::Begin(..) => self.seeks_again = Some(desk.now.since_start + SEEK_PAUSE),
-            Reading::Entries { .. } => panic!("what is read for followers is not refused"),
+            Reading::Entries { .. } => panic!("reads for followers are deferred, never rejected"),
         }
     }
 
@@ -315,7 +315,7 @@ impl Partition {
             }
             Reading::Carry(from) => self.on_carry_read(from, &records, desk),
             Reading::FetchFrom(..) | Reading::Begin(..) | Reading::Entries { .. } => {
-                panic!("neither a search nor a follower's read gives messages")
+                panic!("a seek or a read for a follower does not return messages")
             }
         }
     }
@@ -333,7 +333,7 @@ impl Partition {
             Reading::Carry(from) if self.awaits_carry_read(from) => self.continue_carrying(desk),
             Reading::Carry(_) => {}
             Reading::FetchFrom(..) | Reading::Begin(..) | Reading::Entries { .. } => {
-                panic!("neither a search nor a follower's read is for a message")
+                panic!("a seek or a read for a follower is not restarted here")
             }
         }
     }
@@ -401,7 +401,7 @@ impl Partition {
                     self.begin_at(&subscription, at.unwrap_or(end), desk);
                 }
             }
-            (what, Ok(_)) => panic!("a read gives messages: {what:?}"),
+            (what, Ok(_)) => panic!("a seek completed for a purpose that needs a read: {what:?}"),
             (what, Err(damage)) => {
                 let refused = self.finds_damage(damage, desk);
                 self.reading_ended(what, refused, desk);

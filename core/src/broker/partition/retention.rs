@@ -221,7 +221,7 @@ impl Partition {
             return desk.refuse(reply, Refused::Frozen);
         }
         if self.retention.waiting.len() >= TRIMS_MAX {
-            return desk.refuse(reply, Refused::Overloaded("too many removals wait"));
+            return desk.refuse(reply, Refused::Overloaded("1024 purges of this partition are already in progress; retry later"));
         }
         let rest = if planted(Bug::PurgedByBlocks) { below.0 % 8 } else { 0 };
         let State { start, end, .. } = self.replica.state;

@@ -76,7 +76,7 @@ pub fn decode(mut frame: Bytes) -> Result<Vec<(PartitionId, ReplicaMessage)>, Ba
     }
     let length = frame.get_u32_le() as usize;
     if length > frame.len() {
-        return Err(malformed("the heads of the messages are not whole"));
+        return Err(malformed("message headers are truncated"));
     }
     let heads: Vec<Head> = wire::decode(&frame.split_to(length))?;
     let mut messages = Vec::with_capacity(heads.len());
@@ -87,13 +87,13 @@ pub fn decode(mut frame: Bytes) -> Result<Vec<(PartitionId, ReplicaMessage)>, Ba
             {
                 for length in lengths {
                     if length as usize > frame.len() {
-                        return Err(malformed("an entry is not whole"));
+                        return Err(malformed("an entry is truncated"));
                     }
                     records.push(frame.split_to(length as usize));
                 }
             }
             ReplicaMessage::Append { .. } | ReplicaMessage::Older { .. } => {
-                return Err(malformed("entries stand where none are"));
+                return Err(malformed("a message header contains entries"));
             }
             ReplicaMessage::Match { .. }
             | ReplicaMessage::MatchAnswer { .. }
@@ -104,13 +104,13 @@ pub fn decode(mut frame: Bytes) -> Result<Vec<(PartitionId, ReplicaMessage)>, Ba
             | ReplicaMessage::Unmatched { .. }
             | ReplicaMessage::Stale { .. } => {
                 if !lengths.is_empty() {
-                    return Err(malformed("this message has no entries"));
+                    return Err(malformed("entry lengths given for a message without entries"));
                 }
             }
         }
         messages.push((partition, message));
     }
-    if frame.is_empty() { Ok(messages) } else { Err(malformed("bytes follow the last entry")) }
+    if frame.is_empty() { Ok(messages) } else { Err(malformed("trailing bytes after the last entry")) }
 }
 
 #[cfg(test)]

@@ -274,7 +274,7 @@ impl Replication {
         match &mut self.part {
             Part::Leader(leader) => leader.appended(EntryIndex(first.0 - 1), scene),
             Part::None | Part::Follower(_) => {
-                panic!("only a leader appends: partition {}", self.id)
+                panic!("only the leader may append to partition {}", self.id)
             }
         }
     }
@@ -479,7 +479,7 @@ impl Replication {
         let rise = numbers.clone().zip(numbers.skip(1)).all(|(a, b)| a < b);
         let within = self.stores.iter().all(|pending| pending.last <= replica.last());
         if !rise || !within || self.stores.len() > STORES_MAX {
-            return Err(format!("(2) stores {:?} of a log to {}", self.stores, replica.last()));
+            return Err(format!("(2) invalid pending writes {:?}; log ends at {}", self.stores, replica.last()));
         }
         if let Part::Leader(leader) = &self.part {
             leader.check(replica.last())?;

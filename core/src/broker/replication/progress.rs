@@ -416,16 +416,16 @@ impl Progress {
             return Err(format!("(1) {count} messages with {bytes} bytes in flight"));
         }
         if self.stage == Stage::Streaming && self.held >= self.next {
-            return Err(format!("(2) {} is held, {} is sent next", self.held, self.next));
+            return Err(format!("(2) durable index {} is not below the next entry {}", self.held, self.next));
         }
         if self.stage == Stage::Streaming && self.round.is_none() {
-            return Err("(4) it is sent entries in no round".to_owned());
+            return Err("(4) streaming without a round".to_owned());
         }
         if self.lacks.is_some() && self.stage != Stage::Streaming {
-            return Err(format!("(5) it is known to lack some while it is {:?}", self.stage));
+            return Err(format!("(5) backfill position set in stage {:?}", self.stage));
         }
         if self.sending.is_some() != (self.stage == Stage::Installing) {
-            return Err(format!("(3) an image while it is {:?}", self.stage));
+            return Err(format!("(3) snapshot sender does not match stage {:?}", self.stage));
         }
         Ok(())
     }
@@ -440,7 +440,7 @@ mod tests {
     #[test]
     fn what_is_in_flight_has_its_bounds_and_is_sent_again() {
         let mut progress = Progress::new(START);
-        assert!(!progress.has_room(), "nothing is sent before the match");
+        assert!(!progress.has_room(), "nothing is sent before reconciliation");
         assert!(progress.hear(Boot(1), START));
         assert_eq!(progress.number(&mut 0), 1);
         progress.matched((EntryIndex(4), None), EntryIndex(0), START);
@@ -454,7 +454,7 @@ mod tests {
         progress.hold(EntryIndex(6), START);
         assert!(progress.has_room());
         progress.go_back(EntryIndex(5));
-        assert_eq!((progress.next, progress.is_quiet()), (EntryIndex(7), true), "6 is held");
+        assert_eq!((progress.next, progress.is_quiet()), (EntryIndex(7), true), "6 is durable");
         while progress.has_room() {
             progress.fly(progress.next, 1, START);
         }
@@ -497,6 +497,6 @@ mod tests {
         }
         assert_eq!(waits, [200, 400, 800, 1_600, 3_200, 5_000, 5_000]);
         progress.is_up = false;
-        assert_eq!(progress.again(), None, "nobody talks to who is down");
+        assert_eq!(progress.again(), None, "no retries to a node that is down");
     }
 }

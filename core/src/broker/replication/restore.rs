@@ -140,7 +140,7 @@ impl Replication {
         let opened = State::open(origin.home.partition, bytes);
         let (mut state, _) = opened.map_err(|error| error.to_string())?;
         let view = scene.view;
-        let partition = view.partitions.get(&self.id).ok_or("its partition is gone")?;
+        let partition = view.partitions.get(&self.id).ok_or("the partition no longer exists")?;
         let home = origin.home;
         state.inherit(home, |id, created| born((view, partition), home, (id, created)));
         let (begins, stored) = (state.begins(), state.checkpoint(self.id));

@@ -41,7 +41,7 @@ pub struct Images {
 
 /// A permit for one transfer, released on drop.
 #[derive(Clone, Debug)]
-pub(super) struct Place(#[expect(dead_code, reason = "it counts by being there")] Arc<()>);
+pub(super) struct Place(#[expect(dead_code, reason = "held only for its reference count")] Arc<()>);
 
 impl Images {
     /// Acquires a slot for sending a snapshot, if one is free.
@@ -162,18 +162,18 @@ mod tests {
         let bytes: Bytes = (0..3 * APPEND_BYTES_MAX).map(|at| at as u8).collect();
         let (applied, from) = (EntryIndex(9), EntryIndex(4));
         let whole = Checkpoint { applied, from, bytes: bytes.clone() };
-        let place = images.to_send().expect("the first one");
+        let place = images.to_send().expect("a slot is free");
         let mut sending = Sending::begin(whole, place, Time(0));
-        assert!(images.to_send().is_none(), "one at a time");
-        let mut collecting = Collecting::begin(sending.image(), &images).expect("the first one");
+        assert!(images.to_send().is_none(), "only one snapshot is sent at a time");
+        let mut collecting = Collecting::begin(sending.image(), &images).expect("a slot is free");
         let (at, first) = sending.piece();
         assert_eq!(collecting.add(at, &first), None);
-        assert_eq!(collecting.add(at, &first), None, "it is not taken twice");
+        assert_eq!(collecting.add(at, &first), None, "a duplicate chunk is ignored");
         assert!(
             sending.has(collecting.have(), Time(5)) && !sending.has(collecting.have(), Time(6))
         );
         let (at, second) = sending.piece();
-        assert_eq!(collecting.add(at + 1, &second), None, "it does not follow");
+        assert_eq!(collecting.add(at + 1, &second), None, "an out-of-order chunk is ignored");
         assert_eq!(collecting.add(at, &second), None);
         assert!(sending.has(collecting.have(), Time(7)));
         assert!(!sending.is_stuck(Time(7)) && sending.is_stuck(Time(7) + PATIENCE));
@@ -201,11 +201,11 @@ mod tests {
         let mut images = Images::default();
         assert!(images.to_fill(Time(0)).is_some());
         images.filled(250, rate, Time(0));
-        assert!(images.to_fill(Time(0)).is_some(), "a burst");
+        assert!(images.to_fill(Time(0)).is_some(), "a burst is allowed");
         images.filled(1_000, rate, Time(0));
         let due = Time(1_000_000);
         assert!(images.to_fill(Time(due.0 - 1)).is_none() && images.to_fill(due).is_some());
         images.filled(usize::MAX / 2_000_000, None, due);
-        assert!(images.to_fill(due).is_some(), "where nothing bounds it");
+        assert!(images.to_fill(due).is_some(), "no rate limit is set");
     }
 }

@@ -104,18 +104,18 @@ mod tests {
         let mut view = founded();
         for &(name, partitions) in topics {
             let config = TopicConfig { partitions, ..TopicConfig::default() };
-            let change = Change::CreateTopic { name: name.parse().expect("a name"), config };
+            let change = Change::CreateTopic { name: name.parse().expect("a valid name"), config };
             view.apply(view.version.next(), &change);
         }
         view
     }
 
     fn submission((number, topic): (usize, &str)) -> Submission {
-        let id = number.to_string().parse().expect("an id");
+        let id = number.to_string().parse().expect("a valid id");
         let envelope =
             Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         let draft = Draft { envelope, payload: Bytes::new() };
-        let topic = topic.parse().expect("a name");
+        let topic = topic.parse().expect("a valid name");
         Submission { source: Source(1), topic, draft, terms: Terms::default() }
     }
 
@@ -131,6 +131,6 @@ mod tests {
         assert!((0..).zip(wanted).all(|(at, one)| routed.of(&view, at) == one));
         let mut newer = view;
         newer.version = newer.version.next();
-        assert!((0..60).all(|at| routed.of(&newer, at).is_none()), "another view is asked anew");
+        assert!((0..60).all(|at| routed.of(&newer, at).is_none()), "a newer metadata version needs a new lookup");
     }
 }

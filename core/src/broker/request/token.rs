@@ -94,7 +94,7 @@ pub struct Delivered {
 
 /// The error for text that is not a valid ack token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not an ack_token: give back, unaltered, the one that came with the message")]
+#[error("not an ack_token: send the token exactly as it came with the message")]
 pub struct BadToken;
 
 impl fmt::Display for AckToken {

@@ -89,7 +89,7 @@ impl Breakers {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.0.len() > NODES_MAX {
-            return Err(format!("{} breakers, the bound is {NODES_MAX}", self.0.len()));
+            return Err(format!("{} breakers, the limit is {NODES_MAX}", self.0.len()));
         }
         Ok(())
     }
@@ -124,7 +124,7 @@ mod tests {
             assert!(breakers.admits(PEER, at(0)));
             assert!(!breakers.failed(PEER, at(0)));
         }
-        assert!(breakers.failed(PEER, at(0)), "the last one opens it");
+        assert!(breakers.failed(PEER, at(0)), "the last failure opens the breaker");
         breakers
     }
 
@@ -132,10 +132,10 @@ mod tests {
     fn it_opens_lets_one_probe_through_and_closes() {
         let mut breakers = opened();
         assert!(!breakers.admits(PEER, at(99)));
-        assert!(breakers.admits(DiskId(3), at(0)), "another peer's is its own");
-        assert!(breakers.admits(PEER, at(100)), "the probe");
-        assert!(!breakers.admits(PEER, at(199)), "one at a time");
-        assert!(breakers.admits(PEER, at(200)), "the first one waits there");
+        assert!(breakers.admits(DiskId(3), at(0)), "each peer has its own breaker");
+        assert!(breakers.admits(PEER, at(100)), "the first probe is admitted");
+        assert!(!breakers.admits(PEER, at(199)), "one probe per interval");
+        assert!(breakers.admits(PEER, at(200)), "a pending probe does not block the next");
         breakers.answered(PEER);
         assert!(breakers.admits(PEER, at(200)) && breakers.admits(PEER, at(200)));
     }
@@ -146,7 +146,7 @@ mod tests {
         let mut now = at(0);
         let mut pauses = Vec::new();
         for _ in 0..6 {
-            let until = breakers.opens_at(PEER).expect("it is open");
+            let until = breakers.opens_at(PEER).expect("the breaker is open");
             pauses.push(until.since(now).as_millis());
             now = until;
             assert!(breakers.admits(PEER, now));
@@ -163,7 +163,7 @@ mod tests {
     fn a_probe_of_unknown_outcome_leaves_it_open() {
         let mut breakers = opened();
         breakers.doubted(PEER, at(50));
-        assert_eq!(breakers.opens_at(PEER), Some(at(100)), "no probe was under way");
+        assert_eq!(breakers.opens_at(PEER), Some(at(100)), "no probe was in flight");
         assert!(breakers.admits(PEER, at(100)));
         breakers.doubted(PEER, at(130));
         assert!(!breakers.admits(PEER, at(329)) && breakers.admits(PEER, at(330)));

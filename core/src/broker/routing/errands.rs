@@ -206,15 +206,15 @@ impl Errands {
     pub(crate) fn check(&self) -> Result<(), String> {
         let bounds = [
             ("requests to other nodes", self.under_way.len(), ERRANDS_MAX),
-            ("pauses", self.pauses.len(), self.under_way.len()),
-            ("subscriptions awaited", self.awaits.len(), self.under_way.len()),
+            ("scheduled retries", self.pauses.len(), self.under_way.len()),
+            ("remote subscription watches", self.awaits.len(), self.under_way.len()),
         ];
         if let Some((what, len, max)) = bounds.iter().find(|(_, len, max)| len > max) {
-            return Err(format!("{len} {what}, the bound is {max}"));
+            return Err(format!("{len} {what}, the limit is {max}"));
         }
         let bytes: usize = self.under_way.values().map(|errand| errand.bytes).sum();
         if bytes != self.bytes || bytes > ERRANDS_BYTES_MAX.max(MESSAGES_BYTES_MAX) {
-            return Err(format!("{bytes} bytes on their way to other nodes, {} said", self.bytes));
+            return Err(format!("forwarded requests hold {bytes} bytes, which is over the limit or differs from the recorded {}", self.bytes));
         }
         self.breakers.check()?;
         self.dht.check()

@@ -14,11 +14,11 @@ pub mod wire;
 use std::time::Duration;
 
 pub use super::request::Routed;
+pub use errands::{PAUSE_MAX, PAUSE_MIN, READ_WAIT, ROUTE_WAIT};
+pub use sequencer::is_ordered;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::routing::*;
-pub use errands::{PAUSE_MAX, PAUSE_MIN, READ_WAIT, ROUTE_WAIT};
-pub use sequencer::is_ordered;
 
 /// The time that a message waits for its topic to be created; up to twice as long when many topics
 /// are being created.

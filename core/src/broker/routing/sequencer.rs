@@ -101,7 +101,7 @@ impl Sequencer {
         blockers.remove(&id);
         let mut added = 0;
         for blocker in &blockers {
-            let blocker = self.groups.get_mut(blocker).expect("a key names an unfinished group");
+            let blocker = self.groups.get_mut(blocker).expect("`newest` refers only to unfinished groups");
             added += usize::from(blocker.dependents.insert(id));
         }
         self.newest.extend(keys.iter().map(|&key| (key, id)));
@@ -143,7 +143,7 @@ impl Sequencer {
             }
         }
         let unblocked = group.dependents.into_iter().filter(|dependent| {
-            let dependent = self.groups.get_mut(dependent).expect("it finishes after its blockers");
+            let dependent = self.groups.get_mut(dependent).expect("a group finishes after its blockers");
             dependent.blockers -= 1;
             dependent.blockers == 0
         });
@@ -157,7 +157,7 @@ impl Sequencer {
         let oldest_waits = self.groups.first_key_value().is_some_and(|(_, one)| one.sent.is_none());
         let has_leaked = self.is_idle() && self.newest.len() + self.queued + self.queued_bytes > 0;
         if oldest_waits || has_leaked {
-            return Err(format!("{} publishes are queued behind nothing", self.queued));
+            return Err(format!("{} publishes are queued, but no earlier group is in flight", self.queued));
         }
         Ok(())
     }

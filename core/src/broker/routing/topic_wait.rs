@@ -103,7 +103,7 @@ impl TopicWaiters {
     }
 
     fn remove(&mut self, number: u64) -> Wanting {
-        let removed = self.by_arrival.remove(&number).expect("the indexes name waiting messages");
+        let removed = self.by_arrival.remove(&number).expect("the indexes refer only to waiting messages");
         self.deadlines.remove(&(removed.deadline, number));
         self.bytes -= removed.submission.draft.payload.len();
         removed

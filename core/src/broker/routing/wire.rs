@@ -167,7 +167,7 @@ impl Rest {
     fn take(&mut self, bytes: u32) -> Result<Bytes, BadFrame> {
         let bytes = bytes as usize;
         if bytes > self.0.len() {
-            return Err(malformed("less follows than it says"));
+            return Err(malformed("the body is shorter than its declared lengths"));
         }
         Ok(self.0.split_to(bytes))
     }
@@ -245,7 +245,7 @@ fn split_ask(ask: &Ask) -> (AskHead, Vec<&Bytes>) {
         Request::Await { subscription, lasts } => {
             RequestHead::Await { subscription: subscription.clone(), lasts: *lasts }
         }
-        Request::Describe => panic!("a shard describes itself to its own node only"),
+        Request::Describe => panic!("a describe request is never forwarded"),
     };
     let (left, taken, lasts, believed) = (hops.left, hops.taken, *lasts, believed.clone());
     (AskHead { left, taken, lasts, believed, request }, rest)
@@ -261,7 +261,7 @@ pub fn decode_ask(bytes: Bytes) -> Result<Ask, BadFrame> {
     let request = match request {
         RequestHead::Publish(parcel) => Request::Publish(parcel.open(&mut rest)?),
         RequestHead::Batch(parcels) if parcels.len() > BATCH_ITEMS_MAX => {
-            return Err(malformed("too many messages"));
+            return Err(malformed("the batch has too many messages"));
         }
         RequestHead::Batch(parcels) => {
             let items = parcels.into_iter().map(|parcel| parcel.open(&mut rest));
@@ -306,7 +306,7 @@ fn believable(span: Duration) -> Duration {
 
 fn settle_span(span: Option<Duration>) -> Result<Option<Duration>, BadFrame> {
     if span.is_some_and(|span| span > SETTLE_SPAN_MAX) {
-        return Err(malformed("a delay or extension above 1000 years"));
+        return Err(malformed("the nack delay or lease extension exceeds 1000 years"));
     }
     Ok(span)
 }
@@ -339,9 +339,9 @@ impl Parcel {
         let Self { source, topic, envelope, ttl, delay, priority, expected, payload_bytes } = self;
         let draft = Draft { envelope, payload: rest.take(payload_bytes)? };
         if draft.bytes_about() > RECORD_BYTES_MAX {
-            return Err(malformed("a message that is larger than any"));
+            return Err(malformed("a message exceeds the maximum record size"));
         }
-        let priority = Priority::new(priority).ok_or_else(|| malformed("no such priority"))?;
+        let priority = Priority::new(priority).ok_or_else(|| malformed("the priority is out of range"))?;
         let source = Source(source);
         Ok(Submission { source, topic, draft, terms: Terms { ttl, delay, priority, expected } })
     }
@@ -402,7 +402,7 @@ fn split_answer(answer: &Answer) -> (AnswerHead, Vec<&Bytes>) {
         Response::Available(some) => ResponseHead::Available(*some),
         Response::Refused(refused) => ResponseHead::Refused(No::of(refused)),
         Response::Unknown => ResponseHead::Unknown,
-        Response::Described(_) => panic!("a shard describes itself to its own node only"),
+        Response::Described(_) => panic!("a describe response is never forwarded"),
     };
     let route = |told: &Told| (told.topic.clone(), told.number, told.route.clone());
     (AnswerHead { routes: answer.routes.iter().map(route).collect(), response }, rest)
@@ -453,7 +453,7 @@ fn record(partition: PartitionId, bytes: Bytes) -> Result<Record, BadFrame> {
     let record = record.map_err(|error| BadFrame::Malformed(error.to_string()))?;
     match record.body() {
         Ok(crate::broker::log::Body::Message(_)) => Ok(record),
-        Ok(crate::broker::log::Body::Note(_)) => Err(malformed("an entry that is no message")),
+        Ok(crate::broker::log::Body::Note(_)) => Err(malformed("expected a message, found a control record")),
         Err(error) => Err(BadFrame::Malformed(error.to_string())),
     }
 }
@@ -537,7 +537,7 @@ impl No {
             Self::TooLargeToForward => Refused::TooLargeToForward,
             Self::ExpiresBeforeDue => Refused::ExpiresBeforeDue,
             Self::Message(id) => Refused::NoMessage(id),
-            Self::Overloaded => Refused::Overloaded("the node that leads the partition has enough"),
+            Self::Overloaded => Refused::Overloaded("the node that leads the partition is overloaded; retry later"),
             Self::OverShare(span) => Refused::OverShare { retry_after: believable(span) },
             Self::Busy(span) => Refused::Busy { retry_after: believable(span) },
             Self::NotReady => Refused::NotReady,

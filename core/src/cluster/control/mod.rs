@@ -153,7 +153,7 @@ impl Control {
 
     /// Switches to a newer view, which results from one change or from a snapshot.
     fn adopt(&mut self, view: Arc<View>, now: Now, effects: &mut Vec<ControlEffect>) {
-        assert!(view.version >= self.view.version, "the metadata never go back");
+        assert!(view.version >= self.view.version, "the metadata version must not decrease");
         self.view = view.clone();
         self.controller.adopt(&self.view, now);
         self.check_standing(effects);
@@ -318,7 +318,7 @@ impl Machine for Control {
         match input {
             ControlInput::Requested { id, request } => self.requested(id, request, now, effects),
             ControlInput::Decided { index, change, view } => {
-                assert_eq!(index, view.version, "the view is the one after the change");
+                assert_eq!(index, view.version, "the view must be the result of the committed change");
                 self.decided(&change, view, now, effects);
             }
             ControlInput::Installed { view } => self.installed(view, now, effects),
@@ -367,15 +367,15 @@ impl Machine for Control {
         self.controller.check().map_err(broken)?;
         self.replicas.check().map_err(broken)?;
         let bounds = [
-            ("subscribers waiting", self.subscribing.len(), SUBSCRIBES_MAX),
-            ("topics being made", self.creating.len(), CREATIONS_MAX),
-            ("clients waiting for the start", self.early.len(), EARLY_MAX),
-            ("nodes waiting for beginnings", self.curious.len(), CURIOUS_MAX),
-            ("clients waiting for changes", self.changing.len(), CHANGES_MAX),
+            ("pending subscribe requests", self.subscribing.len(), SUBSCRIBES_MAX),
+            ("pending topic creations", self.creating.len(), CREATIONS_MAX),
+            ("requests waiting for registration", self.early.len(), EARLY_MAX),
+            ("nodes waiting for start offsets", self.curious.len(), CURIOUS_MAX),
+            ("pending metadata changes", self.changing.len(), CHANGES_MAX),
             ("deadlines", self.deadlines.len(), self.subscribing.len() + self.changing.len()),
         ];
         match bounds.iter().find(|(_, len, max)| len > max) {
-            Some((what, len, max)) => Err(broken(format!("{len} {what}, the bound is {max}"))),
+            Some((what, len, max)) => Err(broken(format!("{len} {what}; the limit is {max}"))),
             None => Ok(()),
         }
     }

@@ -42,7 +42,7 @@ impl Replicas {
     pub(super) fn check(&self) -> Result<(), String> {
         match self.damaged.len() {
             len if len > COMPLAINTS_MAX => {
-                Err(format!("{len} damaged members, the bound is {COMPLAINTS_MAX}"))
+                Err(format!("{len} corrupt ISR members; the limit is {COMPLAINTS_MAX}"))
             }
             _ => Ok(()),
         }

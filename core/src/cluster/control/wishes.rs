@@ -103,7 +103,7 @@ impl Control {
         } else if self.early.len() < EARLY_MAX {
             self.early.push_back(Early { id, request, since });
         } else {
-            refuse(id, Refused::Overloaded("too many requests wait for the node's start"), effects);
+            refuse(id, Refused::Overloaded("too many requests are waiting for the node to start"), effects);
         }
     }
 
@@ -236,7 +236,7 @@ impl Control {
             return Some(Refused::DiskFull);
         }
         if self.changing.len() >= CHANGES_MAX {
-            return Some(Refused::Overloaded("too many changes wait to be agreed on"));
+            return Some(Refused::Overloaded("too many metadata changes are waiting to commit"));
         }
         effects.push(ControlEffect::Propose(change.clone()));
         if planted(Bug::ChangeAnsweredEarly) {
@@ -272,7 +272,7 @@ impl Control {
                 return Some(Refused::DiskFull);
             }
             if self.subscribing.len() >= SUBSCRIBES_MAX {
-                return Some(Refused::Overloaded("too many subscriptions are being made"));
+                return Some(Refused::Overloaded("too many subscriptions are being created"));
             }
             let (delivery, at) = (wanted.asked.over(&Delivery::default()), self.clock.at(now));
             let (id, topics) = (wanted.subscription.clone(), wanted.topics.clone());

@@ -192,7 +192,7 @@ fn joined(view: &View, said: &Registration, time: Option<u64>) -> Outcome {
     };
     Outcome::Joined(Joined {
         node: view.nodes[&said.disk].id,
-        cluster: view.cluster.expect("nobody registers before the cluster is founded"),
+        cluster: view.cluster.expect("nodes register only after the cluster is bootstrapped"),
         index: view.version,
         time,
         members: view.nodes.iter().map(address).collect(),

@@ -437,11 +437,11 @@ impl Controller {
     pub(super) fn check(&self) -> Result<(), String> {
         let bounds = [
             ("sessions", self.sessions.len(), NODES_MAX),
-            ("decisions under way", self.decided.len(), 6 * NODES_MAX),
-            ("joins under way", self.joins.len(), JOINS_MAX),
+            ("pending decisions", self.decided.len(), 6 * NODES_MAX),
+            ("pending joins", self.joins.len(), JOINS_MAX),
         ];
         match bounds.iter().find(|(_, len, max)| len > max) {
-            Some((what, len, max)) => Err(format!("{len} {what}, the bound is {max}")),
+            Some((what, len, max)) => Err(format!("{len} {what}; the limit is {max}")),
             None => self.failover.check(),
         }
     }

@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn two_begin_to_vote_at_once_and_only_when_both_are_caught_up() {
         let mut peers = [peer(0, "", true), peer(1, "", false), peer(2, "", false)];
-        assert_eq!(next(&peers[..2]), None, "of two nodes one votes");
+        assert_eq!(next(&peers[..2]), None, "two nodes have one voter");
         assert_eq!(next(&peers), Some(vec![0, 1, 2]));
         peers[1].is_caught_up = false;
         assert_eq!(next(&peers), None);
@@ -197,14 +197,14 @@ mod tests {
     fn a_lost_voter_is_replaced_one_for_one_and_the_number_stays() {
         let mut peers: Vec<Peer> = (0..4).map(|id| peer(id, "", id < 3)).collect();
         peers[1].is_live = false;
-        assert_eq!(next(&peers), None, "silent, and not lost yet");
+        assert_eq!(next(&peers), None, "unresponsive, but not lost yet");
         peers[1].is_lost = true;
         assert_eq!(next(&peers), Some(vec![0, 2, 3]));
         peers[3].is_caught_up = false;
-        assert_eq!(next(&peers), None, "nobody is there in its place");
+        assert_eq!(next(&peers), None, "no replacement is caught up");
         peers[3].is_caught_up = true;
         peers[2].is_live = false;
-        assert_eq!(next(&peers), None, "no majority of the old voters lives");
+        assert_eq!(next(&peers), None, "the old voters have no live majority");
     }
 
     #[test]
@@ -222,7 +222,7 @@ mod tests {
         let mut peers: Vec<Peer> = (0..6).map(|id| peer(id, "", id < 5)).collect();
         peers[0].is_gone = true;
         peers[2].is_fresh = false;
-        assert_eq!(next(&peers), None, "it may be dead, and another one too");
+        assert_eq!(next(&peers), None, "a voter without a fresh heartbeat may have failed");
         peers[2].is_live = false;
         assert_eq!(next(&peers), Some(vec![1, 3, 4]));
     }
@@ -248,7 +248,7 @@ mod tests {
         // Nine nodes in three zones of three: seven voters, at most three per zone.
         let mut nine: Vec<Peer> =
             (0..9).map(|id| peer(id, ["a", "b", "c"][id as usize % 3], id == 0)).collect();
-        let seven = next(&nine).expect("a step");
+        let seven = next(&nine).expect("the voters change");
         nine.iter_mut().for_each(|peer| peer.votes = seven.contains(&peer.id.0));
         for zone in ["a", "b", "c"] {
             let votes = nine.iter().filter(|peer| peer.zone == zone && peer.votes).count();

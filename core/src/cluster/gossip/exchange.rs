@@ -125,7 +125,7 @@ impl Exchanges {
         if sizes.0 <= EXCHANGES_MAX && sizes.1 <= CONTACTS_MAX {
             return Ok(());
         }
-        Err(Broken { invariant: "BoundsHold", detail: format!("exchanges, contacts: {sizes:?}") })
+        Err(Broken { invariant: "too many (exchanges, contacts): {sizes:?}", detail: format!("exchanges, contacts: {sizes:?}") })
     }
 }
 
@@ -153,7 +153,7 @@ impl Gossip {
     /// Sends one page of this node's view and requests the peer's.
     fn pull(&mut self, to: SocketAddr, from: DiskId, effects: &mut Vec<GossipEffect>) {
         let (members, more) = self.piece(from);
-        let last = more.then(|| members.last().expect("where there is more, there is some").disk);
+        let last = more.then(|| members.last().expect("a page that is followed by more is not empty").disk);
         let body = Asking::Piece { from, members, more };
         self.ask(to, Purpose::Pull { from, to: last }, body, effects);
     }

@@ -123,7 +123,7 @@ impl Gossip {
     #[must_use]
     pub fn new(seed: GossipSeed, now: Now) -> Self {
         let GossipSeed { disk, boot, about, cluster, key, thresholds, contacts, dice } = seed;
-        assert!(about.is_plausible(), "a name or a zone is too long: {about:?}");
+        assert!(about.is_plausible(), "the node name or zone is too long: {about:?}");
         let mut dice = Dice::new(dice);
         let start = now.since_start;
         let own = Member::new(disk, about, Incarnation { boot, counter: 0 }, now);
@@ -194,7 +194,7 @@ impl Gossip {
     fn wrap(&self, word: Word, news: Vec<News>) -> Bytes {
         let datagram = self.seal.wrap(&Datagram { head: self.head(), word, news });
         let length = datagram.len();
-        assert!(length <= DATAGRAM_BYTES_MAX, "a datagram of {length} bytes");
+        assert!(length <= DATAGRAM_BYTES_MAX, "a datagram of {length} bytes exceeds the limit");
         datagram
     }
 
@@ -358,7 +358,7 @@ impl Gossip {
         how: Spread,
         effects: &mut Vec<GossipEffect>,
     ) {
-        let incarnation = self.table.get(disk).expect("it has a state").incarnation();
+        let incarnation = self.table.get(disk).expect("a changed member is in the table").incarnation();
         let back = match kind {
             MemberEventKind::Joined | MemberEventKind::Restarted | MemberEventKind::Refuted => true,
             MemberEventKind::Suspected | MemberEventKind::Failed | MemberEventKind::Left => false,
@@ -533,7 +533,7 @@ impl Machine for Gossip {
         if suspects.map(|member| member.disk).eq(self.suspicions.disks()) {
             return Ok(());
         }
-        let detail = format!("suspicions of {:?}", self.suspicions.disks().collect::<Vec<_>>());
+        let detail = format!("the suspect members differ from the open suspicions {:?}", self.suspicions.disks().collect::<Vec<_>>());
         Err(Broken { invariant: "BoundsHold", detail })
     }
 }

@@ -117,7 +117,7 @@ impl Probing {
         if ascending && few && self.health <= HEALTH_MAX {
             return Ok(());
         }
-        Err(Broken { invariant: "BoundsHold", detail: format!("probing: {self:?}") })
+        Err(Broken { invariant: "inconsistent probe state: {self:?}", detail: format!("probing: {self:?}") })
     }
 }
 
@@ -135,7 +135,7 @@ impl Gossip {
     pub(super) fn probe(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         while self.probing.relays.front().is_some_and(|relay| relay.nack_at <= now) {
-            let relay = self.probing.relays.pop_front().expect("there is one");
+            let relay = self.probing.relays.pop_front().expect("the queue is not empty");
             self.say(relay.asker, Word::Nack { number: relay.asked }, Vec::new(), effects);
         }
         if let Some(probe) = &self.probing.current {
@@ -194,7 +194,7 @@ impl Gossip {
             nacks: 0,
         });
         self.counters.probes += 1;
-        let member = self.table.get(target).expect("a target is a member");
+        let member = self.table.get(target).expect("a probe target is a member");
         let to = member.about.address;
         let accusers = self.suspicions.accusers(target);
         let said = (!accusers.is_empty()).then(|| News::of(member, accusers));
@@ -228,7 +228,7 @@ impl Gossip {
     }
 
     fn unanswered(&mut self, effects: &mut Vec<GossipEffect>) {
-        let probe = self.probing.current.take().expect("it is under way");
+        let probe = self.probing.current.take().expect("a probe is in progress");
         self.counters.probes_failed += 1;
         if probe.helpers > 0 && probe.nacks == 0 {
             self.probing.ill();
@@ -266,7 +266,7 @@ impl Gossip {
         let (now, timeout) = (self.now.since_start, self.thresholds.direct_timeout);
         self.probing.round_trips.on_ack(number, head.from, now, timeout);
         if self.probing.current.as_ref().is_some_and(|probe| probe.number == number) {
-            let probe = self.probing.current.take().expect("it is under way");
+            let probe = self.probing.current.take().expect("a probe is in progress");
             self.probing.well();
             if head.from == probe.target && probe.indirect_at.is_some() {
                 let time = self.now.since_start.since(probe.sent);
@@ -279,7 +279,7 @@ impl Gossip {
         let Ok(at) = self.probing.relays.binary_search_by_key(&number, |relay| relay.number) else {
             return number == PLEA;
         };
-        let relay = self.probing.relays.remove(at).expect("it was found");
+        let relay = self.probing.relays.remove(at).expect("the index was just found");
         self.say(relay.asker, Word::Ack { number: relay.asked }, Vec::new(), effects);
         true
     }

@@ -63,9 +63,9 @@ mod tests {
             trips.on_ack(number, from, Time(millis * 1_000), timeout);
             trips.to(member).as_millis()
         };
-        assert_eq!(measure(1, DiskId(2), 300), 0, "a relayed acknowledgement");
+        assert_eq!(measure(1, DiskId(2), 300), 0, "a relayed ack is not measured");
         assert_eq!(measure(2, member, 300), 300);
-        assert_eq!(measure(3, member, 5_000), 300, "a pause");
+        assert_eq!(measure(3, member, 5_000), 300, "a pause is not measured");
         assert_eq!(measure(4, member, 2), 0);
     }
 }

@@ -41,14 +41,14 @@ pub(super) struct Seal {
 
 impl std::fmt::Debug for Seal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.key.is_some() { "Seal(keyed)" } else { "Seal(plain)" })
+        f.write_str(if self.key.is_some() { "Envelope(keyed)" } else { "Envelope(plain)" })
     }
 }
 
 impl Seal {
     /// Creates a codec for an optional key of any length.
     pub(super) fn new(key: Option<&[u8]>) -> Self {
-        let keyed = |key| Hmac::new_from_slice(key).expect("HMAC takes keys of any length");
+        let keyed = |key| Hmac::new_from_slice(key).expect("HMAC accepts keys of any length");
         Self { key: key.map(keyed) }
     }
 

@@ -103,7 +103,7 @@ impl Spreading {
         if order == self.order && bounds {
             return Ok(());
         }
-        Err(Broken { invariant: "BoundsHold", detail: format!("spreading: {self:?}") })
+        Err(Broken { invariant: "inconsistent dissemination state: {self:?}", detail: format!("spreading: {self:?}") })
     }
 }
 
@@ -154,7 +154,7 @@ impl Gossip {
     pub(super) fn repeat(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         while self.spreading.second.front().is_some_and(|second| second.at <= now) {
-            let second = self.spreading.second.pop_front().expect("there is one");
+            let second = self.spreading.second.pop_front().expect("the queue is not empty");
             self.tell(&second.peers, &second.about, effects);
         }
         if self.spreading.round_at.is_none_or(|at| at > now) {

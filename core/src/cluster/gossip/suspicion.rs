@@ -87,7 +87,7 @@ impl Suspicions {
         if due == self.due && few {
             return Ok(());
         }
-        let detail = format!("suspicions: {:?}, due {:?}", self.open, self.due);
+        let detail = format!("inconsistent suspicions: open {:?}, due {:?}", self.open, self.due);
         Err(Broken { invariant: "BoundsHold", detail })
     }
 }
@@ -163,7 +163,7 @@ impl Gossip {
         while let Some(&(at, disk)) = self.suspicions.due.first()
             && at <= self.now.since_start
         {
-            let open = self.suspicions.open.get_mut(&disk).expect("what is due is open");
+            let open = self.suspicions.open.get_mut(&disk).expect("a due suspicion is open");
             let incarnation = open.incarnation;
             if open.plea_at.is_some_and(|plea| plea < open.verdict_at) {
                 open.plea_at = None;

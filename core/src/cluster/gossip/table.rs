@@ -139,7 +139,7 @@ impl Table {
     /// Applies an update about another member. The higher incarnation wins, and within one
     /// incarnation the worse state (SWIM, Das et al. 2002, section 4.2).
     pub(super) fn take(&mut self, news: &News, now: Now) -> Taken {
-        assert!(news.disk != self.own, "a node knows best about itself");
+        assert!(news.disk != self.own, "updates about this node are handled by the caller");
         if self.retired.contains(&news.disk) {
             return Taken::Known;
         }
@@ -203,7 +203,7 @@ impl Table {
         incarnation: Incarnation,
         now: Now,
     ) {
-        let member = self.members.get_mut(&disk).expect("a state is a member's");
+        let member = self.members.get_mut(&disk).expect("the member is in the table");
         let before = member.now;
         member.become_(state, incarnation, now);
         if before.state.is_live() {
@@ -240,7 +240,7 @@ impl Table {
     /// Removes the member that failed or left first. Returns whether there was one.
     fn forget_first(&mut self) -> bool {
         let Some((_, disk)) = self.forget.pop_first() else { return false };
-        let gone = self.members.remove(&disk).expect("only members are forgotten");
+        let gone = self.members.remove(&disk).expect("a member scheduled for removal is in the table");
         self.bury(disk, gone.incarnation());
         true
     }
@@ -286,22 +286,22 @@ impl Table {
         let peers: BTreeSet<DiskId> = self.peers.iter().copied().collect();
         let expected = live().map(|member| member.disk).filter(|disk| *disk != self.own);
         if peers.len() != self.peers.len() || !peers.iter().copied().eq(expected) {
-            return broken(format!("the peers are not the live members: {:?}", self.peers));
+            return broken(format!("the peer list differs from the live members: {:?}", self.peers));
         }
         let shares = live().map(|member| share(member.disk, member.incarnation()));
         if shares.fold(0, u64::wrapping_add) != self.view {
-            return broken("the view's hash is not that of its members".to_owned());
+            return broken("the view hash does not match the live members".to_owned());
         }
         let own_left = usize::from(!self.own().state().is_live());
         if self.forget.len() + live().count() + own_left != self.members.len() {
-            return broken(format!("{} wait to be forgotten", self.forget.len()));
+            return broken(format!("{} members are scheduled for removal, which differs from the failed and left members", self.forget.len()));
         }
         let sizes = (self.members.len(), self.graves.len(), self.retired.len());
         if sizes.0 > MEMBERS_MAX || sizes.1 > GRAVES_MAX || sizes.2 > RETIRED_MAX {
-            return broken(format!("members, graves, retired: {sizes:?}"));
+            return broken(format!("too many (members, tombstones, retired ids): {sizes:?}"));
         }
         if self.graves.len() != self.buried.len() {
-            return broken(format!("{} graves, {} buried", sizes.1, self.buried.len()));
+            return broken(format!("{} tombstones, but {} in the eviction queue", sizes.1, self.buried.len()));
         }
         Ok(())
     }

@@ -104,7 +104,7 @@ mod tests {
         assert_eq!([0, 3].map(|c| millis(100, c)), [3_200, 1_600]);
         assert_eq!([0, 3].map(|c| millis(1_000, c)), [4_800, 2_400]);
         assert_eq!([0, 1].map(|c| millis(3, c)), [1_600, 800]);
-        assert_eq!([millis(1, 0), millis(2, 0)], [800, 800], "nobody could confirm");
+        assert_eq!([millis(1, 0), millis(2, 0)], [800, 800], "no other node could confirm");
     }
 
     #[test]

@@ -23,7 +23,7 @@ impl View {
             }
         }
         if held != self.held {
-            return Err("(7) who holds which partitions is not what the partitions say".to_owned());
+            return Err("(7) the index of replicas by node does not match the partitions".to_owned());
         }
         if let Some(key) = self.settings.keys().find(|key| !self.has_scope(&key.scope)) {
             return Err(format!("(11) the owner of {key:?} does not exist"));
@@ -34,26 +34,26 @@ impl View {
     fn check_nodes(&self) -> Result<(), String> {
         let names: BTreeSet<&str> = self.nodes.values().map(|node| &*node.name).collect();
         if names.len() != self.nodes.len() {
-            return Err("(4) two nodes have one name".to_owned());
+            return Err("(4) two nodes have the same name".to_owned());
         }
         let both = self.nodes.keys().find(|disk| self.retired.contains_key(*disk));
         if let Some(disk) = both {
-            return Err(format!("(4) {disk} is a node and retired"));
+            return Err(format!("(4) {disk} is both registered and retired"));
         }
         let nodes = self.nodes.iter().map(|(disk, node)| (node.id, *disk));
         let retired = self.retired.iter().map(|(disk, retired)| (retired.id, *disk));
         let by_id: OrdMap<_, _> = nodes.chain(retired).collect();
         if by_id != self.by_id || by_id.len() != self.nodes.len() + self.retired.len() {
-            return Err("(4, 7) the Raft ids are not those of the identities".to_owned());
+            return Err("(4, 7) the Raft id index does not match the registered and retired nodes".to_owned());
         }
         if self.nodes.len() > NODES_MAX || self.retired.len() > RETIRED_MAX {
             let (nodes, retired) = (self.nodes.len(), self.retired.len());
-            return Err(format!("(5) {nodes} nodes and {retired} retired identities"));
+            return Err(format!("(5) {nodes} nodes and {retired} retired disk ids exceed the limits"));
         }
         match self.nodes.values().find(|node| node.level < self.level) {
             Some(node) => {
                 let (name, level) = (&node.name, self.level);
-                Err(format!("(6) node {name} does not understand feature level {level}"))
+                Err(format!("(6) node {name} does not support feature level {level}"))
             }
             None => Ok(()),
         }
@@ -82,7 +82,7 @@ impl View {
         if same && plain == self.plain && patterned == self.patterned && expiry == self.expiry {
             Ok(())
         } else {
-            Err("(7) who subscribes to what is not what the subscriptions say".to_owned())
+            Err("(7) the subscription indexes do not match the subscriptions".to_owned())
         }
     }
 }

@@ -255,14 +255,14 @@ mod tests {
                     compaction: true,
                     pinned: Some(tier.1),
                 };
-                Change::CreateTopic { name: name.parse().expect("a name"), config }
+                Change::CreateTopic { name: name.parse().expect("valid topic name"), config }
             });
         let (offset, time) = (StartFrom::Offset(Offset(5)), StartFrom::Time(WallTime(6)));
         let starts = [StartFrom::Latest, StartFrom::Earliest, offset, time];
         let subscriptions =
             starts.into_iter().enumerate().map(|(number, from)| Change::Subscribe {
-                id: format!("s{number}").parse().expect("a name"),
-                topics: ["*", "plain"].map(|text| text.parse().expect("a pattern")).into(),
+                id: format!("s{number}").parse().expect("valid subscription id"),
+                topics: ["*", "plain"].map(|text| text.parse().expect("valid pattern")).into(),
                 from,
                 delivery: if number == 0 { Delivery::default() } else { delivery.clone() },
                 at: WallTime(7),
@@ -276,7 +276,7 @@ mod tests {
         changes().iter().for_each(|change| view.apply(view.version.next(), change));
         let first = Node::clone(&view.nodes[&DiskId(1)]);
         for (disk, leaving) in (2..).zip([Leaving::Empty, Leaving::AtOnce, Leaving::GivenUp]) {
-            let http = "[2001:db8::1]:9070".parse().expect("an address");
+            let http = "[2001:db8::1]:9070".parse().expect("valid address");
             let (leaving, down) = (Some(leaving), Some(WallTime(8)));
             let node = Node { http, leaving, down, is_full: true, ..first.clone() };
             view.nodes.insert(DiskId(disk << 70), Arc::new(node));

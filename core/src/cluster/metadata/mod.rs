@@ -33,12 +33,12 @@ pub use snapshot::{BadSnapshot, snapshot_level};
 
 pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, Retired, Unfit};
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::metadata::*;
 pub use candidates::preferred;
 pub use candidates::{is_even, leads};
 pub use partitions::{Member, Partition, REPLICAS_MAX, REPLICATION_LEVEL, Standing};
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::metadata::*;
 
 use self::expiry::ExpiryIndex;
 use super::subscription::Subscription;
@@ -115,7 +115,7 @@ impl View {
     /// Panics if `index` is not above the view's version. Indexes rise but are not consecutive,
     /// because the log also holds Raft's own entries.
     pub fn apply(&mut self, index: ChangeIndex, change: &Change) {
-        assert!(index > self.version, "change {index} comes after {}", self.version);
+        assert!(index > self.version, "change {index} is not above the view's version {}", self.version);
         self.version = index;
         if change.level() > self.level {
             // Proposers check the level first. Skipping keeps this view storable at its level.

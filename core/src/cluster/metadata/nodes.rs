@@ -75,25 +75,25 @@ pub struct Retired {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Unfit {
     /// The cluster has not been bootstrapped.
-    #[error("the cluster is not founded")]
+    #[error("the cluster has not been bootstrapped")]
     Unfounded,
     /// The disk id was retired.
-    #[error("the identity was retired")]
+    #[error("the node's disk id was retired")]
     Retired,
     /// The boot is not newer than the registered one.
-    #[error("boot {0} of this identity is registered already")]
+    #[error("boot {0} of this node is already registered")]
     Boot(Boot),
     /// Another node has the name.
     #[error("another node has this name")]
     Name(DiskId),
     /// The cluster has the maximum number of nodes.
-    #[error("the cluster has as many nodes as it takes")]
+    #[error("the cluster already has the maximum number of nodes")]
     Full,
     /// The node does not support the cluster's feature level.
-    #[error("the cluster uses feature level {0}, which this version does not know")]
+    #[error("the cluster uses feature level {0}, which this version does not support")]
     Level(u32),
     /// The name, zone or capacity is out of range.
-    #[error("its name, zone or capacity is out of range")]
+    #[error("the node's name, zone or capacity is out of range")]
     Range,
 }
 
@@ -242,7 +242,7 @@ impl View {
     }
 
     pub(super) fn remove(&mut self, disk: DiskId) {
-        let node = self.nodes.remove(&disk).expect("it has registered");
+        let node = self.nodes.remove(&disk).expect("the node is registered");
         let Node { id, name, zone, boot, .. } = Node::clone(&node);
         let retired = Retired { id, name, zone, boot, at: self.version };
         self.retired.insert(disk, Arc::new(retired));

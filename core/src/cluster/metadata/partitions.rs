@@ -321,7 +321,7 @@ impl View {
     /// Stores a changed partition and increments its version.
     pub(super) fn put(&mut self, mut next: Partition) {
         let id = next.id;
-        let before = self.partitions.get(&id).expect("what changes is there").clone();
+        let before = self.partitions.get(&id).expect("a changed partition exists").clone();
         next.version = before.version + 1;
         self.settle(&mut next);
         if next.replicas != before.replicas {
@@ -440,10 +440,10 @@ impl View {
     pub(super) fn check_partition(&self, partition: &Partition) -> Result<(), String> {
         let Partition { id, leader, replicas, in_sync, min_in_sync, .. } = partition;
         if partition.member(*leader).is_none() {
-            return Err(format!("(1) the leader of partition {id} is not in its in-sync set"));
+            return Err(format!("(1) the leader of partition {id} is not in its ISR"));
         }
         if !partition.members().all(|member| replicas.contains(&member)) {
-            return Err(format!("(1) partition {id} has an in-sync member that is no replica"));
+            return Err(format!("(1) partition {id} has an ISR member that is not a replica"));
         }
         let distinct: BTreeSet<&DiskId> = replicas.iter().collect();
         let members: BTreeSet<DiskId> = partition.members().collect();
@@ -454,29 +454,28 @@ impl View {
             || replicas.len() > REPLICAS_MAX
             || !replicas.iter().all(|disk| known(&disk))
         {
-            return Err(format!("(2) the replicas of partition {id} are {replicas:?}"));
+            return Err(format!("(2) partition {id} has duplicate, unknown or too many replicas: {replicas:?}"));
         }
         let stands = self.partition_number(&partition.topic, partition.number);
         if stands.map(|held| held.id) != Some(*id) || *id > self.last_partition {
-            return Err(format!("(3) partition {id} is not where its topic has it"));
+            return Err(format!("(3) partition {id} does not match its topic's partition list"));
         }
         let gone = in_sync.iter().find(|member| {
             member.standing != Standing::Lost && !self.nodes.contains_key(&member.disk)
         });
         if let Some(gone) = gone {
-            return Err(format!("(8) {gone:?} of partition {id} is no node any more"));
+            return Err(format!("(8) ISR member {gone:?} of partition {id} is not a node and not marked as lost"));
         }
         let wanted = self.min_in_sync_wanted(&partition.config);
         if *min_in_sync == 0 || *min_in_sync > wanted || (*min_in_sync as usize) > in_sync.len() {
             let size = in_sync.len();
             return Err(format!(
-                "(9) the set of partition {id} has {size} members, keeps {min_in_sync}, is to \
-                 keep {wanted}"
+                "(9) partition {id} has {size} ISR members, a minimum of {min_in_sync} and a configured minimum of {wanted}"
             ));
         }
         let waits = in_sync.iter().any(|member| !self.is_live(member));
         if partition.frozen && !waits {
-            return Err(format!("(10) partition {id} is frozen for nobody"));
+            return Err(format!("(10) partition {id} is frozen although all ISR members are live"));
         }
         Ok(())
     }

@@ -191,13 +191,13 @@ mod tests {
     }
 
     fn flag(scope: SettingScope, name: &str) -> SettingUpdate {
-        let name = name.parse().expect("a name");
+        let name = name.parse().expect("valid setting name");
         (SettingKey { scope, name }, Some(SettingValue::Flag(true)))
     }
 
     fn create(topic: &str, value: SettingValue) -> Change {
-        let (name, config) = (topic.parse().expect("a name"), TopicConfig::default());
-        let settings = vec![("option".parse().expect("a name"), value)];
+        let (name, config) = (topic.parse().expect("valid topic name"), TopicConfig::default());
+        let settings = vec![("option".parse().expect("valid setting name"), value)];
         Change::CreateTopicWithSettings { name, config, settings }
     }
 

@@ -117,13 +117,13 @@ struct Held {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadSnapshot {
     /// The snapshot is truncated.
-    #[error("the snapshot is cut off")]
+    #[error("the snapshot is truncated")]
     CutOff,
     /// A chunk cannot be decoded.
-    #[error("a piece of the snapshot does not read: {0}")]
+    #[error("failed to decode a chunk of the snapshot: {0}")]
     Piece(#[from] BadFrame),
     /// The chunks are inconsistent with each other.
-    #[error("the snapshot contradicts itself: {0}")]
+    #[error("the snapshot is inconsistent: {0}")]
     Contradiction(String),
     /// The checksum or digest in the last chunk does not match.
     #[error("the snapshot is corrupt: its checksum does not match")]
@@ -204,7 +204,7 @@ fn next_piece(bytes: &mut &[u8]) -> Result<Piece, BadSnapshot> {
 
 fn push(bytes: &mut Vec<u8>, piece: &Piece) {
     let frame = wire::encode(piece);
-    let length = u32::try_from(frame.len()).expect("a frame has a bound far below");
+    let length = u32::try_from(frame.len()).expect("the frame size limit is far below 4 GiB");
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(&frame);
 }
@@ -311,7 +311,7 @@ impl Restoring {
             self.subscribe(held);
         }
         if !left.is_empty() {
-            return contradiction(format!("{} bytes follow its end", left.len()));
+            return contradiction(format!("{} unexpected bytes after the last chunk", left.len()));
         }
         if let Err(broken) = self.view.check() {
             return contradiction(broken);
@@ -325,7 +325,7 @@ impl Restoring {
             for (number, range) in (0..).zip(&topic.partitions) {
                 let id = range.partition;
                 let Some(stored) = self.partitions.remove(&id) else {
-                    let what = format!("topic '{}' has no partition {id}", topic.name);
+                    let what = format!("partition {id} of topic '{}' is missing", topic.name);
                     return Err(BadSnapshot::Contradiction(what));
                 };
                 let partition = Partition {
@@ -353,7 +353,7 @@ impl Restoring {
         }
         match self.partitions.keys().next() {
             Some(id) => {
-                let what = format!("partition {id} is part of no topic");
+                let what = format!("partition {id} belongs to no topic");
                 Err(BadSnapshot::Contradiction(what))
             }
             None => Ok(()),
@@ -395,11 +395,11 @@ mod tests {
 
     /// A view with nodes, a retired node, topics and subscriptions.
     fn view() -> View {
-        let name = |text: &str| text.parse::<TopicName>().expect("a name");
-        let pattern = |text: &str| text.parse::<TopicPattern>().expect("a pattern");
+        let name = |text: &str| text.parse::<TopicName>().expect("valid topic name");
+        let pattern = |text: &str| text.parse::<TopicPattern>().expect("valid pattern");
         let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
         let subscribe = |id: &str, topics: &[&str]| Change::Subscribe {
-            id: id.parse().expect("a name"),
+            id: id.parse().expect("valid subscription id"),
             topics: topics.iter().map(|text| pattern(text)).collect(),
             from: StartFrom::Latest,
             delivery: Delivery::default(),
@@ -448,7 +448,7 @@ mod tests {
     }
 
     fn round_trip(mut first: View) {
-        let mut second = View::restore(&first.snapshot()).expect("it was a snapshot");
+        let mut second = View::restore(&first.snapshot()).expect("the snapshot is valid");
         assert_eq!(second.fingerprint(), first.fingerprint());
         let again = Change::CreateTopic {
             name: "orders.late".parse().expect("a name"),
@@ -473,7 +473,7 @@ mod tests {
     fn corrupt_each_byte(original: &View) {
         let good = original.snapshot();
         for end in 0..good.len() {
-            assert!(View::restore(&good[..end]).is_err(), "cut at {end}");
+            assert!(View::restore(&good[..end]).is_err(), "truncated at {end}");
         }
         let mut longer = good.clone();
         longer.push(0);
@@ -482,7 +482,7 @@ mod tests {
             let mut bytes = good.clone();
             bytes[at] ^= 4;
             if let Ok(read) = View::restore(&bytes) {
-                assert_eq!(read.fingerprint(), original.fingerprint(), "a flip at {at}");
+                assert_eq!(read.fingerprint(), original.fingerprint(), "bit flipped in byte {at}");
             }
         }
     }

@@ -50,7 +50,7 @@ impl View {
             replicas.extend(later.choose_beside(key, &replicas, missing));
         }
         let live = replicas.iter().filter(|disk| self.is_up(**disk)).count();
-        let leader = *replicas.first().expect("there are nodes");
+        let leader = *replicas.first().expect("the cluster has at least one node");
         self.last_partition = self.last_partition.next();
         let partition = Partition {
             id: self.last_partition,
@@ -127,7 +127,7 @@ impl View {
 
     /// Adds a new topic to the subscriptions that match it.
     fn match_topic(&mut self, name: &TopicName) {
-        let first: SubscriptionId = "-".parse().expect("the least name of all");
+        let first: SubscriptionId = "-".parse().expect("the smallest valid name");
         let plain = self.plain.range((name.clone(), first)..);
         let plain = plain.take_while(|(meant, _)| meant == name).map(|(_, id)| id);
         let patterned = self.patterned.iter().filter(|id| {

@@ -11,10 +11,10 @@ mod rank;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+pub use moves::{Move, moves};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::cluster::placement::*;
-pub use moves::{Move, moves};
 
 use crate::ids::DiskId;
 use crate::zoo::{Bug, planted};

@@ -182,9 +182,9 @@ impl Plan<'_> {
             return;
         }
         let key = self.held.get_mut(&from).and_then(|held| held.remove(&partition));
-        let key = key.expect("what is moved is held");
+        let key = key.expect("the source node has the replica");
         self.held.entry(to).or_default().insert(partition, key);
-        let owners = self.owners.get_mut(&partition).expect("a partition has owners");
+        let owners = self.owners.get_mut(&partition).expect("the partition has replicas");
         owners.iter_mut().filter(|owner| **owner == from).for_each(|owner| *owner = to);
         self.moves.push(next);
     }

@@ -210,7 +210,7 @@ impl RaftModel {
                 let before = server.snapshot;
                 server.take_snapshot(*last, voters.clone(), *is_installed);
                 if last.index < before.index {
-                    let detail = format!("{node} stored its snapshot {last:?} over {before:?}");
+                    let detail = format!("{node} stored snapshot {last:?} over the newer {before:?}");
                     return violated("SnapshotCoversPurged", detail);
                 }
                 self.agrees(node, *last, "a snapshot")
@@ -235,17 +235,17 @@ impl RaftModel {
         let server = self.servers.entry(node).or_default();
         let (before, vote) = (server.vote, found.vote);
         if before.is_some_and(|(term, _)| vote.is_none_or(|(found, _)| found < term)) {
-            let detail = format!("{node} had stored the vote {before:?}, and found {vote:?}");
+            let detail = format!("{node} had stored the vote {before:?}, but recovered {vote:?}");
             return violated("VoteDurable", detail);
         }
         if let Some(lost) = server.recover(found) {
-            return violated("LogDurable", format!("{node} had synced {lost:?}, and lost it"));
+            return violated("{node} lost the synced entry {lost:?}", format!("{node} had synced {lost:?}, and lost it"));
         }
         let is_other = |entry: &&Entry| {
             self.entries.get(&entry.id).is_none_or(|(content, _)| *content != entry.content)
         };
         if let Some(entry) = found.log.iter().find(is_other) {
-            let detail = format!("{node} found {:?} on its disk, nobody wrote that", entry.id);
+            let detail = format!("{node} recovered entry {:?}, which no node wrote", entry.id);
             return violated("LogMatching", detail);
         }
         self.covers_purged(node)
@@ -256,7 +256,7 @@ impl RaftModel {
         let before = server.vote.replace((term, candidate));
         match before {
             Some((old, other)) if old == term && other != candidate => {
-                let detail = format!("{node} stored votes for {other} and {candidate} in {term}");
+                let detail = format!("{node} stored votes for both {other} and {candidate} in term {term}");
                 violated("OneVotePerTerm", detail)
             }
             Some((old, _)) if old > term => {
@@ -279,20 +279,20 @@ impl RaftModel {
             return Ok(());
         }
         // After a restart the node could vote again in this term.
-        let detail = format!("{node} voted for {candidate} in term {term}, stored is {stored:?}");
+        let detail = format!("{node} voted for {candidate} in term {term}, but its stored vote is {stored:?}");
         violated("OneVotePerTerm", detail)
     }
 
     fn elect(&mut self, node: NodeId, term: u64) -> Result<(), Broken> {
         let first = *self.leaders.entry(term).or_insert(node);
         if first != node {
-            return violated("ElectionSafety", format!("{first} and {node} lead in term {term}"));
+            return violated("{first} and {node} both lead in term {term}", format!("{first} and {node} lead in term {term}"));
         }
         self.counts.elections += 1;
         let server = self.servers.entry(node).or_default();
         if server.vote != Some((term, node)) {
             let detail =
-                format!("{node} leads in term {term}, its stored vote is {:?}", server.vote);
+                format!("{node} leads in term {term}, but its stored vote is {:?}", server.vote);
             return violated("OneVotePerTerm", detail);
         }
         // Only earlier terms count: a node that learns late of its election in an old term is
@@ -302,7 +302,7 @@ impl RaftModel {
         if self.servers.entry(node).or_default().has(*last) {
             return Ok(());
         }
-        let detail = format!("{node} leads in term {term} without the committed {last:?}");
+        let detail = format!("{node} leads in term {term} without the committed entry {last:?}");
         violated("LeaderCompleteness", detail)
     }
 
@@ -311,7 +311,7 @@ impl RaftModel {
         let before = server.last();
         server.append(entry);
         if before.index + 1 != entry.id.index {
-            let detail = format!("{node} appends {:?} after {before:?}", entry.id);
+            let detail = format!("{node} appended {:?} after {before:?}", entry.id);
             return violated("LogMatching", detail);
         }
         let found = (entry.content, before);
@@ -320,7 +320,7 @@ impl RaftModel {
             return Ok(());
         }
         let id = entry.id;
-        let detail = format!("{id:?} is {known:?} (content, predecessor), on {node} {found:?}");
+        let detail = format!("{id:?} has (content, predecessor) {known:?}, but {found:?} on {node}");
         violated("LogMatching", detail)
     }
 
@@ -332,7 +332,7 @@ impl RaftModel {
         if server.has_durably(last) || is_deposed && server.had_durably(last) {
             return Ok(());
         }
-        violated("LogMatching", format!("{node} says that it has {last:?}, its disk does not"))
+        violated("{node} acknowledged {last:?}, which is not durable on its disk", format!("{node} says that it has {last:?}, its disk does not"))
     }
 
     fn truncate(&mut self, node: NodeId, from: u64) -> Result<(), Broken> {
@@ -342,7 +342,7 @@ impl RaftModel {
         let lost = committed.map(|(_, id)| *id);
         server.truncate(from);
         match lost {
-            Some(id) => violated("LeaderCompleteness", format!("{node} cut the committed {id:?}")),
+            Some(id) => violated("LeaderCompleteness", format!("{node} truncated the committed entry {id:?}")),
             None => Ok(()),
         }
     }
@@ -353,7 +353,7 @@ impl RaftModel {
             return Ok(());
         }
         let (purged, snapshot) = (server.purged, server.snapshot);
-        let detail = format!("{node} purged its log up to {purged}, its snapshot is {snapshot:?}");
+        let detail = format!("{node} purged its log up to {purged}, but its snapshot ends at {snapshot:?}");
         violated("SnapshotCoversPurged", detail)
     }
 
@@ -364,7 +364,7 @@ impl RaftModel {
             // There is nothing to compare with below the first observed commit.
             None if self.committed.keys().next().is_none_or(|first| id.index < *first) => Ok(()),
             known => {
-                let detail = format!("{node} has {what} at {id:?}, committed is {known:?}");
+                let detail = format!("{node} has {what} at {id:?}, but the committed entry is {known:?}");
                 violated("StateMachineSafety", detail)
             }
         }
@@ -377,7 +377,7 @@ impl RaftModel {
         }
         let first = self.servers.entry(node).or_default().clone();
         if !first.has(last) {
-            return violated("CommittedOnQuorum", format!("{node} commits {last:?} without it"));
+            return violated("CommittedOnQuorum", format!("{node} committed {last:?} without having it"));
         }
         // The voters come from the log of the leader that created or inherited the entry.
         let leader = self.leaders.values().next_back().and_then(|id| self.servers.get(id));
@@ -387,7 +387,7 @@ impl RaftModel {
                 |id: &&NodeId| self.servers.get(*id).is_some_and(|server| server.has_durably(last));
             let holders = set.iter().filter(holds).count();
             if holders * 2 <= set.len() {
-                let detail = format!("{node} commits {last:?}, {holders} of {set:?} hold it");
+                let detail = format!("{node} committed {last:?}, but only {holders} of {set:?} have it");
                 return violated("CommittedOnQuorum", detail);
             }
         }
@@ -405,14 +405,14 @@ impl RaftModel {
     fn apply(&mut self, node: NodeId, index: u64, digest: u64) -> Result<(), Broken> {
         self.counts.applied += 1;
         if !self.committed.contains_key(&index) {
-            let detail = format!("{node} applied {index}, which nobody has committed");
+            let detail = format!("{node} applied entry {index}, which no node has committed");
             return violated("StateMachineSafety", detail);
         }
         let first = *self.digests.entry(index).or_insert(digest);
         if first == digest {
             return Ok(());
         }
-        let detail = format!("after {index} one state is {first:x}, on {node} it is {digest:x}");
+        let detail = format!("the state digest after entry {index} is {first:x}, but {digest:x} on {node}");
         violated("StateMachineSafety", detail)
     }
 }

@@ -220,7 +220,7 @@ impl World {
                 RaftChange::HandOver => self.elect(),
             },
             ControlEffect::Joined(joined) => {
-                assert!(!std::mem::replace(&mut self.processes[at].joined, true), "said once");
+                assert!(!std::mem::replace(&mut self.processes[at].joined, true), "joined twice");
                 self.processes[at].node = Some(joined.node);
             }
             ControlEffect::Halt(why) => self.processes[at].halted = Some(why),
@@ -235,7 +235,7 @@ impl World {
         let is_run = |node: &Arc<Node>| (node.boot, node.run) == (said.boot, said.run);
         if view.nodes.get(&said.disk).is_some_and(is_run) {
             let off = clock.at(self.moment(at)).0.abs_diff(WALL_BEGAN + self.now / 1_000);
-            assert!(off <= 1_000, "node {} begins {off} ms off", said.disk);
+            assert!(off <= 1_000, "cluster time on node {} is off by {off} ms", said.disk);
         }
     }
 
@@ -340,7 +340,7 @@ impl World {
         let count = self.processes.len();
         let first = self.leads.map_or(0, |before| before + 1);
         let mut turn = (0..count).map(|at| (first + at) % count);
-        let leader = turn.find(able).expect("a voter runs");
+        let leader = turn.find(able).expect("a voter is running");
         self.lead(leader);
     }
 
@@ -355,14 +355,14 @@ impl World {
     pub(super) fn expect_members(&self, disks: &[u128]) {
         let view = self.view();
         let members: Vec<u128> = view.nodes.keys().map(|disk| disk.0).collect();
-        assert_eq!(members, disks, "the members");
+        assert_eq!(members, disks, "cluster members");
         for disk in disks {
             let mut running = (0..self.processes.len())
                 .filter(|at| self.runs(*at) && self.processes[*at].said.disk.0 == *disk);
             let agrees = running.all(|at| {
                 self.processes[at].joined && self.processes[at].view.version == view.version
             });
-            assert!(agrees, "node {disk} has not joined, or not the newest metadata");
+            assert!(agrees, "node {disk} has not joined or has stale metadata");
         }
     }
 

@@ -12,7 +12,7 @@ use crate::world::topic;
 /// Subscribes on process `at`, has every live leader commit the start offset, and returns the
 /// response.
 fn subscribe(world: &mut World, at: usize, name: &str, from: StartFrom) -> Option<ControlResponse> {
-    let id: SubscriptionId = name.parse().expect("a name");
+    let id: SubscriptionId = name.parse().expect("valid name");
     let (topics, delivery) = (vec![topic().into()], DeliveryAsked::default());
     world.ask(at, ControlRequest::Subscribe { id: id.clone(), topics, from, delivery });
     world.pass(100);
@@ -21,7 +21,7 @@ fn subscribe(world: &mut World, at: usize, name: &str, from: StartFrom) -> Optio
     for held in view.partitions.values() {
         let leader = world.processes.iter().position(|one| one.said.disk == held.leader);
         let report = Report::CursorFixed { subscription: id.clone(), created, partition: held.id };
-        world.feed(leader.expect("a process"), ControlInput::Reported { from: ShardId(0), report });
+        world.feed(leader.expect("leader has a process"), ControlInput::Reported { from: ShardId(0), report });
     }
     world.pass(500);
     world.processes[at].replies.pop()

@@ -63,20 +63,20 @@ fn a_node_that_comes_gets_its_share_and_nobody_is_without_a_copy_meanwhile() {
     world.register(DiskId(4), 1);
     world.all_answer();
     world.look(BALANCE_AFTER / 2);
-    assert_eq!(world.loads()[3], (0, 0), "not at once");
+    assert_eq!(world.loads()[3], (0, 0), "rebalancing starts after a delay");
     world.look(BALANCE_AFTER);
     let placed = world.loads()[3].0;
-    assert_eq!(placed, MOVES_MAX, "so many are under way");
+    assert_eq!(placed, MOVES_MAX, "concurrent moves are limited");
     world.look(BALANCE_INTERVAL);
-    assert_eq!(world.loads()[3].0, MOVES_MAX, "and no more while they are");
+    assert_eq!(world.loads()[3].0, MOVES_MAX, "no new moves while these run");
     let whole = |one: &Partition| one.in_sync.len() == 3 && !one.frozen;
-    assert!(world.view.partitions.values().all(|one| whole(one)), "nobody has given up a copy");
+    assert!(world.view.partitions.values().all(|one| whole(one)), "no replica is dropped early");
     world.settle(60);
     assert_eq!(world.loads().iter().map(|(held, _)| *held).collect::<Vec<_>>(), [30; 4]);
     assert_eq!(world.loads().iter().map(|(_, led)| *led).collect::<Vec<_>>(), [10; 4]);
     let changes = world.decided.len();
     world.settle(60);
-    assert_eq!(world.decided.len(), changes, "then there is peace");
+    assert_eq!(world.decided.len(), changes, "no further changes");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn what_a_node_that_was_full_has_is_not_made_again_elsewhere() {
     world.settle(200);
     let changes = world.decided.len();
     world.settle(60);
-    assert_eq!(world.decided.len(), changes, "there is peace");
+    assert_eq!(world.decided.len(), changes, "no further changes");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_node_that_is_to_leave_is_empty_in_the_end_and_its_lead_goes_first() {
     world.agree(&Change::Decommission { disk: DiskId(2), how: Leaving::Empty });
     world.look(Duration::ZERO);
     let held = world.view.partitions_held(DiskId(2));
-    assert!(held > 0, "others do not have what it holds yet");
+    assert!(held > 0, "replicas stay until they are replaced");
     world.settle(20);
     assert_eq!(world.loads()[1], (0, 0));
     assert!(world.view.partitions.values().all(|one| one.in_sync.len() == 3));
@@ -145,7 +145,7 @@ fn the_lead_goes_back_to_who_lost_it_one_step_at_a_time() {
     world.register(DiskId(1), 2);
     world.fill();
     world.look(BALANCE_AFTER / 2);
-    assert_eq!(world.loads()[0].1, 0, "who has just come may go again");
+    assert_eq!(world.loads()[0].1, 0, "a node that just returned may fail again");
     world.settle(60);
     assert_eq!(world.loads(), [(12, 4); 3]);
 }
@@ -172,7 +172,7 @@ fn the_lead_goes_by_way_of_others_where_the_most_and_the_least_share_nothing() {
     assert_eq!(world.loads().iter().map(|(_, led)| *led).collect::<Vec<_>>(), [5; 10]);
     let changes = world.decided.len();
     world.settle(60);
-    assert_eq!(world.decided.len(), changes, "then there is peace");
+    assert_eq!(world.decided.len(), changes, "no further changes");
 }
 
 #[test]
@@ -182,10 +182,10 @@ fn who_does_not_say_what_it_holds_or_was_slow_is_not_handed_the_lead_for_a_while
     (0..3).for_each(|_| world.look(Duration::from_millis(100)));
     world.register(DiskId(1), 2);
     world.settle(60);
-    assert_eq!(world.loads()[0].1, 0, "nobody answers");
+    assert_eq!(world.loads()[0].1, 0, "no node reports its log end");
     world.all_answer();
     world.settle(60);
-    assert_eq!(world.loads()[0].1, 0, "others lead meanwhile");
+    assert_eq!(world.loads()[0].1, 0, "the node is still in its cooldown");
     world.look(SLOW_REST);
     world.failover.rebalance();
     world.settle(60);
@@ -196,7 +196,7 @@ fn who_does_not_say_what_it_holds_or_was_slow_is_not_handed_the_lead_for_a_while
     let led: Vec<_> = led.iter().map(|one| (one.id, one.epoch)).collect();
     led.iter().for_each(|(id, epoch)| world.failover.complain(DiskId(1), *id, *epoch));
     world.settle(60);
-    assert_eq!(world.loads()[0].1, 0, "it is not given the lead back");
+    assert_eq!(world.loads()[0].1, 0, "leadership does not return");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn whoever_has_a_full_disk_leads_nothing_that_others_can_go_on_with() {
     world.settle(4);
     assert_eq!(world.loads()[0], (6, 0));
     world.settle(20);
-    assert_eq!(world.loads(), [(6, 0), (6, 3), (6, 3)], "the others share it");
+    assert_eq!(world.loads(), [(6, 0), (6, 3), (6, 3)], "the other nodes share the leadership");
     // With two full disks, the one remaining node cannot commit alone, so leadership stays.
     let changes = world.decided.len();
     world.is_full(2, true);
@@ -270,10 +270,10 @@ fn what_a_full_disk_does_not_take_is_held_by_another_node() {
     world.settle(60);
     let whole = |one: &Partition| one.in_sync.len() == 3 && one.replicas.len() == 3;
     assert!(world.view.partitions.values().all(|one| whole(one)));
-    assert_eq!(world.loads()[0], (0, 0), "what it gave up makes room");
+    assert_eq!(world.loads()[0], (0, 0), "dropping the replicas frees space");
     world.is_full(1, false);
     world.settle(60);
-    assert_eq!(world.loads()[0], (0, 0), "it would be full again");
+    assert_eq!(world.loads()[0], (0, 0), "no replicas return soon: the disk would fill up again");
     world.settle(7_300);
     assert_eq!(world.loads(), [(15, 5); 4]);
 }

@@ -21,7 +21,7 @@ fn leased(level: u32) -> (Nodes, [u128; 3], Vec<AckToken>) {
     nodes.agree(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     subscribe(&mut nodes, &["t"]);
     nodes.pass(SECOND);
-    let [first, next, other] = nodes.partition("t").replicas[..] else { panic!("three replicas") };
+    let [first, next, other] = nodes.partition("t").replicas[..] else { panic!("expected 3 replicas") };
     for id in ["a", "b", "c"] {
         nodes.publish(first.0, "t", id);
     }

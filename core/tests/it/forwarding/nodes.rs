@@ -69,7 +69,7 @@ pub(super) struct Nodes {
 }
 
 pub(super) fn name(text: &str) -> TopicName {
-    text.parse().expect("a name")
+    text.parse().expect("valid name")
 }
 
 pub(super) fn message(topic: &str, id: &str) -> Submission {
@@ -139,7 +139,7 @@ impl Nodes {
 
     /// Applies the first `count` changes on a node.
     pub(super) fn see(&mut self, disk: DiskId, count: usize) {
-        let member = self.members.get_mut(&disk).expect("a node");
+        let member = self.members.get_mut(&disk).expect("known node");
         for (at, change) in self.log.iter().enumerate().take(count).skip(member.seen) {
             member.view.apply(ChangeIndex(at as u64 + 1), change);
         }
@@ -187,7 +187,7 @@ impl Nodes {
     }
 
     pub(super) fn link(&mut self, disk: u128, link: Link) {
-        self.members.get_mut(&DiskId(disk)).expect("a node").link = link;
+        self.members.get_mut(&DiskId(disk)).expect("known node").link = link;
     }
 
     pub(super) fn disk_space(&mut self, disk: u128, space: DiskSpace) {
@@ -249,7 +249,7 @@ impl Nodes {
     /// Returns the metadata of a topic's first partition, as node 1 sees it.
     pub(super) fn partition(&self, topic: &str) -> Partition {
         let view = &self.members[&DiskId(1)].view;
-        Partition::clone(view.partition_number(&name(topic), 0).expect("it was made"))
+        Partition::clone(view.partition_number(&name(topic), 0).expect("topic exists"))
     }
 
     /// Syncs every disk until nothing is left to sync.
@@ -258,7 +258,7 @@ impl Nodes {
             member.unsynced.pop_front().map(|unsynced| (*disk, unsynced))
         }) {
             let partition = store.partition;
-            let member = self.members.get_mut(&disk).expect("a node");
+            let member = self.members.get_mut(&disk).expect("known node");
             let log = member.logs.entry(partition).or_default();
             store.cut_after.into_iter().for_each(|last| log.truncate(last.0 as usize));
             log.extend(store.records.iter().map(|record| record.bytes().clone()));
@@ -284,7 +284,7 @@ impl Nodes {
 
     fn shard(&mut self, disk: DiskId, at: ShardId, input: ShardInput) {
         let mut effects = Vec::new();
-        let shard = &mut self.members.get_mut(&disk).expect("a node").shards[usize::from(at.0)];
+        let shard = &mut self.members.get_mut(&disk).expect("known node").shards[usize::from(at.0)];
         shard.handle(self.now, input, &mut effects);
         assert_eq!(shard.check(), Ok(()));
         for effect in effects {
@@ -293,12 +293,12 @@ impl Nodes {
     }
 
     fn perform(&mut self, disk: DiskId, at: ShardId, effect: ShardEffect) {
-        let member = self.members.get_mut(&disk).expect("a node");
+        let member = self.members.get_mut(&disk).expect("known node");
         match effect {
             ShardEffect::Store(store) => member.unsynced.push_back((at, store)),
             ShardEffect::Read { read, partition, from, below, count_max, .. } => {
                 let log = member.logs.get(&partition).into_iter().flatten();
-                let open = |bytes: &Bytes| Record::open(partition, bytes.clone()).expect("whole");
+                let open = |bytes: &Bytes| Record::open(partition, bytes.clone()).expect("record verifies");
                 let wanted = |record: &Record| {
                     let header = record.header();
                     header.is_message && header.offset >= from && header.index < below
@@ -314,10 +314,10 @@ impl Nodes {
                 self.shard(disk, to, ShardInput::Received { from: at, message });
             }
             ShardEffect::Reply { id, response } => {
-                assert!(self.answers.insert(id, response).is_none(), "two answers to {id}");
+                assert!(self.answers.insert(id, response).is_none(), "two responses to {id}");
             }
             ShardEffect::Answer { id, answer } => {
-                let (to, shard, call) = member.callers.remove(&id).expect("it asked");
+                let (to, shard, call) = member.callers.remove(&id).expect("known call");
                 let is_lost = member.link == Link::Deaf;
                 let result = if is_lost { Err(CallFailed::Unknown) } else { Ok(through(&answer)) };
                 self.shard(to, shard, ShardInput::Called { call, result });
@@ -326,7 +326,7 @@ impl Nodes {
                 self.calls.push((disk, to, ask.hops.taken));
                 self.next = self.next.next();
                 let id = self.next;
-                let called = self.members.get_mut(&to).expect("a node");
+                let called = self.members.get_mut(&to).expect("known node");
                 let failed = match called.link {
                     Link::Good | Link::Deaf => None,
                     Link::Down => Some(CallFailed::NotDelivered),
@@ -338,7 +338,7 @@ impl Nodes {
                     return self.shard(disk, at, ShardInput::Called { call, result });
                 }
                 called.callers.insert(id, (disk, at, call));
-                let ask = wire::decode_ask(wire::encode_ask(&ask)).expect("what was encoded");
+                let ask = wire::decode_ask(wire::encode_ask(&ask)).expect("round trip decodes");
                 let door = entry_shard(&called.view, SHARDS, &ask.request);
                 self.shard(to, door, ShardInput::Asked { id, from: disk, ask });
             }
@@ -349,7 +349,7 @@ impl Nodes {
             ShardEffect::Seek { .. }
             | ShardEffect::Scan { .. }
             | ShardEffect::Archive { .. }
-            | ShardEffect::Recall { .. } => panic!("nobody does {effect:?} here"),
+            | ShardEffect::Recall { .. } => panic!("unexpected effect: {effect:?}"),
         }
     }
 
@@ -379,7 +379,7 @@ impl Nodes {
         let id = self.ask(disk, Request::Fetch { topic, partition: 0, from, count_max, wait });
         match self.answers.remove(&id) {
             Some(Response::Fetched { records, .. }) => records.iter().map(id_of).collect(),
-            other => panic!("a fetch is answered: {other:?}"),
+            other => panic!("expected fetched records, got {other:?}"),
         }
     }
 
@@ -392,7 +392,7 @@ impl Nodes {
 pub(super) fn id_of(record: &Record) -> String {
     match record.body() {
         Ok(sprawl_core::broker::log::Body::Message(draft)) => draft.envelope.id.to_string(),
-        other => panic!("a message: {other:?}"),
+        other => panic!("expected a message, got {other:?}"),
     }
 }
 
@@ -403,5 +403,5 @@ pub(super) fn disks(numbers: &[u128]) -> BTreeSet<DiskId> {
 
 /// Encodes and decodes a response, as the network would.
 fn through(answer: &Answer) -> Answer {
-    wire::decode_answer(wire::encode_answer(answer)).expect("what was encoded")
+    wire::decode_answer(wire::encode_answer(answer)).expect("round trip decodes")
 }

@@ -26,7 +26,7 @@ fn keyed(topic: &str, key: &str, number: u64) -> Submission {
 fn numbered(topic: &str, number: u64) -> Submission {
     let mut item = keyed(topic, &format!("k{}", number % 3), number);
     item.draft.envelope.sequence =
-        Some(Sequence { producer: "p".parse().expect("a name"), number });
+        Some(Sequence { producer: "p".parse().expect("valid name"), number });
     item
 }
 
@@ -79,7 +79,7 @@ fn publishes_that_waited_share_one_round_trip() {
     }
     nodes.link(2, Link::Good);
     nodes.pass(100 * MILLI);
-    assert_eq!(nodes.called(), [2, 2, 2], "a failure, its retry, and all the others");
+    assert_eq!(nodes.called(), [2, 2, 2], "a failure, its retry, and one call for the rest");
     assert_stored_in_order(&mut nodes, 1, "t2", 100);
 }
 
@@ -106,7 +106,7 @@ fn failover_keeps_the_order_also_when_the_entry_node_becomes_leader() {
         nodes.agree(Change::Raise { level: REPLICATION_LEVEL });
         nodes.agree(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
         let before = nodes.partition("t");
-        let [first, next, third] = before.replicas[..] else { panic!("three replicas") };
+        let [first, next, third] = before.replicas[..] else { panic!("expected 3 replicas") };
         let door = if door_leads { next.0 } else { third.0 };
         nodes.link(first.0, Link::Down);
         for at in 0..20 {
@@ -146,7 +146,7 @@ fn forwarding_keeps_every_attribute() {
     let config = TopicConfig { retention: None, ..TopicConfig::default() };
     nodes.agree(Change::CreateTopic { name: name("t"), config });
     let door = 3 - nodes.partition("t").leader.0;
-    let priority = Priority::new(8).expect("a priority");
+    let priority = Priority::new(8).expect("valid priority");
     let terms = Terms { ttl: Some(10 * YEAR), delay: 2 * YEAR, priority, expected: None };
     let items = [0, 1].map(|at| {
         let mut item = Submission { terms, ..numbered("t", at) };
@@ -160,7 +160,7 @@ fn forwarding_keeps_every_attribute() {
     let (from, wait) = (FetchFrom::Offset(Offset(0)), Duration::ZERO);
     let id = nodes
         .ask(door, Request::Fetch { topic: name("t"), partition: 0, from, count_max: 9, wait });
-    let Response::Fetched { records, .. } = &nodes.answers[&id] else { panic!("a page") };
+    let Response::Fetched { records, .. } = &nodes.answers[&id] else { panic!("expected fetched records") };
     assert_eq!(records.len(), 3);
     for (record, item) in records.iter().zip(items.into_iter().chain([last])) {
         let (time, timing) = (record.header().time.0, record.header().timing);

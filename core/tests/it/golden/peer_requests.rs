@@ -19,7 +19,7 @@ use super::{Forms, draft, header, name};
 const SPAN: Duration = Duration::from_millis(1_500);
 
 fn token() -> AckToken {
-    "1-4-2".parse().expect("a token")
+    "1-4-2".parse().expect("valid token")
 }
 
 #[test]

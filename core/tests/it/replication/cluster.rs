@@ -59,7 +59,7 @@ impl Disk {
             let follows = index == self.begins.max(1)
                 || before == self.given
                 || self.log.contains_key(&before);
-            assert!(follows, "entry {index} is written behind nothing");
+            assert!(follows, "entry {index} has no predecessor");
             self.log.insert(index, record.bytes().clone());
         }
         if let Some(state) = store.checkpoint {
@@ -200,7 +200,7 @@ impl Cluster {
         }
         cluster.agree(&Change::Raise { level: REPLICATION_LEVEL });
         let config = TopicConfig { replication, durability, ..TopicConfig::default() };
-        let name = "t".parse().expect("a name");
+        let name = "t".parse().expect("valid name");
         cluster.agree(&Change::CreateTopic { name, config });
         cluster
     }
@@ -280,7 +280,7 @@ impl Cluster {
         let rotten = self.rotten.filter(|(disk, _)| *disk == of.0).map(|(_, index)| index);
         let whole = log.range(from.0..).take(2).take_while(|(index, _)| Some(**index) != rotten);
         let records = whole.map(|(_, bytes)| {
-            Record::open(PARTITION, bytes.clone()).expect("the disk keeps what it has")
+            Record::open(PARTITION, bytes.clone()).expect("record verifies")
         });
         let unreadable = |index, reason: &str| {
             Err(Unreadable { partition: PARTITION, index, reason: reason.to_owned() })
@@ -450,7 +450,7 @@ impl Cluster {
                 Remedy::Decide(change) => {
                     if let Change::Fail { rulings, .. } | Change::Rule { rulings } = &change {
                         let lost = rulings.iter().find(|ruling| !ruling.lost.is_empty());
-                        assert_eq!(lost, None, "nothing was lost");
+                        assert_eq!(lost, None, "no replica may be marked lost");
                     }
                     self.proposals.push(change);
                 }
@@ -474,7 +474,7 @@ impl Cluster {
 
     /// Publishes a message on a node. Does nothing unless the node believes that it is the leader.
     pub(crate) fn publish(&mut self, at: usize) -> Option<EntryIndex> {
-        let parse = |text: String| text.parse::<MessageId>().expect("an id");
+        let parse = |text: String| text.parse::<MessageId>().expect("valid id");
         let (again, new) =
             (parse(format!("m{}", self.published % IDS)), parse(format!("n{}", self.published)));
         self.published += 1;

@@ -15,9 +15,9 @@ fn received_and_not_synced() -> (Cluster, usize) {
     let mut cluster = Cluster::kept(3, 3, Durability::Replicated);
     cluster.heal(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
-    let index = cluster.publish(leader).expect("it leads");
+    let index = cluster.publish(leader).expect("node is leader");
     (0..2).for_each(|_| (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false)));
-    let run = cluster.nodes[leader].run.as_ref().expect("it runs");
+    let run = cluster.nodes[leader].run.as_ref().expect("node is running");
     assert_eq!((run.replication.received_by_all(), run.replication.commit().0), (index, 1));
     (cluster, leader)
 }
@@ -33,7 +33,7 @@ fn what_all_have_received_is_acknowledged_and_outlives_all_but_one() {
     cluster.work(Duration::from_secs(3));
     let third = cluster.nodes[(leader + 2) % 3].disk;
     assert_eq!((cluster.partition().leader, cluster.partition().trusted), (third, 0));
-    assert!(cluster.laws.committed() > 2, "Start, the message, and the next Start");
+    assert!(cluster.laws.committed() > 2, "one message and two Start records");
     assert_eq!(cluster.partition().in_sync.len(), 3);
 }
 
@@ -56,7 +56,7 @@ fn where_all_have_crashed_the_longest_log_leads_when_all_have_said_what_they_hol
     let partition = cluster.partition();
     assert_eq!((partition.led_by(), partition.trusted), (Some(cluster.nodes[leader].disk), 1));
     assert_eq!((partition.in_sync.len(), partition.frozen), (3, false));
-    assert_eq!(cluster.laws.committed(), 3, "Start, the message, and the next Start");
+    assert_eq!(cluster.laws.committed(), 3, "one message and two Start records");
 }
 
 #[test]
@@ -74,9 +74,9 @@ fn who_ended_in_order_counts_as_before() {
 fn nobody_is_answered_by_what_they_lack_who_come_to_the_set() {
     let mut cluster = Cluster::kept(3, 3, Durability::Replicated);
     cluster.heal(Duration::from_secs(1));
-    let [first, second, third] = cluster.partition().replicas[..] else { panic!("three copies") };
+    let [first, second, third] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
     let leader = cluster.position(first);
-    let index = cluster.publish(leader).expect("it leads");
+    let index = cluster.publish(leader).expect("node is leader");
     cluster.packets.retain(|packet| packet.to == second);
     (0..2).for_each(|_| (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false)));
     cluster.reshape(cluster.position(third), 0);
@@ -84,7 +84,7 @@ fn nobody_is_answered_by_what_they_lack_who_come_to_the_set() {
     let received = |cluster: &Cluster| {
         cluster.nodes[leader].run.as_ref().map(|run| run.replication.received_by_all())
     };
-    assert_eq!(received(&cluster), Some(EntryIndex(index.0 - 1)), "the third is about to come");
+    assert_eq!(received(&cluster), Some(EntryIndex(index.0 - 1)), "the third replica is joining the ISR");
     assert_eq!(cluster.proposals.len(), 1, "{:?}", cluster.proposals);
     cluster.work(Duration::from_secs(3));
     assert!(cluster.partition().member(third).is_some());
@@ -102,7 +102,7 @@ fn whoever_holds_the_most_leads_on_trust_though_the_others_were_thought_to_live(
     cluster.restart(second);
     let disk = cluster.nodes[second].disk;
     let standing = cluster.partition().member(disk).map(|member| member.standing);
-    assert_eq!(standing, Some(Standing::Unsure), "nobody is heard who would go on without it");
+    assert_eq!(standing, Some(Standing::Unsure), "no other member has confirmed that it can take over");
     cluster.restart(leader);
     cluster.restart(third);
     assert!(cluster.view.is_forsaken(&cluster.partition()));
@@ -110,7 +110,7 @@ fn whoever_holds_the_most_leads_on_trust_though_the_others_were_thought_to_live(
     let partition = cluster.partition();
     assert_eq!((partition.led_by(), partition.trusted), (Some(disk), 1));
     assert_eq!((partition.in_sync.len(), partition.frozen), (3, false));
-    assert_eq!(cluster.laws.committed(), 3, "Start, the message, and the next Start");
+    assert_eq!(cluster.laws.committed(), 3, "one message and two Start records");
 }
 
 #[test]

@@ -36,10 +36,10 @@ fn given_the_state() -> (Cluster, usize, usize) {
     cluster.work(Duration::from_secs(2));
     let leader = cluster.position(cluster.partition().leader);
     let newcomer = (1..=4).map(DiskId).find(|disk| !before.replicas.contains(disk));
-    let newcomer = newcomer.expect("three of four have a copy");
+    let newcomer = newcomer.expect("one spare node");
     let at = cluster.position(newcomer);
     let third = before.replicas.iter().copied().find(|disk| cluster.position(*disk) != leader);
-    cluster.crash(cluster.position(third.expect("there are three")), 0);
+    cluster.crash(cluster.position(third.expect("3 replicas")), 0);
     let rulings = vec![Ruling { placed: vec![newcomer], ..cluster.ruling() }];
     cluster.agree(&Change::Rule { rulings });
     (0..4).for_each(|at| cluster.show(at));
@@ -62,15 +62,15 @@ fn a_copy_that_lacks_what_was_removed_is_given_the_state() {
     // The replica crashes during backfill, and resumes after the restart.
     cluster.crash(at, 0);
     cluster.restart(at);
-    assert!(fills(&cluster, at), "it knows that something is missing");
+    assert!(fills(&cluster, at), "backfill resumes after a restart");
     cluster.work(Duration::from_secs(4));
     assert_eq!(cluster.partition().member(newcomer), Some(Member::whole(newcomer)));
     let digests = [leader, at].map(|at| {
-        let run = cluster.nodes[at].run.as_ref().expect("it runs");
+        let run = cluster.nodes[at].run.as_ref().expect("node is running");
         (run.replica.commit(), run.replica.state_digest(), run.replica.begins())
     });
     assert_eq!(digests[0], digests[1]);
-    cluster.expect_progress().expect("it goes on");
+    cluster.expect_progress().expect("partition commits again");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn what_is_behind_a_log_that_was_just_filled_is_compared() {
     let newcomer = cluster.nodes[at].disk;
     let may = |at: usize| at != leader && cluster.nodes[at].run.is_some();
     let other = cluster.partition().members().find(|disk| may(cluster.position(*disk)));
-    let next = cluster.position(other.expect("two are left"));
+    let next = cluster.position(other.expect("two members are running"));
     // The replica receives the backfill, followed by entries that no other follower has. None of
     // them is durable.
     assert!((0..3).all(|_| cluster.publish(leader).is_some()));
@@ -95,7 +95,7 @@ fn what_is_behind_a_log_that_was_just_filled_is_compared() {
     let last =
         |cluster: &Cluster, at: usize| cluster.nodes[at].run.as_ref().map(|run| run.replica.last());
     assert_eq!(last(&cluster, at), last(&cluster, leader));
-    assert!(fills(&cluster, at), "it waits for its disk");
+    assert!(fills(&cluster, at), "backfill is not synced yet");
     let ruling = Ruling { leader: other, ..cluster.ruling() };
     cluster.agree(&Change::Rule { rulings: vec![ruling] });
     cluster.crash(leader, 0);
@@ -106,7 +106,7 @@ fn what_is_behind_a_log_that_was_just_filled_is_compared() {
     assert!(fills(&cluster, at));
     cluster.work(Duration::from_secs(5));
     let counts = cluster.partition().member(newcomer);
-    assert_eq!(counts, Some(Member::whole(newcomer)), "and all laws hold");
+    assert_eq!(counts, Some(Member::whole(newcomer)), "the replica joins the ISR");
     let logs = [next, at].map(|at| cluster.nodes[at].hard.log.clone());
     assert!(logs[1].iter().all(|(index, bytes)| logs[0].get(index) == Some(bytes)));
 }
@@ -142,11 +142,11 @@ fn where_a_tail_counts_nothing_is_answered_before_it_is_committed() {
     let name = cluster.partition().topic;
     cluster.agree(&Change::ConfigureTopic { name, patch, reset: false });
     (0..5).for_each(|at| cluster.show(at));
-    let index = cluster.publish(leader).expect("it leads");
+    let index = cluster.publish(leader).expect("node is leader");
     (0..2).for_each(|_| (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false)));
     // If the leader crashed now, the backfilling member could not lead, and would have to truncate
     // the entry.
-    let run = cluster.nodes[leader].run.as_ref().expect("it runs");
+    let run = cluster.nodes[leader].run.as_ref().expect("node is running");
     assert!(run.replication.received_by_all() < index);
 }
 
@@ -156,10 +156,10 @@ fn a_tail_counts_and_does_not_lead() {
     let before = cluster.laws.committed();
     assert!((0..3).all(|_| cluster.publish(leader).is_some()));
     cluster.work(Duration::from_secs(1));
-    assert_eq!(cluster.laws.committed(), before + 3, "it counts");
+    assert_eq!(cluster.laws.committed(), before + 3, "the entries commit");
     let at = cluster.position(tail);
     let log = &cluster.nodes[at].hard.log;
-    assert!(log.contains_key(&(before + 3)) && !log.contains_key(&2), "and has what is new");
+    assert!(log.contains_key(&(before + 3)) && !log.contains_key(&2), "only new entries are present");
     // The only complete replica crashes.
     cluster.crash(leader, 0);
     cluster.work(Duration::from_secs(3));
@@ -172,7 +172,7 @@ fn a_tail_counts_and_does_not_lead() {
     assert_eq!(cluster.partition().member(tail), Some(Member::whole(tail)));
     let logs = [leader, at].map(|at| cluster.nodes[at].hard.log.clone());
     assert_eq!(logs[0], logs[1]);
-    cluster.expect_progress().expect("it goes on");
+    cluster.expect_progress().expect("partition commits again");
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn a_tail_that_dies_is_one_afterwards() {
     cluster.work(Duration::from_secs(5));
     assert_eq!(cluster.partition().member(tail), Some(Member::whole(tail)));
     assert_eq!(cluster.nodes[leader].hard.log, cluster.nodes[at].hard.log);
-    cluster.expect_progress().expect("it goes on");
+    cluster.expect_progress().expect("partition commits again");
 }
 
 #[test]
@@ -214,14 +214,14 @@ fn who_was_replaced_by_a_tail_makes_it_whole() {
     cluster.crash(leader, 0);
     let before = cluster.partition();
     let back = before.replicas.iter().find(|disk| before.member(**disk).is_none());
-    let back = cluster.position(*back.expect("they were replaced"));
+    let back = cluster.position(*back.expect("a former ISR member"));
     cluster.withholds_older = false;
     cluster.restart(back);
     cluster.work(Duration::from_secs(8));
     let after = cluster.partition();
     assert_eq!((after.leader, after.frozen), (tail, false), "{after:?}");
     assert_eq!(after.member(gone), None);
-    cluster.expect_progress().expect("it goes on");
+    cluster.expect_progress().expect("partition commits again");
     let at = cluster.position(tail);
     assert!(!fills(&cluster, at) && cluster.nodes[at].hard.log.contains_key(&1));
 }
@@ -237,7 +237,7 @@ fn a_tail_lacks_nothing_when_all_that_it_lacked_is_removed() {
     cluster.work(Duration::from_secs(1));
     assert!(cluster.publish(leader).is_some());
     cluster.work(Duration::from_secs(1));
-    assert!(!fills(&cluster, at), "though nobody gave it anything");
+    assert!(!fills(&cluster, at), "complete without any backfill");
     assert_eq!(cluster.partition().member(tail), Some(Member::whole(tail)));
     cluster.restart(at);
     assert!(!fills(&cluster, at));
@@ -267,7 +267,7 @@ fn a_tail_keeps_what_it_has_when_some_of_what_it_lacks_is_removed() {
     cluster.work(Duration::from_secs(20));
     assert_eq!(cluster.partition().member(tail), Some(Member::whole(tail)));
     assert!(!fills(&cluster, at));
-    cluster.expect_progress().expect("it goes on");
+    cluster.expect_progress().expect("partition commits again");
 }
 
 #[test]
@@ -301,18 +301,18 @@ fn a_copy_of_what_cannot_be_read_whole_is_given_the_state_and_counts() {
     let leader = cluster.position(before.leader);
     assert!((0..10).all(|_| cluster.publish(leader).is_some()));
     cluster.work(Duration::from_secs(1));
-    let other = before.members().find(|disk| *disk != before.leader).expect("there are two");
+    let other = before.members().find(|disk| *disk != before.leader).expect("2 replicas");
     cluster.crash(cluster.position(other), 0);
     // The restart empties the leader's cache.
     cluster.crash(leader, usize::MAX);
     cluster.restart(leader);
     cluster.rotten = Some((before.leader, 5));
     let newcomer = (1..=3).map(DiskId).find(|disk| !before.replicas.contains(disk));
-    let newcomer = newcomer.expect("two of three have a copy");
+    let newcomer = newcomer.expect("one spare node");
     let rulings = vec![Ruling { placed: vec![newcomer], ..cluster.ruling() }];
     cluster.agree(&Change::Rule { rulings });
     cluster.work(Duration::from_secs(8));
     let member = cluster.partition().member(newcomer).map(|member| member.standing);
-    assert_eq!(member, Some(Standing::Tail), "it counts, and lacks what nobody can read");
+    assert_eq!(member, Some(Standing::Tail), "in the ISR, but missing the corrupt entry");
     assert!(cluster.publish(cluster.position(cluster.partition().leader)).is_some());
 }

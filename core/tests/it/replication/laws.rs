@@ -58,7 +58,7 @@ impl Cluster {
         self.note_commits();
         self.check_in_sync();
         if let Some(disk) = self.damaged.first() {
-            self.laws.broken.push(format!("{disk} was taken for damaged, and no disk is"));
+            self.laws.broken.push(format!("{disk} was reported as corrupt, but no disk is"));
         }
         match self.laws.broken.first() {
             Some(first) => Err(first.clone()),
@@ -77,7 +77,7 @@ impl Cluster {
         for run in nodes.iter().filter_map(|node| node.run.as_ref()) {
             let last = run.replication.received_by_all();
             for index in run.replica.commit().0 + 1..=last.0 {
-                let epoch = run.replica.epoch_at(EntryIndex(index)).expect("it is in the log");
+                let epoch = run.replica.epoch_at(EntryIndex(index)).expect("entry is in the log");
                 let bytes = laws.named[&(epoch, EntryIndex(index))].clone();
                 laws.received.entry(index).or_insert(bytes);
             }
@@ -148,7 +148,7 @@ impl Cluster {
                 self.laws.broken.push(what);
             }
             if tail.is_none() && (replica.begins().0 < hard.begins || replica.is_filling()) {
-                let what = format!("InSyncHoldsCommitted: {} lacks what is retained", member.disk);
+                let what = format!("InSyncHoldsCommitted: {} is missing retained entries", member.disk);
                 self.laws.broken.push(what);
             }
         }

@@ -43,7 +43,7 @@ struct Need {
 }
 
 fn needs(manifest: &str) -> Vec<Need> {
-    let manifest: Table = manifest.parse().expect("a manifest is TOML");
+    let manifest: Table = manifest.parse().expect("manifest is valid TOML");
     let mut all = tables(&manifest, None);
     if let Some(Value::Table(targets)) = manifest.get("target") {
         for (target, value) in targets {
@@ -68,7 +68,7 @@ fn tables(holder: &Table, target: Option<&str>) -> Vec<Need> {
 
 /// Dependencies between members point in one direction.
 fn arrows(member: &str, manifest: &str) -> Vec<String> {
-    let (_, allowed) = ARROWS.iter().find(|(name, _)| *name == member).expect("a member");
+    let (_, allowed) = ARROWS.iter().find(|(name, _)| *name == member).expect("known workspace member");
     needs(manifest)
         .iter()
         .filter(|need| need.name.starts_with("sprawl-") && !allowed.contains(&&*need.name))
@@ -84,7 +84,7 @@ fn core_allowed(manifest: &str) -> Vec<String> {
     needs(manifest)
         .iter()
         .filter(|need| !fits(need))
-        .map(|need| format!("core/Cargo.toml: {} is not on core's list", need.name))
+        .map(|need| format!("core/Cargo.toml: {} is not an allowed dependency of core", need.name))
         .collect()
 }
 
@@ -100,34 +100,34 @@ fn conditions(member: &str, manifest: &str) -> Vec<String> {
         .iter()
         .filter(|need| !wanted(need))
         .map(|need| {
-            let target = need.target.as_deref().unwrap_or("no condition");
-            format!("{member}/Cargo.toml: {} stands under {target}", need.name)
+            let target = need.target.as_deref().unwrap_or("no cfg");
+            format!("{member}/Cargo.toml: {} needs a different target cfg, found {target}", need.name)
         })
         .collect()
 }
 
 /// The workspace members match `MEMBERS`.
 fn members(manifest: &str) -> Vec<String> {
-    let manifest: Table = manifest.parse().expect("a manifest is TOML");
-    let listed = manifest["workspace"]["members"].as_array().expect("a list of members");
+    let manifest: Table = manifest.parse().expect("manifest is valid TOML");
+    let listed = manifest["workspace"]["members"].as_array().expect("members is an array");
     let listed: Vec<&str> = listed.iter().filter_map(Value::as_str).collect();
-    if listed == MEMBERS { vec![] } else { vec![format!("Cargo.toml: members are {listed:?}")] }
+    if listed == MEMBERS { vec![] } else { vec![format!("Cargo.toml: unexpected workspace members {listed:?}")] }
 }
 
 /// Every member inherits version, edition, licence and lints from the workspace.
 fn shares(member: &str, manifest: &str) -> Vec<String> {
-    let manifest: Table = manifest.parse().expect("a manifest is TOML");
+    let manifest: Table = manifest.parse().expect("manifest is valid TOML");
     let shared = |value: Option<&Value>| {
         value.and_then(|v| v.get("workspace")).and_then(Value::as_bool) == Some(true)
     };
     let mut missing = Vec::new();
     for key in ["version", "edition", "rust-version", "license", "publish"] {
         if !shared(manifest["package"].get(key)) {
-            missing.push(format!("{member}/Cargo.toml: {key} is not the workspace's"));
+            missing.push(format!("{member}/Cargo.toml: {key} must be inherited from the workspace"));
         }
     }
     if !shared(manifest.get("lints")) {
-        missing.push(format!("{member}/Cargo.toml: lints are not the workspace's"));
+        missing.push(format!("{member}/Cargo.toml: lints must be inherited from the workspace"));
     }
     missing
 }

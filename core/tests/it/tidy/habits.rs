@@ -32,7 +32,7 @@ fn unfinished_in(path: &str, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (number, line) in text.lines().enumerate() {
         if let Some(word) = UNFINISHED.iter().find(|word| line.contains(**word)) {
-            found.push(format!("{path}:{}: {word}: finish it, or take it out", number + 1));
+            found.push(format!("{path}:{}: {word}: finish the work or remove the marker", number + 1));
         }
     }
     found
@@ -42,12 +42,12 @@ fn unfinished_in(path: &str, text: &str) -> Vec<String> {
 fn tests_run(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for (at, _) in source.code.match_indices("#[ignore") {
-        found.push(source.complain(at, "an ignored test tests nothing"));
+        found.push(source.complain(at, "tests must not be ignored"));
     }
     if source.is_test() {
         for nap in ["thread::sleep", "time::sleep("] {
             for (at, _) in source.code.match_indices(nap) {
-                found.push(source.complain(at, "a test does not sleep"));
+                found.push(source.complain(at, "tests must not sleep; poll for the condition instead"));
             }
         }
     }
@@ -61,7 +61,7 @@ fn biased(source: &Source) -> Vec<String> {
     for (at, _) in source.code.match_indices("select!") {
         let body = source.code[at + "select!".len()..].trim_start();
         if !body.starts_with('{') || !body[1..].trim_start().starts_with("biased;") {
-            found.push(source.complain(at, "select! begins with biased;"));
+            found.push(source.complain(at, "select! must start with `biased;`"));
         }
     }
     found
@@ -77,12 +77,12 @@ fn bounded(source: &Source) -> Vec<String> {
     for (at, call) in source.code.match_indices("mpsc::channel(") {
         let bound = source.code[at + call.len()..].split(')').next().unwrap_or("").trim();
         if bound != "1" && !bound.ends_with("_MAX") && !bound.ends_with("_max") {
-            found.push(source.complain(at, "a queue's bound has a name that ends in _MAX"));
+            found.push(source.complain(at, "a channel's capacity must be a constant whose name ends in _MAX"));
         }
     }
     let says_who = source.prose.to_lowercase().contains("bounded by");
     for at in words(&source.code, "unbounded_channel").filter(|_| !says_who) {
-        found.push(source.complain(at, "say by what this queue is bounded"));
+        found.push(source.complain(at, "add a comment that says what this channel is \"bounded by\""));
     }
     found
 }
@@ -96,7 +96,7 @@ fn reasons(source: &Source) -> Vec<String> {
             let attribute = before.ends_with("#[") || before.ends_with("#![");
             let arguments = source.code[at..].split(']').next().unwrap_or("");
             if attribute && !arguments.contains("reason =") {
-                found.push(source.complain(at, "a lint is set aside without a reason"));
+                found.push(source.complain(at, "a lint exception needs a reason"));
             }
         }
     }
@@ -105,7 +105,7 @@ fn reasons(source: &Source) -> Vec<String> {
 
 /// No workspace member uses `unsafe`.
 fn safe(source: &Source) -> Vec<String> {
-    words(&source.code, "unsafe").map(|at| source.complain(at, "unsafe")).collect()
+    words(&source.code, "unsafe code is forbidden").map(|at| source.complain(at, "unsafe")).collect()
 }
 
 #[test]

@@ -9,27 +9,27 @@ use super::source::read;
 
 /// Packages that are banned even as transitive dependencies, with the reason.
 const BANNED: [(&str, &str); 3] = [
-    ("openssl", "TLS is rustls; a second stack is a second set of holes"),
-    ("openssl-sys", "TLS is rustls; it needs a C library of the right version"),
-    ("native-tls", "TLS is rustls; its behaviour differs by platform"),
+    ("openssl", "use rustls; a second TLS stack adds attack surface"),
+    ("openssl-sys", "use rustls; OpenSSL needs a matching system library"),
+    ("native-tls", "use rustls; native TLS behaves differently on each platform"),
 ];
 /// Packages that get entropy from a raw system call, which the simulator cannot intercept, so the
 /// same seed gives a different run. Only the simulator itself may depend on them.
 const UNGOVERNED: [(&str, &str); 2] = [("rand", "0.8."), ("getrandom", "0.2.")];
 /// Packages that run only at build time and are never linked, with their purpose.
 const AT_BUILD: [(&str, &str); 1] =
-    [("chrono-tz-build", "makes tables for openraft's display-more")];
+    [("chrono-tz-build", "generates tables for openraft's display-more")];
 
 /// Packages excluded from the simulated build: io/Cargo.toml lists them under `cfg(not(madsim))`.
 const REAL: [&str; 3] = ["aws-sdk-s3", "aws-smithy-http-client", "rustls"];
 
 /// Maps each package of a lock file, by name and version, to its dependencies.
 fn graph(lock: &str) -> BTreeMap<(String, String), Vec<String>> {
-    let lock: Table = lock.parse().expect("Cargo.lock is TOML");
+    let lock: Table = lock.parse().expect("Cargo.lock is valid TOML");
     let text = |package: &Value, key: &str| {
         package.get(key).and_then(Value::as_str).expect("packages have name and version").to_owned()
     };
-    let packages = lock["package"].as_array().expect("a list of packages");
+    let packages = lock["package"].as_array().expect("package is an array");
     packages
         .iter()
         .map(|package| {
@@ -59,7 +59,7 @@ fn ungoverned(lock: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     while let Some(way) = ways.pop() {
-        let package = *way.last().expect("a way has a beginning");
+        let package = *way.last().expect("path is not empty");
         let apart = package.0.starts_with("madsim")
             || AT_BUILD.iter().any(|(name, _)| package.0 == *name)
             || REAL.contains(&&*package.0);
@@ -68,14 +68,14 @@ fn ungoverned(lock: &str) -> Vec<String> {
         }
         if UNGOVERNED.iter().any(|(name, v)| package.0 == *name && package.1.starts_with(v)) {
             let names: Vec<&str> = way.iter().map(|(name, _)| name.as_str()).collect();
-            found.push(format!("Cargo.lock: {} by way of {}", package.1, names.join(" -> ")));
+            found.push(format!("Cargo.lock: nondeterministic package (version {}) is reached via {}", package.1, names.join(" -> ")));
         }
         for need in &graph[package] {
             let mut parts = need.split(' ');
             let name = parts.next().expect("a dependency has a name");
             let version = parts.next();
             let fits = |(n, v): &&(String, String)| n == name && version.is_none_or(|w| w == v);
-            let next = graph.keys().find(fits).expect("a lock file names what it needs");
+            let next = graph.keys().find(fits).expect("every dependency is in the lock file");
             ways.push(way.iter().copied().chain([next]).collect());
         }
     }
@@ -84,18 +84,18 @@ fn ungoverned(lock: &str) -> Vec<String> {
 
 #[test]
 fn what_the_simulator_does_not_govern_is_not_compiled_for_it() {
-    let manifest: Table = read("io/Cargo.toml").parse().expect("io/Cargo.toml is TOML");
+    let manifest: Table = read("io/Cargo.toml").parse().expect("io/Cargo.toml is valid TOML");
     let real = manifest["target"]["cfg(not(madsim))"]["dependencies"].as_table();
     for name in REAL {
         assert!(real.is_some_and(|real| real.contains_key(name)), "{name}");
-        assert!(!manifest["dependencies"].as_table().expect("some").contains_key(name), "{name}");
+        assert!(!manifest["dependencies"].as_table().expect("dependencies is a table").contains_key(name), "{name}");
     }
 }
 
 #[test]
 fn the_lock_file_names_nothing_banned() {
     let lock = read("Cargo.lock");
-    assert!(graph(&lock).len() > 50, "the lock file was not understood");
+    assert!(graph(&lock).len() > 50, "too few packages were parsed from Cargo.lock");
     none(&banned(&lock));
     none(&ungoverned(&lock));
 }

@@ -34,7 +34,7 @@ fn compare(mapped: &[String], present: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     for file in mapped {
         if !seen.insert(file) {
-            found.push(format!("{ARCHITECTURE}: {file} stands twice in the code map"));
+            found.push(format!("{ARCHITECTURE}: {file} is listed twice in the code map"));
         }
         if !present.contains(file) {
             found.push(format!("{ARCHITECTURE}: {file} does not exist"));
@@ -75,7 +75,7 @@ fn same(listed: &[&str], reported: &BTreeSet<&str>) -> Vec<String> {
     let listed: BTreeSet<&str> = listed.iter().copied().collect();
     let unchecked = listed.difference(reported);
     let unlisted = reported.difference(&listed);
-    let unchecked = unchecked.map(|name| format!("{ARCHITECTURE}: nothing reports {name}"));
+    let unchecked = unchecked.map(|name| format!("{ARCHITECTURE}: no code checks {name}"));
     let unlisted = unlisted.map(|name| format!("{ARCHITECTURE}: {name} is not listed"));
     unchecked.chain(unlisted).collect()
 }
@@ -90,7 +90,7 @@ fn the_code_map_is_the_tree() {
 fn invariants_have_one_name() {
     let document = read(ARCHITECTURE);
     let names = invariants(section(&document, "Invariants"));
-    assert!(names.len() > 3, "only {names:?}");
+    assert!(names.len() > 3, "too few invariants found: {names:?}");
     none(&listed_once(&names));
     let mut tree = tree();
     tree.retain(|source| source.path.contains("/src/"));

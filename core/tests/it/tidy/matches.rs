@@ -92,7 +92,7 @@ fn catch_all(source: &Source, enums: &[String]) -> Vec<String> {
         });
         let Some(name) = names.into_iter().find(|name| enums.contains(name)) else { continue };
         if patterns.iter().any(|pattern| catches_all(pattern)) {
-            let complaint = format!("a catch-all arm in a match over {name}");
+            let complaint = format!("catch-all arm in a match on {name}; list every variant");
             found.push(source.complain(at, &complaint));
         }
     }

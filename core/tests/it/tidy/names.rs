@@ -11,14 +11,14 @@ fn empty_names(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for part in source.path.trim_end_matches(".rs").split('/') {
         if EMPTY.contains(&part) {
-            found.push(format!("{}: '{part}' says nothing", source.path));
+            found.push(format!("{}: the name '{part}' is too vague", source.path));
         }
     }
     for at in words(&source.code, "mod") {
         let name = source.code[at + 3..].trim_start();
         let name = name.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or("");
         if EMPTY.contains(&name) {
-            found.push(source.complain(at, &format!("'{name}' says nothing")));
+            found.push(source.complain(at, &format!("the name '{name}' is too vague")));
         }
     }
     found

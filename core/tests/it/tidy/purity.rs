@@ -6,14 +6,14 @@ use super::{complaints, holds_everywhere};
 
 /// Standard library paths that core may not use, with the reason.
 const WORLD: [(&str, &str); 8] = [
-    ("std::fs", "the driver has the disk"),
-    ("std::net", "the driver has the network"),
-    ("std::env", "options are handed in"),
-    ("std::thread", "a machine is one thread's"),
-    ("std::process", "only the binaries have a process"),
-    ("std::os", "core runs anywhere"),
-    ("std::time::Instant", "time is handed in"),
-    ("std::time::SystemTime", "time is handed in"),
+    ("std::fs", "disk I/O belongs to the driver"),
+    ("std::net", "network I/O belongs to the driver"),
+    ("std::env", "options are passed in"),
+    ("std::thread", "state machines are single-threaded"),
+    ("std::process", "only binaries control the process"),
+    ("std::os", "core is platform-independent"),
+    ("std::time::Instant", "time is passed in"),
+    ("std::time::SystemTime", "time is passed in"),
 ];
 
 /// The files, and optionally single types, in which core may derive serde traits: data that is
@@ -122,19 +122,19 @@ fn world(source: &Source) -> Vec<String> {
         }
     }
     for (word, why) in [
-        ("async", "a machine takes one input at a time"),
-        ("await", "a machine takes one input at a time"),
-        ("println", "the driver reports"),
-        ("eprintln", "the driver reports"),
-        ("dbg", "the driver reports"),
+        ("async", "state machines handle one input at a time"),
+        ("await", "state machines handle one input at a time"),
+        ("println", "output belongs to the driver"),
+        ("eprintln", "output belongs to the driver"),
+        ("dbg", "output belongs to the driver"),
     ] {
-        let complaint = format!("core may not say {word}: {why}");
+        let complaint = format!("core may not use {word}: {why}");
         found.extend(words(&source.code, word).map(|at| source.complain(at, &complaint)));
     }
     // The planted bug of a simulation run is core's only thread-local state.
     if source.path != "core/src/zoo.rs" {
         let locals = words(&source.code, "thread_local");
-        found.extend(locals.map(|at| source.complain(at, "core keeps nothing per thread")));
+        found.extend(locals.map(|at| source.complain(at, "core may not keep thread-local state")));
     }
     found
 }
@@ -144,7 +144,7 @@ fn cluster_apart(source: &Source) -> Vec<String> {
     if !source.path.starts_with("core/src/cluster/") {
         return vec![];
     }
-    let complaint = "cluster may not name broker";
+    let complaint = "cluster may not depend on broker";
     words(&source.code, "broker").map(|at| source.complain(at, complaint)).collect()
 }
 
@@ -164,8 +164,8 @@ fn serde(source: &Source) -> Vec<String> {
         let name = words.find(|word| *word == "struct" || *word == "enum").and(words.next());
         let fits = allowed().any(|(_, only)| only.is_none() || *only == name);
         if !fits {
-            let name = name.unwrap_or("this");
-            found.push(source.complain(at, &format!("{name} does not leave the process")));
+            let name = name.unwrap_or("this type");
+            found.push(source.complain(at, &format!("{name} derives serde traits, but is not listed as stored or sent")));
         }
     }
     found
@@ -179,7 +179,7 @@ fn typed_errors(source: &Source) -> Vec<String> {
     {
         return vec![];
     }
-    let complaint = "anyhow belongs to binaries";
+    let complaint = "only binaries may use anyhow";
     words(&source.code, "anyhow").map(|at| source.complain(at, complaint)).collect()
 }
 

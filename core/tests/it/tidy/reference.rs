@@ -21,7 +21,7 @@ fn literals<'a>(text: &'a str, start: &str) -> BTreeSet<&'a str> {
 /// Reports the names that `document` does not mention in backticks.
 fn missing(document: &str, path: &str, names: &BTreeSet<&str>) -> Vec<String> {
     let lacks = |name: &&&str| !document.contains(&format!("`{name}`"));
-    names.iter().filter(lacks).map(|name| format!("{path} does not name {name}")).collect()
+    names.iter().filter(lacks).map(|name| format!("{path} does not document {name}")).collect()
 }
 
 /// The supported options: those declared before the list of unsupported ones.
@@ -41,7 +41,7 @@ fn variants(text: &str) -> Vec<&str> {
 fn sought(zoo: &str, bugs: &[&str]) -> Vec<String> {
     let words: BTreeSet<&str> = zoo.split(|c: char| !c.is_alphanumeric()).collect();
     let lost = bugs.iter().filter(|bug| !words.contains(*bug));
-    lost.map(|bug| format!("{ZOO}: nobody seeks Bug::{bug}")).collect()
+    lost.map(|bug| format!("{ZOO}: no entry for Bug::{bug}")).collect()
 }
 
 #[test]
@@ -78,6 +78,6 @@ fn a_bug_that_nobody_seeks_is_noticed() {
     let bugs = variants(source);
     assert_eq!(bugs, ["NoSync", "Other"]);
     let row = "    node(NoSync, \"P4\", \"AckMeansDurable\", &[]),";
-    assert_eq!(sought(row, &bugs), [format!("{ZOO}: nobody seeks Bug::Other")]);
+    assert_eq!(sought(row, &bugs), [format!("{ZOO}: no entry for Bug::Other")]);
     assert_eq!(sought(row, &bugs[..1]).len(), 0);
 }

@@ -16,13 +16,13 @@ fn lines(source: &Source) -> Vec<String> {
         return vec![];
     }
     let path = &source.path;
-    vec![format!("{path}: {lines} lines; a second idea wants a room of its own")]
+    vec![format!("{path}: {lines} lines, but the limit is {LINES_MAX}; split the file")]
 }
 
 fn columns(source: &Source) -> Vec<String> {
     let long = |(number, line): (usize, &str)| {
         let columns = line.chars().count();
-        let complaint = || format!("{}:{}: {columns} columns", source.path, number + 1);
+        let complaint = || format!("{}:{}: {columns} columns, but the limit is {COLUMNS_MAX}", source.path, number + 1);
         (columns > COLUMNS_MAX).then(complaint)
     };
     source.text.lines().enumerate().filter_map(long).collect()
@@ -31,7 +31,7 @@ fn columns(source: &Source) -> Vec<String> {
 /// Checks the threshold in one Clippy configuration. Each must set it, because a member's file
 /// replaces the root's.
 fn function_threshold(path: &str, text: &str) -> Vec<String> {
-    let table: toml::Table = text.parse().expect("clippy's configuration is TOML");
+    let table: toml::Table = text.parse().expect("Clippy configuration is valid TOML");
     match table.get("too-many-lines-threshold").and_then(toml::Value::as_integer) {
         Some(FUNCTION_LINES_MAX) => vec![],
         other => vec![format!("{path}: too-many-lines-threshold is {other:?}")],

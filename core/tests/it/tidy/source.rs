@@ -60,10 +60,10 @@ pub(super) fn tree() -> Vec<Source> {
 fn walk(folder: &str, paths: &mut Vec<String>) {
     let entries = fs::read_dir(root().join(folder)).unwrap_or_else(|e| panic!("{folder}: {e}"));
     for entry in entries {
-        let entry = entry.expect("a folder of the workspace can be listed");
+        let entry = entry.expect("read directory entry");
         let name = entry.file_name().into_string().expect("file names are UTF-8");
         let path = format!("{folder}/{name}");
-        let kind = entry.file_type().expect("the kind of a file is known");
+        let kind = entry.file_type().expect("read file type");
         if kind.is_dir() && name != "target" {
             walk(&path, paths);
         } else if path.ends_with(".rs") {

@@ -28,7 +28,7 @@ impl Disk {
             })
             .collect();
         let (begin, last) = (records[0].header(), records[records.len() - 1].header());
-        assert_eq!(begin.index, first, "what is to be archived is on the disk");
+        assert_eq!(begin.index, first, "the entries to upload are on disk");
         let end = if last.is_message { last.offset.next() } else { last.offset };
         let segment = Segment {
             epoch,
@@ -59,8 +59,8 @@ impl Disk {
         let records: Vec<Record> =
             objects.flat_map(|name| self.objects[&name].iter().cloned()).collect();
         let mut compaction = Compaction::new(terms);
-        records.iter().for_each(|record| compaction.see(record).expect("it reads"));
-        let keeps = |record: &Record| compaction.keeps(record).expect("it reads");
+        records.iter().for_each(|record| compaction.see(record).expect("record decodes"));
+        let keeps = |record: &Record| compaction.keeps(record).expect("record decodes");
         let left: Vec<Record> = records.into_iter().filter(keeps).collect();
         let Segment { last, end, to, .. } = segments[segments.len() - 1];
         let log_bytes = left.iter().map(|record| record.len() as u64).sum();

@@ -172,7 +172,7 @@ impl Shared {
 
 impl Open {
     fn family(&self, name: &str) -> &ColumnFamily {
-        self.db.cf_handle(name).expect("each family is opened with the database")
+        self.db.cf_handle(name).expect("all column families are opened with the database")
     }
 
     fn known(&self) -> Result<BTreeSet<PartitionId>, ReadError> {
@@ -193,7 +193,7 @@ impl Open {
         // Never report a failed sync as `NoSpace`: the state on disk is unknown.
         self.db.flush_wal(true).map_err(|error| CommitError::Failed(one_line(error)))?;
         let noted = self.note.write(written);
-        noted.map_err(|error| CommitError::Failed(format!("the note of the last sync: {error}")))
+        noted.map_err(|error| CommitError::Failed(format!("failed to write the sync marker: {error}")))
     }
 
     /// Drops tables that hold only deleted entries from the start of these ranges. Unlike
@@ -245,11 +245,11 @@ impl Open {
         if let Err(error) = self.drop_tables(&parts) {
             // A dropped table may have held range deletions, so the next trims start at index 0.
             *self.starts.lock().unwrap_or_else(PoisonError::into_inner) = LogStarts::default();
-            tracing::warn!(%error, "tables of what was deleted are rewritten, not dropped");
+            tracing::warn!(%error, "failed to drop tables of deleted entries; compacting them instead");
         }
         // The tombstones are still in a memtable.
         if let Err(error) = self.db.flush_cf(log) {
-            tracing::warn!(%error, "what was deleted keeps its room until the next pass");
+            tracing::warn!(%error, "flush failed; deleted entries keep their disk space until the next pass");
             return noted().append(freed);
         }
         for (done, (from, to)) in (1..).zip(&parts) {
@@ -296,12 +296,12 @@ impl Open {
     fn close(self) {
         for name in FAMILIES {
             if let Err(error) = self.db.flush_cf(self.family(name)) {
-                tracing::warn!(%error, "the database is left with its log to replay");
+                tracing::warn!(%error, "flush on close failed; the next start will replay the write-ahead log");
             }
         }
         self.db.cancel_all_background_work(true);
         if let Err(error) = self.note.sync() {
-            tracing::warn!(%error, "the note of the last sync could not be synced");
+            tracing::warn!(%error, "failed to fsync the sync marker");
         }
     }
 }
@@ -362,7 +362,7 @@ impl Storage for RocksStorage {
         self.apart(move |open| {
             let value = open.db.get_cf(open.family(STATE), partition.0.to_be_bytes());
             let value = value.map_err(|error| {
-                let reason = format!("the state before it: {}", one_line(error));
+                let reason = format!("failed to read the checkpoint: {}", one_line(error));
                 Unreadable { partition, index: EntryIndex(1), reason }
             })?;
             Ok(value.filter(|value| !value.is_empty()).map(Bytes::from))
@@ -375,7 +375,7 @@ impl Storage for RocksStorage {
             let value = open.db.get_cf(open.family(STATE), accepted_key(partition));
             let value = value.map_err(|error| ReadError::Failed(one_line(error)))?;
             let Some(value) = value else { return Ok(None) };
-            let damaged = || ReadError::Failed(format!("the epoch of partition {partition}"));
+            let damaged = || ReadError::Failed(format!("the stored epoch of partition {partition} is corrupt"));
             let number = value.try_into().map_err(|_| damaged())?;
             Ok(Some(Epoch(u64::from_be_bytes(number))))
         })

@@ -36,7 +36,7 @@ impl Note {
     pub(super) fn read(path: &Path) -> Result<Option<u64>, OpenError> {
         let failed = |why: &str| {
             let path = path.display();
-            OpenError::Failed(format!("the note of the last sync, {path}, {why}"))
+            OpenError::Failed(format!("the sync marker {path} {why}"))
         };
         let bytes = match std::fs::read(path) {
             Ok(bytes) => bytes,
@@ -44,10 +44,10 @@ impl Note {
             Err(error) => return Err(failed(&format!("cannot be read: {error}"))),
         };
         let bytes: [u8; NOTE_BYTES] =
-            bytes.try_into().map_err(|_| failed("has a wrong length; nothing was changed"))?;
-        let number = u64::from_le_bytes(*bytes.first_chunk().expect("8 of 12 bytes"));
+            bytes.try_into().map_err(|_| failed("has the wrong length; nothing was changed"))?;
+        let number = u64::from_le_bytes(*bytes.first_chunk().expect("the marker has 12 bytes"));
         if bytes != encode(number) {
-            return Err(failed("is damaged; nothing was changed"));
+            return Err(failed("is corrupt; nothing was changed"));
         }
         Ok(Some(number))
     }
@@ -124,7 +124,7 @@ impl Keeper {
         if last != synced
             && let Err(error) = self.file.sync_data()
         {
-            tracing::warn!(%error, "the note of the last sync could not be synced");
+            tracing::warn!(%error, "failed to fsync the sync marker");
             return synced;
         }
         last
@@ -145,19 +145,19 @@ mod tests {
 
     #[test]
     fn a_note_says_what_was_written_last() {
-        let folder = tempfile::tempdir().expect("a directory");
+        let folder = tempfile::tempdir().expect("create temp dir");
         let path = folder.path().join("db.synced");
-        assert_eq!(Note::read(&path).expect("it reads"), None);
-        Note::create(&path).expect("made");
-        assert_eq!(Note::read(&path).expect("it reads"), Some(0));
-        let note = Note::open(&path).expect("it opens");
+        assert_eq!(Note::read(&path).expect("read"), None);
+        Note::create(&path).expect("create");
+        assert_eq!(Note::read(&path).expect("read"), Some(0));
+        let note = Note::open(&path).expect("open");
         for number in [1, 300, u64::MAX] {
-            note.write(number).expect("written");
-            assert_eq!(Note::read(&path).expect("it reads"), Some(number));
+            note.write(number).expect("write");
+            assert_eq!(Note::read(&path).expect("read"), Some(number));
         }
-        note.sync().expect("synced");
+        note.sync().expect("sync");
         for bad in [&b""[..], b"short", b"not twelve bytes", b"twelve bytes"] {
-            std::fs::write(&path, bad).expect("written");
+            std::fs::write(&path, bad).expect("write");
             assert!(Note::read(&path).is_err(), "{bad:?}");
         }
     }

@@ -29,7 +29,7 @@ pub(super) fn open(path: &Path, sizes: Sizes) -> Result<(DB, Note), OpenError> {
         None if is_bare(path).map_err(failed)? => begin(path, &note_path).map_err(failed)?,
         None => {
             let name = note_path.display();
-            let why = format!("{name} is missing beside the database; nothing was changed");
+            let why = format!("the database exists, but its sync marker {name} is missing; nothing was changed");
             return Err(OpenError::Failed(why));
         }
     }

@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
         match Record::open(self.partition, Bytes::copy_from_slice(value)) {
             Ok(record) if record.header().index == index => Found::Entry(record),
             Ok(record) => {
-                let reason = format!("entry {} lies in its place", record.header().index);
+                let reason = format!("found entry {} in its place", record.header().index);
                 Found::Damaged(self.unreadable(index, reason))
             }
             Err(error) => Found::Damaged(self.unreadable(index, error)),
@@ -194,7 +194,7 @@ impl<'a> Reader<'a> {
                 }
             }
         }
-        let reason = format!("{DAMAGED_STEPS_MAX} entries in a row are unreadable");
+        let reason = format!("{DAMAGED_STEPS_MAX} consecutive entries are unreadable");
         Look::Unknown(self.unreadable(at, reason))
     }
 

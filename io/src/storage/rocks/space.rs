@@ -48,19 +48,19 @@ mod tests {
         let usage = |used, capacity| Usage { used, capacity };
         assert_eq!(fuller(usage(1, 10), usage(2, 10)), usage(2, 10));
         assert_eq!(fuller(usage(9, 10), usage(80, 100)), usage(9, 10));
-        assert_eq!(fuller(usage(5, 0), usage(1, 10)), usage(5, 0), "a bound of nothing is full");
+        assert_eq!(fuller(usage(5, 0), usage(1, 10)), usage(5, 0), "zero capacity counts as full");
         let most = usage(u64::MAX, u64::MAX);
         assert_eq!(fuller(most, usage(1, 2)), most);
     }
 
     #[test]
     fn a_folder_is_as_large_as_its_files() {
-        let folder = tempfile::tempdir().expect("a directory");
-        assert_eq!(of_folder(folder.path()).expect("it lists"), 0);
-        std::fs::write(folder.path().join("file"), vec![7; 100_000]).expect("written");
-        let bytes = of_folder(folder.path()).expect("it lists");
+        let folder = tempfile::tempdir().expect("create temp dir");
+        assert_eq!(of_folder(folder.path()).expect("folder usage"), 0);
+        std::fs::write(folder.path().join("file"), vec![7; 100_000]).expect("write");
+        let bytes = of_folder(folder.path()).expect("folder usage");
         assert!((100_000..1 << 20).contains(&bytes), "{bytes}");
-        let disk = of_disk(folder.path()).expect("there is a disk");
+        let disk = of_disk(folder.path()).expect("disk usage");
         assert!(disk.used <= disk.capacity, "{disk:?}");
     }
 }

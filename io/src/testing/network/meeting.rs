@@ -6,7 +6,7 @@ use crate::testing::network::*;
 async fn refusal<S: Sockets>(from: &Node<S>, to: SocketAddr) -> Refusal {
     match soon("a refusal", from.peers.call(to, Lane::Join, text("x"), SOON)).await {
         Err(CallError::NotDelivered(NotDelivered::Refused(refusal))) => refusal,
-        other => panic!("a refusal was expected, not {other:?}"),
+        other => panic!("expected a refusal, got {other:?}"),
     }
 }
 
@@ -19,9 +19,9 @@ async fn both_refused<S: Sockets>(one: &mut Node<S>, other: &mut Node<S>) -> [Re
                 a_moment().await;
             }
         };
-        soon("counting what was refused here and there", counted).await;
+        soon("both refusals to be counted", counted).await;
         let nothing = node.inbound.lane(Lane::Join).try_recv();
-        assert!(nothing.is_err(), "nothing was said");
+        assert!(nothing.is_err(), "no message is delivered");
     }
     close([one, other]);
     refusals
@@ -38,7 +38,7 @@ pub(super) async fn a_restarted_peer_is_reached<B: Bench>(bench: &mut B) {
     let mut lane = other.inbound.lane(Lane::Raft);
     let answering = async {
         let incoming = next("a request", &mut lane).await;
-        incoming.answer.expect("it is a request").answer(text("back"));
+        incoming.answer.expect("a request has a responder").answer(text("back"));
     };
     let (answer, ()) = tokio::join!(patiently(&one, address, Lane::Raft), answering);
     assert_eq!(answer, text("back"));
@@ -76,17 +76,17 @@ pub(super) async fn an_older_run_is_refused<B: Bench>(bench: &mut B) {
     echo(other.inbound.lane(Lane::Join));
     assert_eq!(patiently(&one, other.address, Lane::Join).await, text("hello"));
     assert_eq!(patiently(&newer, other.address, Lane::Join).await, text("hello"));
-    assert_eq!(patiently(&one, other.address, Lane::Join).await, text("hello"), "it is no news");
+    assert_eq!(patiently(&one, other.address, Lane::Join).await, text("hello"), "an unregistered newer boot has no effect");
     assert_eq!(one.peers.fenced().get(), None);
     other.peers.know(registered(1, 7, 7));
     // The older boot's existing connection is closed.
     let stale = Refusal::StaleBoot { known: Boot(7) };
     assert_eq!(refused_at_last(&one, other.address).await, stale);
-    assert_eq!(one.peers.fenced().get(), Some(stale), "it knows that it is over");
+    assert_eq!(one.peers.fenced().get(), Some(stale), "the stale boot is fenced");
     assert_eq!(patiently(&newer, other.address, Lane::Join).await, text("hello"));
     // A dialer that knows of the newer boot also refuses the stale acceptor.
     assert_eq!(refusal(&other, one.address).await, stale);
-    assert_eq!(other.peers.fenced().get(), None, "it has refused, and was not refused");
+    assert_eq!(other.peers.fenced().get(), None, "the refusing node is not fenced");
     close([&one, &other, &newer]);
 }
 
@@ -115,7 +115,7 @@ pub(super) async fn of_two_runs_one_is_a_member<B: Bench>(bench: &mut B) {
     }
     let vote = || copy.peers.call(other.address, Lane::Raft, text("my vote"), SOON);
     assert_eq!(soon("a refusal", vote()).await, Err(NotDelivered::Outsider.into()));
-    assert_eq!(patiently(&one, other.address, Lane::Raft).await, text("hello"), "undisturbed");
+    assert_eq!(patiently(&one, other.address, Lane::Raft).await, text("hello"), "the registered boot is unaffected");
     // A decommissioned node may not vote either.
     let gone = Runs { retired: [DiskId(3)].into(), ..registered(1, 1, 1) };
     other.peers.know(gone);
@@ -132,7 +132,7 @@ pub(super) async fn of_two_runs_one_is_a_member<B: Bench>(bench: &mut B) {
             a_moment().await;
         }
     };
-    soon("a vote that counts", taken).await;
+    soon("the vote to be accepted", taken).await;
     close([&other, &copy]);
 }
 
@@ -222,6 +222,6 @@ pub(super) async fn another_node_at_the_address_gets_nothing<B: Bench>(bench: &m
     assert_eq!(right, Ok(text("x")));
     one.peers.tell(meant(3), Lane::Raft, text("x"));
     assert_eq!(patiently(&one, other.address, Lane::Raft).await, text("hello"));
-    assert_eq!(one.peers.counters().dropped_unreachable.get(), 1, "it is counted");
+    assert_eq!(one.peers.counters().dropped_unreachable.get(), 1, "the dropped message is counted");
     close([&one, &other]);
 }

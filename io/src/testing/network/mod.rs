@@ -114,11 +114,11 @@ fn close<S: Sockets, const N: usize>(nodes: [&Node<S>; N]) {
 
 /// Awaits a future, and panics after `LONG_TIMEOUT`.
 async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> T {
-    timeout(SOON, happens).await.unwrap_or_else(|_| panic!("{what} did not happen"))
+    timeout(SOON, happens).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 async fn next(what: &str, lane: &mut mpsc::Receiver<Incoming>) -> Incoming {
-    soon(what, lane.recv()).await.unwrap_or_else(|| panic!("{what}: the lane has ended"))
+    soon(what, lane.recv()).await.unwrap_or_else(|| panic!("the lane closed while waiting for {what}"))
 }
 
 /// Echoes every request on a lane until the network closes.
@@ -151,11 +151,11 @@ async fn patiently<S: Sockets>(from: &Node<S>, to: SocketAddr, lane: Lane) -> By
                 Err(CallError::NotDelivered(_) | CallError::Unknown(Unknown::Broken)) => {
                     a_moment().await;
                 }
-                Err(unknown) => panic!("a call to {to}: {unknown}"),
+                Err(unknown) => panic!("call to {to} failed: {unknown}"),
             }
         }
     };
-    soon("a call that is tried again", asking).await
+    soon("a retried call to succeed", asking).await
 }
 
 async fn a_call_is_answered<B: Bench>(bench: &mut B) {
@@ -167,10 +167,10 @@ async fn a_call_is_answered<B: Bench>(bench: &mut B) {
             let incoming = next("a request", &mut received).await;
             assert_eq!((incoming.lane, &incoming.body[..]), (lane, &b"what?"[..]));
             let from = &incoming.from;
-            assert_eq!((from.disk, from.boot), (DiskId(1), Boot(1)), "who asks");
+            assert_eq!((from.disk, from.boot), (DiskId(1), Boot(1)), "sender identity");
             assert_eq!((from.address, from.cluster), (one.address, Some(CLUSTER)));
             assert_eq!(from.name, "node-1");
-            incoming.answer.expect("a request can be answered").answer(text("this"));
+            incoming.answer.expect("a request has a responder").answer(text("this"));
         };
         let (answer, ()) = tokio::join!(asked, answered);
         assert_eq!(answer, Ok(text("this")), "on {lane:?}");
@@ -178,9 +178,9 @@ async fn a_call_is_answered<B: Bench>(bench: &mut B) {
         one.peers.tell(other.address, lane, tell.clone());
         let incoming = next("a message", &mut received).await;
         assert_eq!(incoming.body, tell);
-        assert!(incoming.answer.is_none(), "a message has no answer");
+        assert!(incoming.answer.is_none(), "a one-way message has no responder");
     }
-    assert_eq!(one.peers.counters().outbound.get(), 5, "a connection for each class");
+    assert_eq!(one.peers.counters().outbound.get(), 5, "one connection per class");
     assert_eq!(other.peers.counters().inbound.get(), 5);
     close([&one, &other]);
 }
@@ -190,10 +190,10 @@ async fn datagrams_arrive<B: Bench>(bench: &mut B) {
     let mut received = other.inbound.datagrams();
     let longest = crate::peer::DATAGRAM_BYTES_MAX;
     one.peers.datagram(other.address, vec![1; longest + 1].into());
-    assert_eq!(one.peers.counters().datagrams_dropped.get(), 1, "one that is too long");
+    assert_eq!(one.peers.counters().datagrams_dropped.get(), 1, "an oversized datagram is dropped");
     for length in [0, 1, longest] {
         one.peers.datagram(other.address, vec![7; length].into());
-        let datagram = soon("a datagram", received.recv()).await.expect("the network lives");
+        let datagram = soon("a datagram", received.recv()).await.expect("the network is open");
         assert_eq!((datagram.from, datagram.body.len()), (one.address, length));
     }
     close([&one, &other]);
@@ -219,12 +219,12 @@ async fn what_nobody_takes_is_not_delivered<B: Bench>(bench: &mut B) {
     let unreachable = CallError::NotDelivered(NotDelivered::Unreachable(String::new()));
     match refused {
         Err(CallError::NotDelivered(NotDelivered::Unreachable(_))) => {}
-        other => panic!("{unreachable:?} was expected, not {other:?}"),
+        other => panic!("expected {unreachable:?}, got {other:?}"),
     }
     one.peers.tell(nowhere, Lane::Control, text("lost"));
     let again = soon("a refusal", call(nowhere, Lane::Control, 9)).await;
     assert!(matches!(again, Err(CallError::NotDelivered(_))), "{again:?}");
-    assert_eq!(one.peers.counters().dropped_unreachable.get(), 1, "the message is counted");
+    assert_eq!(one.peers.counters().dropped_unreachable.get(), 1, "the dropped message is counted");
     close([&one]);
     let closed = call(nowhere, Lane::Control, 9).await;
     assert_eq!(closed, Err(NotDelivered::Closed.into()));
@@ -237,8 +237,8 @@ async fn what_was_sent_is_unknown<B: Bench>(bench: &mut B) {
     let late = one.peers.call(other.address, Lane::Raft, text("never"), A_WHILE);
     let (late, held) = tokio::join!(late, next("a request", &mut lane));
     assert_eq!(late, Err(Unknown::TimedOut.into()));
-    assert!(began.elapsed() >= A_WHILE, "it was waited for");
-    held.answer.expect("it is a request").answer(text("too late"));
+    assert!(began.elapsed() >= A_WHILE, "the call waits for its full timeout");
+    held.answer.expect("a request has a responder").answer(text("too late"));
     // The late response does not affect later calls.
     let asked = one.peers.call(other.address, Lane::Raft, text("then"), SOON);
     let broken = async {

@@ -54,7 +54,7 @@ pub(super) async fn a_queue_is_bounded<B: Bench>(bench: &mut B) {
     let full = one.peers.call(other.address, Lane::Control, vec![3; piece].into(), SOON).await;
     if one.peers.counters().writes.get() == 0 {
         assert_eq!(full, Err(NotDelivered::Full.into()));
-        assert_eq!(one.peers.counters().dropped_full.get(), 3, "what was dropped is counted");
+        assert_eq!(one.peers.counters().dropped_full.get(), 3, "dropped messages are counted");
     }
     for _ in 0..fit {
         assert_eq!(next("a message that fit", &mut lane).await.body.len(), piece);
@@ -82,7 +82,7 @@ pub(super) async fn a_large_body_holds_up_no_small_one<B: Bench>(bench: &mut B) 
     };
     let arrival = async {
         let arrived = next("a large body", &mut bulk).await;
-        assert!(arrived.body == large, "a large body comes as it was sent");
+        assert!(arrived.body == large, "the large body arrives intact");
         Instant::now()
     };
     tokio::join!(heartbeats, arrival);
@@ -103,15 +103,15 @@ pub(super) async fn a_slow_receiver_stops_its_lane_alone<B: Bench>(bench: &mut B
         for _ in 0..fit {
             one.peers.tell(other.address, Lane::Gossip, vec![1; piece].into());
             let beat = one.peers.call(other.address, Lane::Control, text("beat"), SOON).await;
-            assert_eq!(beat, Ok(text("beat")), "beside a lane that is stuck");
+            assert_eq!(beat, Ok(text("beat")), "the control lane works while another is stalled");
             sent += 1;
         }
     };
-    soon("talk beside a stuck lane", stuck).await;
+    soon("calls alongside a stalled lane", stuck).await;
     let dropped = one.peers.counters().dropped_full.get();
-    assert!(dropped > 0, "{sent} messages of {piece} bytes were taken for a receiver that sleeps");
+    assert!(dropped > 0, "all {sent} messages of {piece} bytes were accepted for a stalled receiver");
     for _ in 0..sent - dropped {
-        assert_eq!(next("what was accepted", &mut slow).await.body.len(), piece);
+        assert_eq!(next("an accepted message", &mut slow).await.body.len(), piece);
     }
     close([&one, &other]);
 }

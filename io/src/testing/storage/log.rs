@@ -40,7 +40,7 @@ impl Log {
 
     pub(super) fn message(&mut self, payload: impl Into<Bytes>) {
         let id = format!("{}-{}", self.partition, self.offset);
-        let id = id.parse().expect("numbers make an id");
+        let id = id.parse().expect("valid message ID");
         let (key, content_type, headers) = (None, None, Vec::new());
         let envelope = Envelope { id, key, sequence: None, content_type, headers };
         self.push(&Body::Message(Draft { envelope, payload: payload.into() }));
@@ -65,7 +65,7 @@ impl Log {
     /// Drops the entries after `last`.
     pub(super) fn cut_after(&mut self, last: EntryIndex) {
         self.records.retain(|record| record.header().index <= last);
-        let next = self.records.last().map(|record| record.header()).expect("some stay");
+        let next = self.records.last().map(|record| record.header()).expect("the log is not empty");
         self.offset = Offset(next.offset.0 + u64::from(next.is_message));
         self.index = last.next();
     }

@@ -35,7 +35,7 @@ pub(super) async fn changes_come_in_order<B: Bench>(bench: &mut B) {
         same("the metadata log", &found, &all);
     }
     let tail = ok("changes", storage.changes(ChangeIndex(590), usize::MAX).await);
-    same("its end", &tail, &all[589..]);
+    same("the tail of the metadata log", &tail, &all[589..]);
 }
 
 pub(super) async fn the_metadata_log_is_cut_at_both_ends<B: Bench>(bench: &mut B) {
@@ -56,7 +56,7 @@ pub(super) async fn the_metadata_log_is_cut_at_both_ends<B: Bench>(bench: &mut B
     let storage = open(&disk).await;
     let expected: Vec<_> = first[4..10].iter().cloned().chain(again).collect();
     let found = ok("changes", storage.changes(ChangeIndex(0), usize::MAX).await);
-    same("what is left of the metadata log", &found, &expected);
+    same("the remaining metadata log", &found, &expected);
 }
 
 pub(super) async fn a_cell_holds_its_newest_value<B: Bench>(bench: &mut B) {
@@ -65,7 +65,7 @@ pub(super) async fn a_cell_holds_its_newest_value<B: Bench>(bench: &mut B) {
     let disk = bench.fresh().await;
     let storage = open(&disk).await;
     for cell in CELLS {
-        let empty = ok("a cell", storage.cell(cell).await);
+        let empty = ok("cell", storage.cell(cell).await);
         assert!(empty.is_none(), "{cell:?} on an empty disk");
     }
     for (round, text) in ["old", "new"].into_iter().enumerate() {
@@ -78,9 +78,9 @@ pub(super) async fn a_cell_holds_its_newest_value<B: Bench>(bench: &mut B) {
     let storage = open(&disk).await;
     for cell in CELLS {
         let text = if cell == Cell::Snapshot { "old" } else { "new" };
-        let found = ok("a cell", storage.cell(cell).await);
+        let found = ok("cell", storage.cell(cell).await);
         assert_eq!(found.as_deref(), Some(format!("{text} {cell:?}").as_bytes()));
     }
     let log = ok("changes", storage.changes(ChangeIndex(0), usize::MAX).await);
-    assert!(log.is_empty(), "cells are no part of the log");
+    assert!(log.is_empty(), "cells must not appear in the log");
 }

@@ -95,22 +95,22 @@ fn same<R: PartialEq + Debug>(what: &str, found: &[R], expected: &[R]) {
     let at = found.iter().zip(expected).take_while(|(found, expected)| found == expected).count();
     assert!(
         found == expected,
-        "{what}: {} found, {} expected, the first difference is at {at}",
+        "{what}: found {}, expected {}, first difference at position {at}",
         found.len(),
         expected.len(),
     );
 }
 
 async fn open<D: Disk>(disk: &D) -> D::Storage {
-    ok("the disk opens", disk.open().await)
+    ok("open", disk.open().await)
 }
 
 async fn commit(storage: &impl Storage, batch: &Batch) {
-    ok("a batch is committed", storage.commit(batch).await);
+    ok("commit", storage.commit(batch).await);
 }
 
 async fn read(storage: &impl Storage, range: ReadRange) -> Vec<Record> {
-    ok("a read succeeds", storage.read(range).await)
+    ok("read", storage.read(range).await)
 }
 
 /// Scans the log to its end, in pages of about `bytes_max` bytes.
@@ -122,14 +122,14 @@ async fn scan(
 ) -> Vec<(EntryIndex, Bytes)> {
     let mut all = Vec::new();
     for _ in 0..PAGES_MAX {
-        let page = ok("a scan succeeds", storage.scan(partition, from, bytes_max).await);
+        let page = ok("scan", storage.scan(partition, from, bytes_max).await);
         let Some((last, _)) = page.last() else {
             return all;
         };
         from = last.next();
         all.extend(page);
     }
-    panic!("a scan of partition {partition} does not end");
+    panic!("scan of partition {partition} does not terminate");
 }
 
 /// Asserts that both reads and scans return all of `log`.
@@ -153,14 +153,14 @@ async fn an_empty_disk_is_empty<B: Bench>(bench: &mut B) {
     let storage = open(&disk).await;
     let log = Log::new(7);
     commit(&storage, &Batch::default()).await;
-    assert!(read(&storage, log.from(0)).await.is_empty(), "a message on an empty disk");
-    assert!(scan(&storage, log.partition, EntryIndex(0), 1).await.is_empty(), "an entry");
+    assert!(read(&storage, log.from(0)).await.is_empty(), "empty disk has a message");
+    assert!(scan(&storage, log.partition, EntryIndex(0), 1).await.is_empty(), "empty disk has an entry");
     let partitions = ok("partitions", storage.partitions().await);
     assert!(partitions.is_empty(), "partitions on an empty disk: {partitions:?}");
-    let state = ok("a state", storage.checkpoint(log.partition).await);
-    assert!(state.is_none(), "a state on an empty disk");
+    let state = ok("checkpoint", storage.checkpoint(log.partition).await);
+    assert!(state.is_none(), "empty disk has a checkpoint");
     let changes = ok("changes", storage.changes(ChangeIndex(1), 1).await);
-    assert!(changes.is_empty(), "changes on an empty disk");
+    assert!(changes.is_empty(), "empty disk has metadata entries");
     let usage = ok("usage", storage.usage().await);
     assert!(usage.used <= usage.capacity && usage.capacity > 0, "{usage:?}");
 }
@@ -180,7 +180,7 @@ async fn a_batch_is_there_as_a_whole<B: Bench>(bench: &mut B) {
     let storage = open(&disk).await;
     for log in &logs {
         holds(&storage, log).await;
-        let state = ok("a state", storage.checkpoint(log.partition).await);
+        let state = ok("checkpoint", storage.checkpoint(log.partition).await);
         assert_eq!(state.as_deref(), Some(&b"five"[..]), "partition {}", log.partition);
     }
     same("changes", &ok("changes", storage.changes(ChangeIndex(1), 1).await), &[change]);
@@ -199,7 +199,7 @@ async fn an_abandoned_batch_is_whole_or_absent<B: Bench>(bench: &mut B) {
         if let Poll::Ready(result) =
             abandoned.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
-            ok("a batch is committed", result);
+            ok("commit", result);
         }
     }
     drop(storage);
@@ -208,10 +208,10 @@ async fn an_abandoned_batch_is_whole_or_absent<B: Bench>(bench: &mut B) {
     let found = scan(&storage, log.partition, EntryIndex(1), usize::MAX).await;
     let of_other = scan(&storage, other.partition, EntryIndex(1), usize::MAX).await;
     if of_other.is_empty() {
-        same("the first batch alone", &found, &log.raw(EntryIndex(1))[..20]);
+        same("first batch only", &found, &log.raw(EntryIndex(1))[..20]);
     } else {
-        same("the second batch in one log", &found, &log.raw(EntryIndex(1)));
-        same("the second batch in the other", &of_other, &other.raw(EntryIndex(1)));
+        same("second batch, first partition", &found, &log.raw(EntryIndex(1)));
+        same("second batch, second partition", &of_other, &other.raw(EntryIndex(1)));
     }
 }
 
@@ -287,7 +287,7 @@ async fn a_log_may_begin_late<B: Bench>(bench: &mut B) {
         holds(&storage, &log).await;
         for from in [0, offset, offset + 5, offset + 11, offset + 12] {
             let range = log.from(from);
-            same("a late log", &read(&storage, range).await, &log.expected(&range));
+            same("trimmed log", &read(&storage, range).await, &log.expected(&range));
         }
     }
 }
@@ -304,7 +304,7 @@ async fn a_large_message_comes_back<B: Bench>(bench: &mut B) {
     holds(&storage, &log).await;
     for from in 0..3 {
         let range = ReadRange { bytes_max: 1_000, ..log.from(from) };
-        same("beside a large one", &read(&storage, range).await, &log.expected(&range));
+        same("reads around a large message", &read(&storage, range).await, &log.expected(&range));
     }
     drop(storage);
     let disk = bench.restart(disk).await;
@@ -316,24 +316,24 @@ async fn the_newest_state_counts<B: Bench>(bench: &mut B) {
     let storage = open(&disk).await;
     let partition = PartitionId(5);
     let newest = async |storage: &<B::Disk as Disk>::Storage| {
-        ok("a state", storage.checkpoint(partition).await)
+        ok("checkpoint", storage.checkpoint(partition).await)
     };
     let batch = |stores| Batch { stores, ..Batch::default() };
     commit(&storage, &batch(vec![state(partition, 1, "one")])).await;
     assert_eq!(newest(&storage).await.as_deref(), Some(&b"one"[..]));
     let both = vec![state(partition, 2, "two, which is longer"), state(partition, 3, "3")];
     commit(&storage, &batch(both)).await;
-    assert_eq!(newest(&storage).await.as_deref(), Some(&b"3"[..]), "the last of one batch");
+    assert_eq!(newest(&storage).await.as_deref(), Some(&b"3"[..]), "the last checkpoint in a batch wins");
     let log = Log::mixed(6, 3, 9);
     commit(&storage, &log.batch()).await;
     drop(storage);
     let disk = bench.restart(disk).await;
     let storage = open(&disk).await;
     assert_eq!(newest(&storage).await.as_deref(), Some(&b"3"[..]), "after a restart");
-    let none = ok("a state", storage.checkpoint(log.partition).await);
-    assert!(none.is_none(), "a state of a partition that has entries only");
+    let none = ok("checkpoint", storage.checkpoint(log.partition).await);
+    assert!(none.is_none(), "a partition with only entries has a checkpoint");
     let partitions = ok("partitions", storage.partitions().await);
-    assert_eq!(partitions, [partition, log.partition], "one has a state, one has entries");
+    assert_eq!(partitions, [partition, log.partition], "one has only a checkpoint, the other only entries");
 }
 
 async fn scans_page_through_one_partition<B: Bench>(bench: &mut B) {
@@ -348,11 +348,11 @@ async fn scans_page_through_one_partition<B: Bench>(bench: &mut B) {
         for from in [0, 1, 150, 300, 301] {
             let from = EntryIndex(from);
             let found = scan(&storage, log.partition, from, bytes_max).await;
-            same("a scan", &found, &log.raw(from));
+            same("scan", &found, &log.raw(from));
         }
     }
-    let page = ok("a scan", storage.scan(log.partition, EntryIndex(1), 1_000).await);
-    assert!((1..100).contains(&page.len()), "about 1000 bytes are {} entries", page.len());
+    let page = ok("scan", storage.scan(log.partition, EntryIndex(1), 1_000).await);
+    assert!((1..100).contains(&page.len()), "a page of about 1000 bytes has {} entries", page.len());
 }
 
 async fn partitions_do_not_mix<B: Bench>(bench: &mut B) {
@@ -396,15 +396,15 @@ async fn a_damaged_message_is_never_served<B: Bench>(bench: &mut B) {
             } else {
                 let below = if from < at { index } else { log.end() };
                 let expected = log.expected(&ReadRange { below, ..range });
-                same("beside damage", &ok("a read beside damage", result), &expected);
+                same("messages around the corrupt entry", &ok("read around the corrupt entry", result), &expected);
             }
         }
         holds(&storage, &other).await;
         let raw = scan(&storage, log.partition, EntryIndex(1), usize::MAX).await;
-        assert_eq!(raw.len(), log.records.len(), "a scan shows what there is, unchecked");
+        assert_eq!(raw.len(), log.records.len(), "a scan returns corrupt entries too");
         let bad = raw.into_iter().find(|(at, _)| *at == index).map(|(_, bytes)| bytes);
         let opened = bad.map(|bytes| Record::open(log.partition, bytes));
-        assert!(matches!(opened, Some(Err(_))), "recovery sees the damage: {opened:?}");
+        assert!(matches!(opened, Some(Err(_))), "recovery detects the corruption: {opened:?}");
     }
 }
 
@@ -412,9 +412,9 @@ fn refused_at(log: &Log, index: EntryIndex, result: Result<Vec<Record>, ReadErro
     match result {
         Err(ReadError::Unreadable(unreadable)) => {
             assert_eq!((unreadable.partition, unreadable.index), (log.partition, index));
-            assert!(!unreadable.to_string().contains('\n'), "it is said in one line");
+            assert!(!unreadable.to_string().contains('\n'), "the error is a single line");
         }
-        other => panic!("entry {index} is damaged, yet the read gave {other:?}"),
+        other => panic!("entry {index} is corrupt, but the read returned {other:?}"),
     }
 }
 
@@ -430,10 +430,10 @@ async fn a_damaged_note_hides_no_other_message<B: Bench>(bench: &mut B) {
     let offset = |index: u64| log.records[index as usize - 1].header().offset.0;
     let before = log.from(offset(29));
     let expected = log.expected(&ReadRange { below: damaged, ..before });
-    same("up to the note", &read(&storage, before).await, &expected);
+    same("before the control record", &read(&storage, before).await, &expected);
     // Read from the message after the control record. The corrupt entry cannot be a requested one.
     let after = log.from(offset(33));
-    same("behind the note", &read(&storage, after).await, &log.expected(&after));
+    same("after the control record", &read(&storage, after).await, &log.expected(&after));
 }
 
 async fn handles_share_one_disk<B: Bench>(bench: &mut B) {
@@ -472,10 +472,10 @@ async fn what_is_cut_is_gone_and_nothing_else<B: Bench>(bench: &mut B) {
     let disk = bench.restart(disk).await;
     let storage = open(&disk).await;
     let found = scan(&storage, log.partition, EntryIndex(0), usize::MAX).await;
-    same("entries from the cut on", &found, &log.raw(cut));
+    same("entries after the trim", &found, &log.raw(cut));
     let offset = log.records[19].header().offset;
     let range = ReadRange { first: cut, ..log.from(offset.0) };
-    same("messages from the cut on", &read(&storage, range).await, &log.expected(&range));
+    same("messages after the trim", &read(&storage, range).await, &log.expected(&range));
     holds(&storage, &beside).await;
 }
 
@@ -519,9 +519,9 @@ async fn a_log_gives_way_to_a_state_and_one_that_begins_later<B: Bench>(bench: &
         let storage = open(&disk).await;
         let found = scan(&storage, old.partition, EntryIndex(0), usize::MAX).await;
         same("entries of the new log", &found, &new.raw(EntryIndex(0))[..holds_entries]);
-        let stored = ok("a state", storage.checkpoint(old.partition).await);
+        let stored = ok("checkpoint", storage.checkpoint(old.partition).await);
         assert_eq!(stored.as_deref(), Some(&b"given"[..]));
-        assert_eq!(ok("an epoch", storage.accepted(old.partition).await), Some(Epoch(4)));
+        assert_eq!(ok("epoch", storage.accepted(old.partition).await), Some(Epoch(4)));
         holds(&storage, &beside).await;
     }
 }
@@ -530,7 +530,7 @@ async fn the_newest_accepted_epoch_counts<B: Bench>(bench: &mut B) {
     let disk = bench.fresh().await;
     let storage = open(&disk).await;
     let partition = PartitionId(7);
-    assert_eq!(ok("no epoch", storage.accepted(partition).await), None);
+    assert_eq!(ok("epoch", storage.accepted(partition).await), None);
     for epoch in [Some(Epoch(3)), Some(Epoch(5)), None] {
         let store = Store { accepted: epoch, ..Store::of(partition) };
         commit(&storage, &Batch { stores: vec![store], ..Batch::default() }).await;
@@ -538,7 +538,7 @@ async fn the_newest_accepted_epoch_counts<B: Bench>(bench: &mut B) {
     drop(storage);
     let disk = bench.restart(disk).await;
     let storage = open(&disk).await;
-    assert_eq!(ok("an epoch", storage.accepted(partition).await), Some(Epoch(5)));
+    assert_eq!(ok("epoch", storage.accepted(partition).await), Some(Epoch(5)));
     same("partitions", &ok("partitions", storage.partitions().await), &[partition]);
 }
 
@@ -555,11 +555,11 @@ async fn an_erased_partition_leaves_nothing<B: Bench>(bench: &mut B) {
     let disk = bench.restart(disk).await;
     let storage = open(&disk).await;
     same("partitions", &ok("partitions", storage.partitions().await), &[beside.partition]);
-    assert!(scan(&storage, log.partition, EntryIndex(0), usize::MAX).await.is_empty(), "entries");
-    let state = ok("a state is read", storage.checkpoint(log.partition).await);
-    assert_eq!(state, None, "the state of an erased partition");
-    let accepted = ok("an epoch is read", storage.accepted(log.partition).await);
-    assert_eq!(accepted, None, "the epoch of an erased partition");
+    assert!(scan(&storage, log.partition, EntryIndex(0), usize::MAX).await.is_empty(), "an erased partition has entries");
+    let state = ok("checkpoint", storage.checkpoint(log.partition).await);
+    assert_eq!(state, None, "an erased partition has a checkpoint");
+    let accepted = ok("epoch", storage.accepted(log.partition).await);
+    assert_eq!(accepted, None, "an erased partition has an epoch");
     holds(&storage, &beside).await;
 }
 
@@ -577,7 +577,7 @@ async fn times_are_found<B: Bench>(bench: &mut B) {
                 header.index >= bounds.0 && header.index < bounds.1 && header.time >= at
             });
             let wanted = wanted.next().map(|header| header.offset);
-            assert_eq!(ok("a search ends", found), wanted, "time {time} in {bounds:?}");
+            assert_eq!(ok("seek", found), wanted, "time {time} in {bounds:?}");
         }
     }
 }

@@ -76,7 +76,7 @@ proptest! {
         let found = read(&[&bytes]);
         prop_assert!(found.is_err(), "byte {} of {}: {:?}", at, bytes.len(), found);
         let early = read(&[&bytes[..HEADER_BYTES]]);
-        prop_assert_eq!(early.is_err(), at < HEADER_BYTES, "a bad header is known by itself");
+        prop_assert_eq!(early.is_err(), at < HEADER_BYTES, "a corrupt header is detected without the body");
     }
 
     #[test]

@@ -34,13 +34,13 @@ impl Faults {
 
 /// Starts a proxy to `target` on a free port.
 pub(super) async fn between(target: SocketAddr) -> (SocketAddr, Arc<Faults>) {
-    let listener = TcpListener::bind(super::anywhere()).await.expect("a port is free");
-    let at = listener.local_addr().expect("it is bound");
+    let listener = TcpListener::bind(super::anywhere()).await.expect("bind");
+    let at = listener.local_addr().expect("local address");
     let faults = Arc::new(Faults { flip_after: AtomicI64::new(-1), ..Faults::default() });
     let given = faults.clone();
     tokio::spawn(async move {
         loop {
-            let (caller, _) = listener.accept().await.expect("it listens");
+            let (caller, _) = listener.accept().await.expect("accept");
             let Ok(called) = TcpStream::connect(target).await else { continue };
             let (from_caller, to_caller) = caller.into_split();
             let (from_called, to_called) = called.into_split();
@@ -68,7 +68,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, faults: Arc<Fault
         let delay = Duration::from_millis(faults.delay_ms.load(SeqCst));
         sleep_until(Instant::now() + delay).await;
         if there {
-            faults.heard.lock().expect("nobody panics").extend(&piece[..count]);
+            faults.heard.lock().expect("lock is not poisoned").extend(&piece[..count]);
             let left = faults.flip_after.fetch_sub(count as i64, SeqCst);
             if (0..count as i64).contains(&left) {
                 piece[left as usize] ^= 1 << (left % 8);

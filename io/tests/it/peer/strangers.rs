@@ -19,14 +19,14 @@ async fn whoever_speaks_nonsense_or_nothing_is_sent_away() {
         [b"GET / HTTP/1.1\r\n\r\n", b"", b"\x10\0\0\0", &[0; 64], b"\x04\0\0\0\0\0\0\0sprl"];
     for bytes in first {
         let before = one.counters().nonsense.get();
-        let mut caller = TcpStream::connect(one.local()).await.expect("it listens");
-        caller.write_all(bytes).await.expect("it is taken");
+        let mut caller = TcpStream::connect(one.local()).await.expect("connect");
+        caller.write_all(bytes).await.expect("write");
         let mut answer = Vec::new();
         let closed = timeout(SOON, caller.read_to_end(&mut answer)).await;
         // The read ends with EOF, or with a reset if the node left bytes unread.
         assert!(closed.is_ok(), "the connection is closed");
-        assert!(answer.is_empty(), "no word for {bytes:?}");
-        counted("nonsense", &one.counters().nonsense, |count| count == before + 1).await;
+        assert!(answer.is_empty(), "unexpected response to {bytes:?}");
+        counted("protocol errors", &one.counters().nonsense, |count| count == before + 1).await;
     }
 }
 
@@ -37,12 +37,12 @@ async fn silent_callers_do_not_keep_a_node_away_for_long() {
     echo(&mut inbound, Lane::Raft);
     let mut callers = Vec::new();
     for _ in 0..GREETINGS_MAX + 8 {
-        callers.push(TcpStream::connect(other.local()).await.expect("it listens"));
+        callers.push(TcpStream::connect(other.local()).await.expect("connect"));
     }
-    counted("callers turned away", &other.counters().turned_away, |count| count >= 8).await;
+    counted("rejected connections", &other.counters().turned_away, |count| count >= 8).await;
     let calls =
         async { while one.call(other.local(), Lane::Raft, hello(), SOON).await.is_err() {} };
-    assert!(timeout(SOON, calls).await.is_ok(), "the node gets through");
+    assert!(timeout(SOON, calls).await.is_ok(), "the node connects eventually");
 }
 
 /// A recording of a node's traffic, including its proof of the cluster key, cannot be replayed.
@@ -56,12 +56,12 @@ async fn a_recorded_conversation_is_worth_nothing() {
     let mut lane = inbound.lane(Lane::Raft);
     let (way, faults) = proxy::between(other.local()).await;
     one.tell(way, Lane::Raft, hello());
-    let genuine = timeout(SOON, lane.recv()).await.expect("in time").expect("the network lives");
+    let genuine = timeout(SOON, lane.recv()).await.expect("message arrives in time").expect("the network is running");
     assert_eq!(genuine.body, hello());
     faults.swallow.store(true, SeqCst);
-    let recorded = faults.heard.lock().expect("nobody panics").clone();
-    let mut caller = TcpStream::connect(other.local()).await.expect("it listens");
-    caller.write_all(&recorded).await.expect("it is taken");
-    counted("refusals", &other.counters().refused, |count| count == 1).await;
-    assert!(lane.try_recv().is_err(), "nothing was handed on");
+    let recorded = faults.heard.lock().expect("lock is not poisoned").clone();
+    let mut caller = TcpStream::connect(other.local()).await.expect("connect");
+    caller.write_all(&recorded).await.expect("write");
+    counted("rejected handshakes", &other.counters().refused, |count| count == 1).await;
+    assert!(lane.try_recv().is_err(), "no replayed message was delivered");
 }

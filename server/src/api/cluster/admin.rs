@@ -45,12 +45,12 @@ pub(crate) struct Balance {
 #[utoipa::path(
     post, path = "/cluster/leave", tag = "cluster",
     params(("at_once" = Option<bool>, Query,
-        description = "`true` waits only until others have what it holds, too")),
+        description = "If `true`, leave as soon as each of the node's partitions has a replica on another running node")),
     responses(
-        (status = 200, description = "It is agreed", body = Leaves),
-        (status = 409, description = "Nobody would be left", body = ProblemDocument),
-        (status = 503, description = "Not agreed; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; try again", body = ProblemDocument),
+        (status = 200, description = "The decommission has started", body = Leaves),
+        (status = 409, description = "The last node of a cluster cannot leave", body = ProblemDocument),
+        (status = 503, description = "The change was not committed; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn leave(
@@ -67,17 +67,16 @@ pub(crate) async fn leave(
 #[utoipa::path(
     post, path = "/cluster/nodes/{id}/decommission", tag = "cluster",
     params(
-        ("id" = inline(schema::Name), Path, description = "The node, by its name or its identity"),
+        ("id" = inline(schema::Name), Path, description = "Node name or disk id"),
         ("at_once" = Option<bool>, Query,
-            description = "`true` waits only until others have what it holds, too; one that is \
-                           known to be down goes now, and what it alone holds is lost"),
+            description = "If `true`, remove the node as soon as each of its partitions has a replica on another running node. A node that is marked as down is removed immediately, and data that only it holds is lost"),
     ),
     responses(
-        (status = 200, description = "It is agreed", body = Leaves),
-        (status = 404, description = "There is no such node", body = ProblemDocument),
-        (status = 409, description = "Nobody would be left", body = ProblemDocument),
-        (status = 503, description = "Not agreed; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; try again", body = ProblemDocument),
+        (status = 200, description = "The decommission has started", body = Leaves),
+        (status = 404, description = "The node does not exist", body = ProblemDocument),
+        (status = 409, description = "The last node of a cluster cannot leave", body = ProblemDocument),
+        (status = 503, description = "The change was not committed; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn decommission(
@@ -96,10 +95,10 @@ pub(crate) async fn decommission(
 #[utoipa::path(
     post, path = "/cluster/rebalance", tag = "cluster",
     responses(
-        (status = 200, description = "The controller is asked to", body = Balance),
-        (status = 503, description = "Nobody leads at the moment; try again",
+        (status = 200, description = "The controller has accepted the request", body = Balance),
+        (status = 503, description = "There is no controller at the moment; retry",
             body = ProblemDocument),
-        (status = 504, description = "Not known; try again", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn rebalance(

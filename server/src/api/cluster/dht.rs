@@ -53,10 +53,10 @@ struct Owned {
 /// Returns the routing table: the owners of each partition.
 #[utoipa::path(
     get, path = "/dht", tag = "cluster",
-    params(("detailed" = Option<bool>, Query, description = "`true` shows the nodes too")),
+    params(("detailed" = Option<bool>, Query, description = "If `true`, also list the nodes")),
     responses(
-        (status = 200, description = "The table", body = Dht),
-        (status = 422, description = "`detailed` is no truth value", body = ProblemDocument),
+        (status = 200, description = "The routing table", body = Dht),
+        (status = 422, description = "`detailed` is not a boolean", body = ProblemDocument),
     )
 )]
 pub(crate) async fn dht(

@@ -91,9 +91,9 @@ struct PartitionsShown {
 #[utoipa::path(
     get, path = "/cluster/status", tag = "cluster",
     responses(
-        (status = 200, description = "The cluster", body = ClusterShown),
-        (status = 503, description = "Try again", body = ProblemDocument),
-        (status = 504, description = "Try again", body = ProblemDocument),
+        (status = 200, description = "The state of the cluster", body = ClusterShown),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn status(

@@ -70,7 +70,7 @@ struct Partitions {
     get, path = "/status", tag = "status",
     responses(
         (status = 200, description = "The node and its cluster", body = Status),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn status(

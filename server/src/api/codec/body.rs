@@ -33,7 +33,7 @@ pub(crate) async fn read(service: &Service, request: Request) -> Result<Held, Pr
     let wait = service.limits().body_wait_max;
     let seconds = wait.as_secs();
     tokio::time::timeout(wait, gather(service, request)).await.unwrap_or_else(|_| {
-        let detail = format!("the body did not arrive within {seconds} s");
+        let detail = format!("the request body did not arrive within {seconds} s");
         Err(Problem::new(Kind::TooSlow, detail))
     })
 }
@@ -59,7 +59,7 @@ async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
             discard(&mut body).await;
         }
         let detail = format!(
-            "the body is encoded by '{encoding}'; send it as it is, or as a payload in base64"
+            "Content-Encoding '{encoding}' is not supported; send the body uncompressed, or put the compressed data in payload_base64"
         );
         return Err(Problem::new(Kind::Encoded, detail));
     }
@@ -68,7 +68,7 @@ async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
     let mut all = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame
-            .map_err(|_| Problem::new(Kind::Malformed, "the body broke off before its end"))?;
+            .map_err(|_| Problem::new(Kind::Malformed, "the request body ended unexpectedly"))?;
         let Ok(part) = frame.into_data() else { continue };
         if first.len() + all.len() + part.len() > limit {
             discard(&mut body).await;
@@ -105,7 +105,7 @@ pub(crate) fn hold_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<Held, 
 }
 
 fn too_large(limit: usize) -> Problem {
-    Problem::new(Kind::TooLarge, format!("a body has at most {limit} bytes; send less at once"))
+    Problem::new(Kind::TooLarge, format!("the request body exceeds the limit of {limit} bytes; send less per request, or raise --body-max-size"))
 }
 
 async fn discard(body: &mut Body) {

@@ -28,7 +28,7 @@ impl Visitor<'_> for SizeVisitor {
     type Value = u64;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number of bytes, or text such as 64MiB")
+        f.write_str("a number of bytes, or a string such as 64MiB")
     }
 
     fn visit_u64<E: Error>(self, bytes: u64) -> Result<u64, E> {

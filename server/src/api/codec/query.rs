@@ -25,10 +25,10 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let params = RawPathParams::from_request_parts(parts, state).await.map_err(|_| {
-            Problem::new(Kind::Malformed, "the path is not UTF-8 when it is decoded")
+            Problem::new(Kind::Malformed, "the percent-decoded path is not UTF-8")
         })?;
         let named = params.iter().next().map(|(_, value)| value.to_owned());
-        named.map(Self).ok_or_else(|| Problem::new(Kind::NoEndpoint, "the path names nothing"))
+        named.map(Self).ok_or_else(|| Problem::new(Kind::NoEndpoint, "the path has no resource name"))
     }
 }
 
@@ -60,11 +60,11 @@ impl<S: Send + Sync> FromRequestParts<S> for Query {
         }
         let pairs = axum::extract::Query::<Vec<(String, String)>>::from_request_parts(parts, state);
         let pairs = pairs.await.map_err(|error| {
-            Problem::new(Kind::Malformed, format!("the query string: {}", error.body_text()))
+            Problem::new(Kind::Malformed, format!("invalid query string: {}", error.body_text()))
         })?;
         let mut names = BTreeSet::new();
         if let Some((name, _)) = pairs.0.iter().find(|(name, _)| !names.insert(name.as_str())) {
-            let detail = format!("{name}: the parameter is there twice");
+            let detail = format!("{name}: the parameter appears more than once");
             return Err(Problem::new(Kind::Malformed, detail));
         }
         Ok(Self(pairs.0))
@@ -98,7 +98,7 @@ impl Query {
     pub(crate) fn boolean(&mut self, name: &str) -> Result<bool, Problem> {
         let Some(value) = self.take(name) else { return Ok(false) };
         text::boolean(&value).ok_or_else(|| {
-            Problem::new(Kind::Impossible, format!("{name}: '{value}' is neither true nor false"))
+            Problem::new(Kind::Impossible, format!("{name}: must be true or false, got '{value}'"))
         })
     }
 
@@ -113,7 +113,7 @@ impl Query {
     ) -> Result<Option<T>, Problem> {
         let Some(value) = self.take(name) else { return Ok(None) };
         let number = value.parse().map_err(|_| {
-            let detail = format!("{name}: '{value}' is not a whole number that fits");
+            let detail = format!("{name}: '{value}' is not a non-negative integer, or is too large");
             Problem::new(Kind::Malformed, detail)
         })?;
         Ok(Some(number))
@@ -157,7 +157,7 @@ impl Query {
         if wait <= WAIT_MAX {
             return Ok(wait);
         }
-        let detail = format!("wait: '{value}' is longer than {} s", WAIT_MAX.as_secs());
+        let detail = format!("wait: '{value}' exceeds the maximum of {} s", WAIT_MAX.as_secs());
         Err(Problem::new(Kind::Impossible, detail))
     }
 
@@ -168,7 +168,7 @@ impl Query {
     /// 422, which names the first of them.
     pub(crate) fn alone(self, with: &str, known: &str) -> Result<(), Problem> {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
-        let detail = format!("{name}: together with '{with}' there is no such; there is: {known}");
+        let detail = format!("{name}: cannot be used with '{with}'; allowed parameters: {known}");
         Err(Problem::new(Kind::Impossible, detail))
     }
 
@@ -180,7 +180,7 @@ impl Query {
     pub(crate) fn end(self, known: &str) -> Result<(), Problem> {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
         let known = if known.is_empty() { "none" } else { known };
-        let detail = format!("this version does not have the parameter '{name}'; it has: {known}");
+        let detail = format!("unknown query parameter '{name}'; supported parameters: {known}");
         Err(Problem::new(Kind::Malformed, detail))
     }
 }

@@ -29,14 +29,14 @@ type Outcome = Result<Published, Problem>;
 #[utoipa::path(
     post, path = "/publish/batch", tag = "messages",
     request_body(content = Vec<Publish>, description =
-        "At most 10 000 messages, in a JSON array or one after another (NDJSON, or indented)"),
+        "Up to 10,000 messages, as a JSON array or as consecutive JSON objects (NDJSON or indented)"),
     responses(
-        (status = 200, description = "All are on the disk; one answer each, in order",
+        (status = 200, description = "All messages were stored. One result per message, in request order",
             body = Vec<Published>),
-        (status = 207, description = "One answer or problem document each, in order",
+        (status = 207, description = "Some messages failed. One result or problem document per message, in request order",
             body = Vec<serde_json::Value>),
         (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
-        (status = 503, description = "Nothing was stored; try again", body = ProblemDocument),
+        (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn publish_batch(
@@ -87,7 +87,7 @@ async fn store(
     for (at, response) in asked.into_iter().zip(responses) {
         outcomes[at] = Some(outcome(response));
     }
-    Ok(outcomes.into_iter().map(|one| one.expect("each message was read or refused")).collect())
+    Ok(outcomes.into_iter().map(|one| one.expect("every message has an outcome")).collect())
 }
 
 /// Serializes all outcomes into one JSON array, without building an intermediate value.
@@ -106,7 +106,7 @@ fn answer(outcomes: &[Outcome]) -> Response {
                 serde_json::to_writer(&mut written, &problem.document())
             }
         };
-        result.expect("text and numbers have a JSON form, and memory takes it");
+        result.expect("an outcome serializes to JSON");
     }
     written.push(b']');
     let status = if all_stored { StatusCode::OK } else { StatusCode::MULTI_STATUS };

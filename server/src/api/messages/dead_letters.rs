@@ -37,15 +37,15 @@ pub(crate) struct Redriven {
 /// Every subscription of the original topic receives them again.
 #[utoipa::path(
     post, path = "/topics/{topic}/redrive", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "A topic of dead letters")),
+    params(("topic" = inline(schema::Name), Path, description = "Name of the dead-letter topic")),
     request_body = Redrive,
     responses(
-        (status = 200, description = "They are back", body = Redriven),
-        (status = 422, description = "The oldest message is no dead letter",
+        (status = 200, description = "The messages were redriven", body = Redriven),
+        (status = 422, description = "The oldest message is not a dead letter",
             body = ProblemDocument),
-        (status = "4XX", description = "Nothing was sent back", body = ProblemDocument),
-        (status = 503, description = "Not all were sent back; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was redriven", body = ProblemDocument),
+        (status = 503, description = "The redrive is incomplete; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn redrive(

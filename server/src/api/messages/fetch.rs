@@ -39,28 +39,28 @@ pub(crate) struct Messages {
 #[utoipa::path(
     get, path = "/topics/{topic}/messages", tag = "messages",
     params(
-        ("topic" = inline(schema::Name), Path, description = "The topic"),
-        ("partition" = Option<u32>, Query, description = "Its number; 0 by default"),
+        ("topic" = inline(schema::Name), Path, description = "Topic name"),
+        ("partition" = Option<u32>, Query, description = "Partition number. Defaults to 0"),
         ("offset" = inline(Option<schema::Position>), Query,
-            description = "The first offset wanted; 0 by default"),
+            description = "First offset to read. Defaults to 0"),
         ("partition_id" = inline(Option<schema::Position>), Query,
-            description = "From the previous response; 409 if the topic was created again since"),
+            description = "The `partition_id` of the previous response. The request fails with 409 if the topic has been re-created since"),
         ("at" = Option<String>, Query, format = DateTime,
-            description = "Instead of an offset: from the first message of this time or later"),
+            description = "Start at the first message stored at or after this time, instead of at an offset"),
         ("id" = inline(Option<schema::Id>), Query,
-            description = "The one message of this id, while its partition remembers it"),
+            description = "Return only the message with this id, if it is still in the partition's deduplication window"),
         ("max" = Option<usize>, Query, minimum = 1, maximum = 1000,
-            description = "How many, 1 to 1000; 100 by default"),
+            description = "Maximum number of messages, from 1 to 1000. Defaults to 100"),
         ("wait" = inline(Option<schema::SpanText>), Query,
-            description = "How long to wait for the first one, up to 30s; not at all by default"),
+            description = "Time to wait for the first message, up to 30s. Defaults to no wait"),
     ),
     responses(
-        (status = 200, description = "What there is", body = Messages),
-        (status = 409, description = "The offset is beyond the end, or the topic was created again",
+        (status = 200, description = "The available messages, possibly none", body = Messages),
+        (status = 409, description = "The offset is beyond the end, or the topic was re-created",
             body = ProblemDocument),
-        (status = "4XX", description = "Malformed, or no such topic", body = ProblemDocument),
-        (status = 500, description = "Stored data is damaged", body = ProblemDocument),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = "4XX", description = "The request is invalid, or the topic does not exist", body = ProblemDocument),
+        (status = 500, description = "Stored data is corrupt", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn fetch(
@@ -87,7 +87,7 @@ pub(crate) async fn fetch(
         }
         (None, offset) => FetchFrom::Offset(offset.unwrap_or(Offset(0))),
         (Some(_), Some(_)) => {
-            let detail = "at and offset are both given; give one";
+            let detail = "at and offset cannot be used together";
             return Err(Problem::new(Kind::Impossible, detail));
         }
     };

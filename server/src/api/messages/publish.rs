@@ -47,10 +47,10 @@ pub(crate) struct Published {
 #[utoipa::path(
     post, path = "/publish", tag = "messages", request_body = Publish,
     responses(
-        (status = 200, description = "The message is on the disk", body = Published),
+        (status = 200, description = "The message was stored with the topic's durability", body = Published),
         (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
-        (status = 503, description = "Nothing was stored; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; publish again under the same id",
+        (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; publish again with the same id",
             body = ProblemDocument),
     )
 )]
@@ -122,26 +122,26 @@ pub(crate) fn outcome(
     post, path = "/topics/{topic}/messages", tag = "messages",
     params(
         ("topic" = inline(schema::Name), Path,
-            description = "The topic; it is made when it does not exist"),
-        ("Sprawl-Id" = inline(Option<schema::Id>), Header, description = "The message's id"),
-        ("Sprawl-Key" = Option<String>, Header, description = "Its key"),
-        ("Sprawl-Ttl" = inline(Option<schema::SpanText>), Header, description = "Its ttl"),
-        ("Sprawl-Delay" = inline(Option<schema::SpanText>), Header, description = "Its delay"),
+            description = "Topic name. A missing topic is created, unless auto-creation is disabled"),
+        ("Sprawl-Id" = inline(Option<schema::Id>), Header, description = "Message id, used for deduplication"),
+        ("Sprawl-Key" = Option<String>, Header, description = "Message key"),
+        ("Sprawl-Ttl" = inline(Option<schema::SpanText>), Header, description = "Time to live"),
+        ("Sprawl-Delay" = inline(Option<schema::SpanText>), Header, description = "Delay before delivery to subscriptions"),
         ("Sprawl-Priority" = Option<u8>, Header, minimum = 0, maximum = 9,
-            description = "Its priority"),
+            description = "Delivery priority from 0 to 9. Defaults to 4"),
         ("Sprawl-Producer" = inline(Option<schema::Name>), Header,
-            description = "Who numbers its messages"),
+            description = "Producer name. Requires `Sprawl-Sequence`"),
         ("Sprawl-Sequence" = inline(Option<schema::Position>), Header,
-            description = "Its number, with a producer"),
+            description = "The producer's sequence number. Requires `Sprawl-Producer`"),
         ("Sprawl-Expected-Offset" = inline(Option<schema::Position>), Header,
-            description = "Its only offset"),
+            description = "Store the message only at this offset; otherwise fail with 409"),
     ),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(
-        (status = 200, description = "The message is on the disk", body = Published),
+        (status = 200, description = "The message was stored with the topic's durability", body = Published),
         (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
-        (status = 503, description = "Nothing was stored; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; publish again under the same id",
+        (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; publish again with the same id",
             body = ProblemDocument),
     )
 )]
@@ -172,12 +172,12 @@ fn text_of(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
     let text = |value: &HeaderValue| {
         std::str::from_utf8(value.as_bytes())
             .map(str::to_owned)
-            .map_err(|_| Problem::new(Kind::Malformed, format!("{name}: the header is not UTF-8")))
+            .map_err(|_| Problem::new(Kind::Malformed, format!("{name}: the header value is not UTF-8")))
     };
     let mut all = headers.get_all(name).iter();
     let first = all.next().map(text).transpose()?;
     if all.next().is_some() {
-        return Err(Problem::new(Kind::Malformed, format!("{name}: the header is there twice")));
+        return Err(Problem::new(Kind::Malformed, format!("{name}: the header appears more than once")));
     }
     Ok(first)
 }
@@ -201,7 +201,7 @@ fn described(headers: &HeaderMap) -> Result<NewMessage, Problem> {
             other => match other.strip_prefix("header-").filter(|name| !name.is_empty()) {
                 Some(name) => message.headers.push((name.to_owned(), value)),
                 None => {
-                    let detail = format!("this version does not have the header '{name}'");
+                    let detail = format!("unknown header '{name}'; for a message header, use the prefix Sprawl-Header-");
                     return Err(Problem::new(Kind::Malformed, detail));
                 }
             },
@@ -220,7 +220,7 @@ fn span(name: &HeaderName, value: &str) -> Result<Duration, Problem> {
 
 fn number(name: &HeaderName, value: &str) -> Result<u64, Problem> {
     value.parse().map_err(|_| {
-        let detail = format!("{name}: '{value}' is not a whole number that fits");
+        let detail = format!("{name}: '{value}' is not a non-negative integer, or is too large");
         Problem::new(Kind::Malformed, detail)
     })
 }

@@ -100,13 +100,13 @@ pub(crate) fn read(
         (Some(value), None) => text(body, value)?,
         (None, Some(value)) => decoded(value)?,
         (Some(_), Some(_)) => {
-            let detail = "payload and payload_base64 are both given; give one";
+            let detail = "payload and payload_base64 cannot be used together";
             return Err(Problem::new(Kind::Impossible, detail));
         }
         // A tombstone, if the topic is compacted.
         (None, None) if publish.key.is_some() => Bytes::new(),
         (None, None) => {
-            let detail = "a message has a payload or a payload_base64; it may be empty";
+            let detail = "payload or payload_base64 is required; it may be empty";
             return Err(Problem::new(Kind::Impossible, detail));
         }
     };
@@ -138,14 +138,14 @@ fn text(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
         return Ok(body.slice_ref(inner.as_bytes()));
     }
     let unescaped = decode::string(value).ok_or_else(|| {
-        Problem::new(Kind::Malformed, "payload: the string has an escape that spells no character")
+        Problem::new(Kind::Malformed, "payload: the string has an invalid Unicode escape")
     })?;
     Ok(Bytes::from(unescaped))
 }
 
 fn decoded(value: &RawValue) -> Result<Bytes, Problem> {
     let mut text = decode::string(value)
-        .ok_or_else(|| Problem::new(Kind::Malformed, "payload_base64 is not a string"))?;
+        .ok_or_else(|| Problem::new(Kind::Malformed, "payload_base64: must be a string"))?;
     let bytes = STANDARD.decode(&text).or_else(|_| {
         // Spaces stay invalid: they may be `+` signs that URL decoding has replaced.
         text.retain(|c| c != '\r' && c != '\n');
@@ -158,10 +158,10 @@ fn decoded(value: &RawValue) -> Result<Bytes, Problem> {
     });
     let bytes = bytes.map_err(|error| match error {
         base64::DecodeError::InvalidByte(_, byte) => {
-            let why = format!("it is not base64: '{}' is out of place", byte.escape_ascii());
+            let why = format!("the value is not base64: unexpected character '{}'", byte.escape_ascii());
             impossible("payload_base64", &why)
         }
-        _ => impossible("payload_base64", &"it is not base64, or its end is cut off"),
+        _ => impossible("payload_base64", &"the value is not base64, or is truncated"),
     })?;
     Ok(Bytes::from(bytes))
 }

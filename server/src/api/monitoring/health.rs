@@ -70,8 +70,8 @@ pub(crate) struct Probe {
 #[utoipa::path(
     get, path = "/health", tag = "health",
     responses(
-        (status = 200, description = "It works", body = Health),
-        (status = 503, description = "Something does not: `status` is critical", body = Health),
+        (status = 200, description = "`status` is `ok` or `warning`", body = Health),
+        (status = 503, description = "`status` is `critical`", body = Health),
     )
 )]
 pub(crate) async fn health(State(service): State<Service>, _: NoQuery) -> Response {
@@ -101,8 +101,8 @@ pub(crate) async fn health(State(service): State<Service>, _: NoQuery) -> Respon
 #[utoipa::path(
     get, path = "/healthz", tag = "health",
     responses(
-        (status = 200, description = "It works", body = Health),
-        (status = 503, description = "Something does not: `status` is critical", body = Health),
+        (status = 200, description = "`status` is `ok` or `warning`", body = Health),
+        (status = 503, description = "`status` is `critical`", body = Health),
     )
 )]
 pub(crate) async fn healthz(service: State<Service>, query: NoQuery) -> Response {
@@ -113,8 +113,8 @@ pub(crate) async fn healthz(service: State<Service>, query: NoQuery) -> Response
 #[utoipa::path(
     get, path = "/health/live", tag = "health",
     responses(
-        (status = 200, description = "Leave it running", body = Probe),
-        (status = 503, description = "The node has ended", body = ProblemDocument),
+        (status = 200, description = "The node is running", body = Probe),
+        (status = 503, description = "The node has stopped", body = ProblemDocument),
     )
 )]
 pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {
@@ -128,8 +128,8 @@ pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<R
 #[utoipa::path(
     get, path = "/health/ready", tag = "health",
     responses(
-        (status = 200, description = "Send clients here", body = Probe),
-        (status = 503, description = "Not yet, or no longer", body = ProblemDocument),
+        (status = 200, description = "The node is ready", body = Probe),
+        (status = 503, description = "The node is starting or shutting down", body = ProblemDocument),
     )
 )]
 pub(crate) async fn ready(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {

@@ -48,7 +48,7 @@ impl Traffic {
     /// Writes the metrics in Prometheus format.
     pub(crate) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let answered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let help = "Requests answered, by route and status";
+        let help = "HTTP requests served, by route and status";
         let name = "sprawl_http_requests";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for ((route, status), count) in &answered.counts {
@@ -56,7 +56,7 @@ impl Traffic {
             let member: MetricEncoder = family.encode_family(&labels)?;
             ConstCounter::new(*count).encode(member)?;
         }
-        let help = "Time from a request's head to its answer, by route";
+        let help = "Time from receiving the request headers to the response, by route";
         let name = "sprawl_http_request_duration_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (route, times) in &answered.times {

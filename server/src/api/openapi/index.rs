@@ -37,7 +37,7 @@ struct Endpoint {
 /// Lists the endpoints.
 #[utoipa::path(
     get, path = "/", tag = "status",
-    responses((status = 200, description = "All of them", body = Index))
+    responses((status = 200, description = "The endpoints", body = Index))
 )]
 pub(crate) async fn index(_: NoQuery) -> Response {
     let document = openapi::document();

@@ -30,9 +30,7 @@ const PROBLEM: &str = "ProblemDocument";
 #[openapi(
     info(
         title = "Sprawl",
-        description = "A self-hosted publish/subscribe broker: publish, read, subscribe and \
-                       acknowledge over plain HTTP. Every failure is a problem document \
-                       (RFC 9457).",
+        description = "Sprawl is a self-hosted publish/subscribe broker. Publish, read, subscribe and acknowledge over plain HTTP. Errors are returned as problem documents (RFC 9457).",
     ),
     paths(
         index::index,
@@ -172,7 +170,7 @@ fn refers(content: &Content, name: &str) -> bool {
 fn refused() -> openapi::Response {
     let document = RefOr::Ref(Ref::from_schema_name(PROBLEM));
     let content = ContentBuilder::new().schema(Some(document)).build();
-    let response = ResponseBuilder::new().description("Malformed, or unknown");
+    let response = ResponseBuilder::new().description("The request is invalid, or the resource does not exist");
     response.content("application/json", content).build()
 }
 
@@ -209,7 +207,7 @@ mod tests {
 
     #[test]
     fn no_two_operations_share_a_name() {
-        let document = serde_json::to_value(Api::openapi()).expect("it is JSON");
+        let document = serde_json::to_value(Api::openapi()).expect("document serializes");
         let paths = document["paths"].as_object().expect("paths").values();
         let operations = paths.flat_map(|path| path.as_object().expect("operations").values());
         let names: Vec<&str> = operations.filter_map(|one| one["operationId"].as_str()).collect();

@@ -48,21 +48,18 @@ const GREETING: &[u8] = b"retry: 100\n\n";
 #[utoipa::path(
     get, path = "/subscriptions/{id}/stream", tag = "subscriptions",
     params(
-        ("id" = inline(schema::Name), Path, description = "The subscription"),
+        ("id" = inline(schema::Name), Path, description = "Subscription id"),
         ("Last-Event-ID" = Option<String>, Header,
-            description = "The id of the last event that was received: acknowledges all messages \
-                           that its stream sent up to it"),
+            description = "Id of the last event received. Acknowledges all messages that the previous stream sent up to and including that event"),
         ("lastEventId" = Option<String>, Query,
-            description = "The same, for clients that cannot set the header; the header wins"),
+            description = "Alternative to `Last-Event-ID` for clients that cannot set headers. The header takes precedence"),
     ),
     responses(
-        (status = 200, description = "Events of type `message`, whose data is a message with \
-            `ack_token`; of type `problem`, whose data is a problem document; and comments. The \
-            stream ends now and then, to be resumed.",
+        (status = 200, description = "An event stream. A `message` event holds a message with its `ack_token`, a `problem` event holds a problem document, and comments are keepalives. The server ends the stream periodically; reconnect to acknowledge and continue",
             content_type = "text/event-stream", body = String),
-        (status = "4XX", description = "Malformed, or no such subscription",
+        (status = "4XX", description = "The request is invalid, or the subscription does not exist",
             body = ProblemDocument),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn stream(
@@ -124,7 +121,7 @@ async fn resume(
     if !tokens.is_empty() {
         let request = SettleRequest::ack_tracked(tokens);
         let settled = ack::settled(state, caller, subscription, request).await;
-        tracing::debug!(%subscription, refused = settled.is_err(), "a stream was resumed");
+        tracing::debug!(%subscription, refused = settled.is_err(), "resumed event stream");
     }
 }
 
@@ -256,7 +253,7 @@ fn event(kind: &str, id: Option<(&str, u64)>, data: &impl serde::Serialize) -> B
     }
     text.push_str("data: ");
     let mut bytes = text.into_bytes();
-    serde_json::to_writer(&mut bytes, data).expect("messages and problems have a JSON form");
+    serde_json::to_writer(&mut bytes, data).expect("event data serializes to JSON");
     bytes.extend_from_slice(b"\n\n");
     bytes.into()
 }

@@ -160,9 +160,9 @@ fn named<T: FromStr<Err: Display>>(text: String) -> Result<T, Problem> {
 #[utoipa::path(
     get, path = "/store/archives", tag = "store",
     responses(
-        (status = 200, description = "What there is", body = Archives),
+        (status = 200, description = "The archives", body = Archives),
         (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "The object store does not answer; try again",
+        (status = 503, description = "The object store is unavailable; retry",
             body = ProblemDocument),
     )
 )]
@@ -189,9 +189,9 @@ pub(crate) struct Adopted {
 #[utoipa::path(
     post, path = "/store/archives/adopt", tag = "store",
     responses(
-        (status = 200, description = "It is the cluster's", body = Adopted),
+        (status = 200, description = "The cluster now archives to this object store", body = Adopted),
         (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "The object store does not answer; try again",
+        (status = 503, description = "The object store is unavailable; retry",
             body = ProblemDocument),
     )
 )]
@@ -217,14 +217,13 @@ pub(crate) async fn adopt(
     post, path = "/store/archives/restore", tag = "store",
     request_body = Wanted,
     responses(
-        (status = 200, description = "It is back", body = Restored),
-        (status = 404, description = "There is nothing of it", body = ProblemDocument),
-        (status = 409, description = "There is a topic of this name, nothing of this cluster's own \
-                                      is lost, or there is no object store",
+        (status = 200, description = "The topic was restored", body = Restored),
+        (status = 404, description = "The cluster or topic is not in the archive", body = ProblemDocument),
+        (status = 409, description = "The topic already exists, no partition of this cluster's topic is lost, or the node has no object store",
             body = ProblemDocument),
-        (status = 500, description = "Some of its objects are missing", body = ProblemDocument),
-        (status = 503, description = "Nothing was restored; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = 500, description = "Objects of the topic are missing or corrupt", body = ProblemDocument),
+        (status = 503, description = "Nothing was restored; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn restore(
@@ -257,10 +256,10 @@ pub(crate) async fn restore(
     post, path = "/store/archives/check", tag = "store",
     request_body = Check,
     responses(
-        (status = 200, description = "What was checked", body = Checked),
-        (status = 404, description = "There is nothing of it", body = ProblemDocument),
+        (status = 200, description = "The result of the check", body = Checked),
+        (status = 404, description = "The cluster or topic is not in the archive", body = ProblemDocument),
         (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "The object store does not answer; try again",
+        (status = 503, description = "The object store is unavailable; retry",
             body = ProblemDocument),
     )
 )]

@@ -141,8 +141,8 @@ impl From<Reclaimed> for Compaction {
 #[utoipa::path(
     get, path = "/store", tag = "store",
     responses(
-        (status = 200, description = "What it keeps", body = Store),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 200, description = "The storage usage", body = Store),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn store(
@@ -174,7 +174,7 @@ pub(super) async fn store(
 /// The node also does this automatically when the disk fills up. `/store` shows the progress.
 #[utoipa::path(
     post, path = "/store/compact", tag = "store",
-    responses((status = 202, description = "It is under way, or will be", body = Compacting))
+    responses((status = 202, description = "The compaction is running or scheduled", body = Compacting))
 )]
 pub(super) async fn compact(
     State(service): State<Service>,

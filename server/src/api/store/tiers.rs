@@ -61,7 +61,7 @@ pub(crate) struct Pin {
 /// Returns the tiering policy and the pinned topics.
 #[utoipa::path(
     get, path = "/store/tiers", tag = "store",
-    responses((status = 200, description = "The rules", body = Tiers))
+    responses((status = 200, description = "The policy and the pinned topics", body = Tiers))
 )]
 pub(crate) async fn tiers(State(service): State<Service>, caller: Caller, _: NoQuery) -> Response {
     let policy = service.tiering_policy(&caller).map(|options| Policy {
@@ -84,11 +84,11 @@ pub(crate) async fn tiers(State(service): State<Service>, caller: Caller, _: NoQ
     post, path = "/store/tiers", tag = "store",
     request_body = Pin,
     responses(
-        (status = 200, description = "It stays there from now on", body = Pinned),
-        (status = 404, description = "There is no such topic", body = ProblemDocument),
-        (status = 409, description = "There is no object store", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = 200, description = "The topic's new tier", body = Pinned),
+        (status = 404, description = "The topic does not exist", body = ProblemDocument),
+        (status = 409, description = "The node has no object store", body = ProblemDocument),
+        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn pin(

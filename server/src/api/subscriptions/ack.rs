@@ -89,13 +89,13 @@ impl TryFrom<Extend> for SettleRequest {
 /// Acknowledges messages, so that they are not redelivered.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/ack", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     request_body = Acknowledge,
     responses(
-        (status = 200, description = "Taken", body = Settled),
-        (status = "4XX", description = "Nothing was taken", body = ProblemDocument),
-        (status = 503, description = "Nothing was taken; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; send it again", body = ProblemDocument),
+        (status = 200, description = "The request was processed; `expired` lists the rejected tokens", body = Settled),
+        (status = "4XX", description = "Nothing was acknowledged", body = ProblemDocument),
+        (status = 503, description = "Nothing was acknowledged; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn acknowledge(
@@ -111,13 +111,13 @@ pub(crate) async fn acknowledge(
 /// Nacks messages, so that they are redelivered after a delay, or dead-lettered.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/nack", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     request_body = GiveBack,
     responses(
-        (status = 200, description = "Taken", body = Settled),
-        (status = "4XX", description = "Nothing was taken", body = ProblemDocument),
-        (status = 503, description = "Nothing was taken; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; the deadlines end the deliveries anyway",
+        (status = 200, description = "The request was processed; `expired` lists the rejected tokens", body = Settled),
+        (status = "4XX", description = "Nothing was nacked", body = ProblemDocument),
+        (status = 503, description = "Nothing was nacked; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; the deliveries end at their ack deadlines in any case",
             body = ProblemDocument),
     )
 )]
@@ -134,13 +134,13 @@ pub(crate) async fn give_back(
 /// Extends the ack deadlines of messages that are still being processed.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/extend", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     request_body = Extend,
     responses(
-        (status = 200, description = "Taken", body = Settled),
-        (status = "4XX", description = "Nothing was taken", body = ProblemDocument),
-        (status = 503, description = "Nothing was taken; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; send it again", body = ProblemDocument),
+        (status = 200, description = "The request was processed; `expired` lists the rejected tokens", body = Settled),
+        (status = "4XX", description = "Nothing was extended", body = ProblemDocument),
+        (status = 503, description = "Nothing was extended; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn extend(

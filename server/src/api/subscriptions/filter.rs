@@ -101,14 +101,14 @@ impl<'de> Visitor<'de> for HeadersVisitor {
     type Value = BTreeMap<String, Test>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a JSON object with a test for each header name")
+        f.write_str("a JSON object with a condition for each header name")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut tests = BTreeMap::new();
         while let Some(name) = map.next_key::<String>()? {
             if tests.contains_key(&name) {
-                let why = format!("header '{name}' is named twice; write its values as one list");
+                let why = format!("header '{name}' appears twice; write its values as one list");
                 return Err(Error::custom(why));
             }
             tests.insert(name, map.next_value()?);
@@ -177,8 +177,8 @@ mod tests {
         let text =
             r#"{"key":{"prefix":"eu-"},"headers":{"a":"1","b":["2","3"],"c":{"exists":true}}}"#;
         let filter: Filter = serde_json::from_str(text).expect("a filter");
-        let filter = filter.checked().expect("it is small");
-        let shown = Filter::of(&filter).expect("it is not open");
+        let filter = filter.checked().expect("within limits");
+        let shown = Filter::of(&filter).expect("filter has conditions");
         assert_eq!(serde_json::to_string(&shown).expect("JSON"), text);
         assert!(Filter::of(&subscription::Filter::default()).is_none());
     }

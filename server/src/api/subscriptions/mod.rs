@@ -99,8 +99,8 @@ pub(super) struct Subscriptions {
 #[utoipa::path(
     get, path = "/subscriptions", tag = "subscriptions",
     responses(
-        (status = 200, description = "All of them", body = Subscriptions),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 200, description = "The subscriptions", body = Subscriptions),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn list(
@@ -118,11 +118,11 @@ pub(super) async fn list(
 /// Returns the settings and backlog of a subscription.
 #[utoipa::path(
     get, path = "/subscriptions/{id}", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     responses(
         (status = 200, description = "The subscription", body = Subscription),
-        (status = 404, description = "There is none of this id", body = ProblemDocument),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 404, description = "The subscription does not exist", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn one(
@@ -138,16 +138,16 @@ pub(super) async fn one(
 /// Updates the delivery settings of a subscription, without changing its position.
 #[utoipa::path(
     patch, path = "/subscriptions/{id}", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     request_body = SubscriptionPatch,
     responses(
-        (status = 200, description = "The changed subscription", body = Subscription),
-        (status = 404, description = "There is none of this id", body = ProblemDocument),
-        (status = 409, description = "It was re-created meanwhile, or a node is not upgraded yet",
+        (status = 200, description = "The updated subscription", body = Subscription),
+        (status = 404, description = "The subscription does not exist", body = ProblemDocument),
+        (status = 409, description = "The subscription was re-created during the request, or a node has not been upgraded yet",
             body = ProblemDocument),
         (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
-        (status = 503, description = "Try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn update(
@@ -169,13 +169,13 @@ pub(super) async fn update(
 /// Deletes a subscription and its position.
 #[utoipa::path(
     delete, path = "/subscriptions/{id}", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     responses(
-        (status = 200, description = "It is gone", body = Deleted),
-        (status = 404, description = "There is none of this id", body = ProblemDocument),
-        (status = 409, description = "It was made anew meanwhile", body = ProblemDocument),
-        (status = 503, description = "It is still there; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = 200, description = "The subscription was deleted", body = Deleted),
+        (status = 404, description = "The subscription does not exist", body = ProblemDocument),
+        (status = 409, description = "The subscription was re-created during the request", body = ProblemDocument),
+        (status = 503, description = "The subscription was not deleted; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn delete(
@@ -202,18 +202,18 @@ pub(super) struct Pulled {
 #[utoipa::path(
     get, path = "/subscriptions/{id}/messages", tag = "subscriptions",
     params(
-        ("id" = inline(schema::Name), Path, description = "The subscription"),
+        ("id" = inline(schema::Name), Path, description = "Subscription id"),
         ("max" = Option<usize>, Query, minimum = 1, maximum = 1000,
-            description = "How many, 1 to 1000; 100 by default"),
+            description = "Maximum number of messages, from 1 to 1000. Defaults to 100"),
         ("wait" = inline(Option<schema::SpanText>), Query,
-            description = "How long to wait for the first one, up to 30s; not at all by default"),
+            description = "Time to wait for the first message, up to 30s. Defaults to no wait"),
     ),
     responses(
-        (status = 200, description = "What there is", body = Pulled),
-        (status = "4XX", description = "Malformed, or no such subscription",
+        (status = 200, description = "The available messages, possibly none", body = Pulled),
+        (status = "4XX", description = "The request is invalid, or the subscription does not exist",
             body = ProblemDocument),
-        (status = 500, description = "Stored data is damaged", body = ProblemDocument),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 500, description = "Stored data is corrupt", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn pull(

@@ -26,7 +26,7 @@ impl<'de> Visitor<'de> for StartVisitor {
     type Value = String;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("text or a number")
+        f.write_str("a string or a number")
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
@@ -80,7 +80,7 @@ impl StartText {
             if text.starts_with(|first: char| first.is_ascii_digit()) {
                 return impossible("from", &format!("{error}; {TIME_HINT}"));
             }
-            let why = format!("it is \"latest\", \"earliest\", an offset, or a time; {TIME_HINT}");
+            let why = format!("must be \"latest\", \"earliest\", an offset, or a time; {TIME_HINT}");
             impossible("from", &why)
         })
     }

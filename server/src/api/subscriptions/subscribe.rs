@@ -79,12 +79,12 @@ pub(crate) struct Subscribed {
 #[utoipa::path(
     post, path = "/subscribe", tag = "subscriptions", request_body = Subscribe,
     responses(
-        (status = 200, description = "It exists, and its beginning is fixed", body = Subscribed),
-        (status = 409, description = "It differs from the existing one, or a limit is reached",
+        (status = 200, description = "The subscription exists, and its start position is fixed", body = Subscribed),
+        (status = 409, description = "A subscription with this id has different settings, or a limit is reached",
             body = ProblemDocument),
-        (status = "4XX", description = "Nothing was made", body = ProblemDocument),
-        (status = 503, description = "Nothing was made; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; subscribe again under the same id",
+        (status = "4XX", description = "Nothing was created", body = ProblemDocument),
+        (status = 503, description = "Nothing was created; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; subscribe again with the same id",
             body = ProblemDocument),
     )
 )]

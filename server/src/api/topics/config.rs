@@ -149,13 +149,13 @@ impl From<Wishes> for TopicSettings {
 /// Omitted settings take their defaults.
 #[utoipa::path(
     put, path = "/topics/{topic}", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "The topic")),
+    params(("topic" = inline(schema::Name), Path, description = "Topic name")),
     request_body = Wishes,
     responses(
-        (status = 200, description = "How it is kept now", body = Config),
+        (status = 200, description = "The topic's new settings", body = Config),
         (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn put(
@@ -173,13 +173,13 @@ pub(crate) async fn put(
 /// Omitted settings keep their values.
 #[utoipa::path(
     patch, path = "/topics/{topic}", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "The topic")),
+    params(("topic" = inline(schema::Name), Path, description = "Topic name")),
     request_body = Wishes,
     responses(
-        (status = 200, description = "How it is kept now", body = Config),
+        (status = 200, description = "The topic's new settings", body = Config),
         (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn patch(
@@ -210,13 +210,13 @@ async fn configure(
 /// Deletes a topic and all its messages.
 #[utoipa::path(
     delete, path = "/topics/{topic}", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "The topic")),
+    params(("topic" = inline(schema::Name), Path, description = "Topic name")),
     responses(
-        (status = 200, description = "It is gone", body = Deleted),
-        (status = 404, description = "There is none of this name", body = ProblemDocument),
-        (status = 409, description = "It was made anew meanwhile", body = ProblemDocument),
-        (status = 503, description = "It is still there; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = 200, description = "The topic was deleted", body = Deleted),
+        (status = 404, description = "The topic does not exist", body = ProblemDocument),
+        (status = 409, description = "The topic was re-created during the request", body = ProblemDocument),
+        (status = 503, description = "The topic was not deleted; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn delete(
@@ -254,16 +254,16 @@ struct Left {
 #[utoipa::path(
     delete, path = "/topics/{topic}/messages", tag = "messages",
     params(
-        ("topic" = inline(schema::Name), Path, description = "The topic"),
-        ("partition" = Option<u32>, Query, description = "One partition; all without it"),
+        ("topic" = inline(schema::Name), Path, description = "Topic name"),
+        ("partition" = Option<u32>, Query, description = "Partition to purge. Defaults to all partitions"),
         ("before" = inline(Option<schema::Position>), Query,
-            description = "Only those below this offset; it needs a partition"),
+            description = "Purge only messages below this offset. Requires `partition`"),
     ),
     responses(
-        (status = 200, description = "They are gone", body = Purged),
-        (status = "4XX", description = "Nothing was removed", body = ProblemDocument),
-        (status = 503, description = "Not all were removed; try again", body = ProblemDocument),
-        (status = 504, description = "Not known; ask again", body = ProblemDocument),
+        (status = 200, description = "The messages were purged", body = Purged),
+        (status = "4XX", description = "Nothing was purged", body = ProblemDocument),
+        (status = 503, description = "The purge is incomplete; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn purge(
@@ -278,7 +278,7 @@ pub(crate) async fn purge(
     query.end("partition, before")?;
     if !body::read(&service, request).await?.bytes.iter().all(u8::is_ascii_whitespace) {
         // Ignoring a range given in the body would purge the whole topic.
-        let detail = "the body is not read here: the query string says which messages to remove";
+        let detail = "this endpoint takes no body; select the messages with the query parameters partition and before";
         return Err(Problem::new(Kind::Malformed, detail));
     }
     let purged = service.purge_topic(&caller, &topic, partition, before).await?;

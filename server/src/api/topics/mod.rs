@@ -121,8 +121,8 @@ struct Partition {
 #[utoipa::path(
     get, path = "/topics", tag = "topics",
     responses(
-        (status = 200, description = "All of them", body = Topics),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 200, description = "The topics", body = Topics),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn list(
@@ -138,11 +138,11 @@ pub(super) async fn list(
 /// Returns the settings and partitions of a topic.
 #[utoipa::path(
     get, path = "/topics/{topic}", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "The topic")),
+    params(("topic" = inline(schema::Name), Path, description = "Topic name")),
     responses(
         (status = 200, description = "The topic", body = Topic),
-        (status = 404, description = "There is none of this name", body = ProblemDocument),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 404, description = "The topic does not exist", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(super) async fn one(

@@ -60,9 +60,9 @@ pub(super) fn read(text: &str) -> Heard {
 fn reference(value: Option<&RawValue>) -> Result<Option<String>, Problem> {
     let Some(value) = value.filter(|value| value.get() != "null") else { return Ok(None) };
     let text = decode::string(value)
-        .ok_or_else(|| Problem::new(Kind::Malformed, "ref: it is a string"))?;
+        .ok_or_else(|| Problem::new(Kind::Malformed, "ref: must be a string"))?;
     if text.len() > REF_BYTES_MAX {
-        let detail = format!("ref: longer than {REF_BYTES_MAX} bytes");
+        let detail = format!("ref: must not be longer than {REF_BYTES_MAX} bytes");
         return Err(Problem::new(Kind::Impossible, detail));
     }
     Ok(Some(text))
@@ -91,11 +91,11 @@ fn understand(mut fields: BTreeMap<String, &RawValue>) -> Result<Up, Problem> {
         }
         Some("publish") => Ok(Up::Publish(rest()?.into())),
         Some(other) => {
-            let detail = format!("type: this version does not have '{other}'; it has: {KINDS}");
+            let detail = format!("type: unknown frame type '{other}'; expected one of: {KINDS}");
             Err(Problem::new(Kind::Malformed, detail))
         }
         None => {
-            let detail = format!("type: every frame says its own: {KINDS}");
+            let detail = format!("type: every frame needs a type; expected one of: {KINDS}");
             Err(Problem::new(Kind::Malformed, detail))
         }
     }
@@ -129,7 +129,7 @@ struct Refusal<'a> {
 }
 
 fn frame(down: &Down<'_>) -> Frame {
-    Frame::text(serde_json::to_string(down).expect("answers and problems have a JSON form"))
+    Frame::text(serde_json::to_string(down).expect("a server frame serializes to JSON"))
 }
 
 /// Encodes a delivered message.
@@ -162,7 +162,7 @@ mod tests {
     #[track_caller]
     fn refused(text: &str) -> String {
         match read(text).said {
-            Ok(_) => panic!("{text} was understood"),
+            Ok(_) => panic!("expected an error for {text}"),
             Err(problem) => serde_json::to_string(&problem.document()).expect("JSON"),
         }
     }
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(heard.reference.as_deref(), Some("a"));
         assert!(matches!(read(r#"{"tokens":[],"type":"ack"}"#).said, Ok(Up::Settle(_))));
         let published = read(r#"{"type":"publish","topic":"t","payload":{ "a": [1, 2.50] }}"#);
-        let Ok(Up::Publish(body)) = published.said else { panic!("it is a publish") };
+        let Ok(Up::Publish(body)) = published.said else { panic!("expected a publish frame") };
         assert_eq!(body, r#"{"payload":{ "a": [1, 2.50] },"topic":"t"}"#.as_bytes());
     }
 

@@ -52,13 +52,12 @@ const FINISH_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Opens a WebSocket to consume from a subscription and to publish.
 #[utoipa::path(
     get, path = "/subscriptions/{id}/ws", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "The subscription")),
+    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     responses(
-        (status = 101, description = "Frames of JSON follow, each with a `type`: up `credit`, \
-            `ack`, `nack`, `extend`, `publish`; down `message`, `acked`, `published`, `problem`"),
-        (status = 426, description = "It is not asked for as a WebSocket of version 13",
+        (status = 101, description = "Frames are JSON objects with a `type`. The client sends `credit`, `ack`, `nack`, `extend` and `publish`; the server sends `message`, `acked`, `published` and `problem`"),
+        (status = 426, description = "The request is not a WebSocket upgrade of version 13",
             body = ProblemDocument),
-        (status = "4XX", description = "Malformed, or no such subscription",
+        (status = "4XX", description = "The request is invalid, or the subscription does not exist",
             body = ProblemDocument),
     )
 )]
@@ -86,7 +85,7 @@ pub(super) async fn socket(
                 let quota = place.quota.clone();
                 Conversation::new(state, caller, subscription, quota, consumer).hold(wire).await;
             }
-            Err(error) => tracing::debug!(%error, "a connection did not become a WebSocket"),
+            Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
         }
         drop(place);
     });
@@ -107,21 +106,21 @@ fn shake_hands(version: Version, headers: &HeaderMap) -> Result<HeaderValue, Pro
     };
     let upgrade = |detail: &str| Err(Problem::new(Kind::UpgradeRequired, detail));
     if version != Version::HTTP_11 {
-        return upgrade("a WebSocket begins as a request of HTTP/1.1");
+        return upgrade("a WebSocket upgrade requires HTTP/1.1");
     }
     if !names(UPGRADE, "websocket") || !names(CONNECTION, "upgrade") {
         return upgrade(
-            "this is a WebSocket: ask with 'Connection: Upgrade' and 'Upgrade: websocket'",
+            "this endpoint is a WebSocket; send 'Connection: Upgrade' and 'Upgrade: websocket'",
         );
     }
     if !names(SEC_WEBSOCKET_VERSION, "13") {
-        return upgrade("Sec-WebSocket-Version: this version has 13");
+        return upgrade("Sec-WebSocket-Version: only version 13 is supported");
     }
     let key = headers.get(SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
     let key = key.filter(|key| STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == 16));
     let accept = key.and_then(|key| HeaderValue::try_from(derive_accept_key(key)).ok());
     accept
-        .ok_or_else(|| Problem::new(Kind::Malformed, "Sec-WebSocket-Key: it is 16 bytes in base64"))
+        .ok_or_else(|| Problem::new(Kind::Malformed, "Sec-WebSocket-Key: must be 16 bytes in base64"))
 }
 
 type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -169,7 +168,7 @@ impl Conversation {
     /// Runs the session, then closes the socket.
     async fn hold(mut self, mut wire: Wire) {
         let (code, reason) = self.talk(&mut wire).await;
-        tracing::debug!(subscription = %self.subscription, reason, "a WebSocket ends");
+        tracing::debug!(subscription = %self.subscription, reason, "closing WebSocket");
         if code == Some(CloseCode::Away) {
             // Respond to the requests that arrived before the shutdown.
             let finish = async {
@@ -192,7 +191,7 @@ impl Conversation {
             let until = (self.asked + PING_PAUSE).min(self.heard + SILENCE_MAX);
             tokio::select! {
                 biased;
-                () = service.shutting_down() => return (Some(CloseCode::Away), "the node stops"),
+                () = service.shutting_down() => return (Some(CloseCode::Away), "the node is shutting down"),
                 Some(frame) = self.under_way.next() => wire.push(Parcel::Frame(frame)),
                 pulled = self.consumer.next_batch() => {
                     if let Some(end) = self.pulled(pulled, wire) {
@@ -207,11 +206,11 @@ impl Conversation {
                             return end;
                         }
                     }
-                    News::Over(code) => return (code, "the client left, or broke a rule"),
+                    News::Over(code) => return (code, "the client disconnected or violated the protocol"),
                 },
                 () = tokio::time::sleep_until(until) => {
                     if self.heard.elapsed() >= SILENCE_MAX {
-                        return (Some(CloseCode::Policy), "nothing was heard for 60 s");
+                        return (Some(CloseCode::Policy), "no frame received for 60 s");
                     }
                     self.asked = Instant::now();
                     wire.push(Parcel::Frame(Frame::Ping(bytes::Bytes::new())));
@@ -238,7 +237,7 @@ impl Conversation {
             Err(error) => {
                 let gone = error.kind() == ErrorKind::NotFound;
                 wire.push(Parcel::Frame(frame::problem(None, &error.into())));
-                gone.then_some((Some(CloseCode::Normal), "the subscription is gone"))
+                gone.then_some((Some(CloseCode::Normal), "the subscription was deleted"))
             }
         }
     }
@@ -250,7 +249,7 @@ impl Conversation {
                 self.obey(frame::read(&text), wire);
                 None
             }
-            Frame::Binary(_) => Some((Some(CloseCode::Unsupported), "frames are text: JSON")),
+            Frame::Binary(_) => Some((Some(CloseCode::Unsupported), "binary frames are not supported; send JSON text")),
             // The WebSocket library responds to ping and close frames, and then reports the end of
             // the stream.
             Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => None,

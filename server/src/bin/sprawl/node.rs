@@ -71,14 +71,14 @@ pub(super) fn run() -> ExitCode {
 fn print(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
-    out.flush().context("standard output")
+    out.flush().context("cannot write to standard output")
 }
 
 fn serve_until_told(config: Config) -> anyhow::Result<()> {
     #[cfg(target_arch = "x86_64")]
     ensure!(
         is_x86_feature_detected!("sse4.2") && is_x86_feature_detected!("pclmulqdq"),
-        "this processor lacks SSE 4.2 or PCLMULQDQ, which the database was built for"
+        "this CPU lacks SSE 4.2 or PCLMULQDQ, which this build of RocksDB requires"
     );
     start_log(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -96,7 +96,7 @@ fn start_log(config: &Config) -> anyhow::Result<()> {
     let asked = config.log_level.contains("openraft");
     let quiet = if asked { "" } else { ",openraft=error" };
     let filter = EnvFilter::try_new(format!("{}{quiet}", config.log_level));
-    let filter = filter.context("the log level")?;
+    let filter = filter.context("invalid log level")?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())
@@ -116,7 +116,7 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
     let mut told = Told::listen()?;
     let data = data_dir(&config);
     let memory = config.in_memory.then(|| Memory::take(&data)).transpose()?;
-    let http = doors.api.local_addr().context("the listener has no address")?;
+    let http = doors.api.local_addr().context("cannot get the address of the HTTP listener")?;
     let address = tokio::select! {
         biased;
         address = advertised_address(&config, &SystemResolver) => address,
@@ -139,12 +139,12 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
     serve_with_origins(doors, node.clone(), settings, config.cors_origins.clone(), async move {
         tokio::select! {
             biased;
-            () = told.stop() => tracing::info!("told to stop: finishing what is in flight"),
+            () = told.stop() => tracing::info!("received a stop signal; finishing in-flight requests"),
             _ = ended.ended() => {}
         }
         tokio::spawn(async move {
             told.stop().await;
-            eprintln!("sprawl: told to stop twice: stopping at once");
+            eprintln!("sprawl: received a second stop signal; exiting immediately");
             in_memory.as_deref().into_iter().for_each(clear_up);
             std::process::exit(STOPPED_TWICE);
         });
@@ -155,8 +155,7 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
     match ended {
         Ended::Shutdown => Ok(()),
         Ended::DiskFailed(why) => Err(anyhow!(
-            "the disk failed: {why}; nothing was acknowledged after it. Look at the disk, then \
-             start the node again"
+            "the disk failed: {why}; nothing was acknowledged after the failure; check the disk, then restart the node"
         )),
         Ended::Halted(why) => Err(anyhow!("{why}")),
     }
@@ -166,9 +165,9 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
 fn another(what: &str, port: u16, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrNotAvailable => {
-            format!("--{what}-addr takes an address of this machine")
+            format!("set --{what}-addr to an address of this machine")
         }
-        _ => format!("--{what}-port takes another than {port}"),
+        _ => format!("set --{what}-port to a port other than {port}"),
     }
 }
 
@@ -241,12 +240,12 @@ fn cluster(config: &Config, address: SocketAddr, http: SocketAddr) -> anyhow::Re
     }
     anyhow::ensure!(
         config.seeds.is_empty() || !address.ip().is_unspecified(),
-        "{address} is no address that other nodes can reach; --advertise-addr names one"
+        "other nodes cannot reach {address}; set --advertise-addr to a reachable address"
     );
     if address.ip().is_unspecified() && !config.in_memory {
         tracing::warn!(
             %address,
-            "no other node can reach this address; --advertise-addr names one that it can"
+            "other nodes cannot reach this address; set --advertise-addr to a reachable one"
         );
     }
     let reached_at = if http.ip().is_unspecified() { address.ip() } else { http.ip() };
@@ -286,7 +285,7 @@ async fn advertised_address(config: &Config, resolver: &dyn Resolver) -> SocketA
             Err(error) => error.to_string(),
         };
         if logged.as_ref() != Some(&why) {
-            tracing::warn!(host, why, "waiting: the name in --advertise-addr does not resolve");
+            tracing::warn!(host, why, "cannot resolve --advertise-addr; retrying");
             logged = Some(why);
         }
         tokio::time::sleep(RESOLVE_RETRY).await;
@@ -308,13 +307,13 @@ struct Memory(PathBuf);
 /// Removes a tmpfs directory. After a kill, the next process with the same bind address removes it.
 fn clear_up(memory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(memory) {
-        eprintln!("sprawl: {} is left there: {error}", memory.display());
+        eprintln!("sprawl: cannot remove {}: {error}", memory.display());
     }
 }
 
 impl Memory {
     fn take(path: &Path) -> anyhow::Result<Self> {
-        ensure!(Path::new(MEMORY).is_dir(), "this system has no {MEMORY}: keep messages on a disk");
+        ensure!(Path::new(MEMORY).is_dir(), "in-memory storage needs {MEMORY}, which this system lacks; use --storage-type disk");
         // Remove any leftovers of a killed process.
         if let Err(error) = std::fs::remove_dir_all(path)
             && error.kind() != io::ErrorKind::NotFound
@@ -322,8 +321,8 @@ impl Memory {
             return Err(error).with_context(|| format!("cannot clear {}", path.display()));
         }
         let made = std::fs::DirBuilder::new().mode(0o700).create(path);
-        made.with_context(|| format!("cannot make {}", path.display()))?;
-        tracing::warn!("all messages are in memory: they are gone when the node ends");
+        made.with_context(|| format!("cannot create {}", path.display()))?;
+        tracing::warn!("messages are stored in memory only and will be lost when the node stops");
         Ok(Self(path.to_owned()))
     }
 }
@@ -375,7 +374,7 @@ async fn start_node(
         entropy: entropy()?,
     };
     let started = start_here(disk, sockets, options).await;
-    started.with_context(|| format!("the data directory {}", data.display()))
+    started.with_context(|| format!("cannot start from data directory {}", data.display()))
 }
 
 /// Opens the object store client. The node starts even if the store is unreachable.
@@ -383,7 +382,7 @@ async fn archive(archive: &config::Archive) -> anyhow::Result<Archive> {
     let objects: Arc<dyn Objects> = match &archive.place {
         Place::Folder(path) => {
             let folder = Folder::open(path);
-            Arc::new(folder.with_context(|| format!("the folder {}", path.display()))?)
+            Arc::new(folder.with_context(|| format!("cannot open archive folder {}", path.display()))?)
         }
         Place::S3(options) => {
             // Without TLS to the bucket or to a credential service, the bundle is not needed.
@@ -398,7 +397,7 @@ async fn archive(archive: &config::Archive) -> anyhow::Result<Archive> {
 
 fn entropy() -> anyhow::Result<[u8; 32]> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).map_err(|error| anyhow!("no randomness: {error}"))?;
+    getrandom::fill(&mut bytes).map_err(|error| anyhow!("cannot get random bytes from the operating system: {error}"))?;
     Ok(bytes)
 }
 
@@ -423,7 +422,7 @@ struct Told {
 
 impl Told {
     fn listen() -> anyhow::Result<Self> {
-        let listen = |kind| signal(kind).context("cannot listen for signals");
+        let listen = |kind| signal(kind).context("cannot install a signal handler");
         let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
         Ok(Self { terminate: listen(terminate)?, interrupt: listen(interrupt)? })
     }

@@ -50,13 +50,12 @@ pub(crate) async fn administer(
             // With several nodes, a retry could go to another node and remove that one too.
             anyhow::ensure!(
                 client.nodes().len() == 1,
-                "the node that is asked leaves: name it alone with --nodes, or have any node do \
-                 `cluster decommission NODE`"
+                "`cluster leave` removes the node that receives the request; give exactly one with --nodes, or use `cluster decommission NODE`"
             );
             ("/cluster/leave".to_owned(), at_once)
         }
         Command::Decommission { node, at_once } => {
-            let mut url = Url::parse("http://node/cluster/nodes").context("a URL")?;
+            let mut url = Url::parse("http://node/cluster/nodes").context("cannot build the request URL")?;
             if let Ok(mut path) = url.path_segments_mut() {
                 path.push(&node).push("decommission");
             }
@@ -70,13 +69,12 @@ pub(crate) async fn administer(
     output::line(&match format {
         Format::Json => answer.to_string(),
         Format::Text if gives_up && answer["waits"] == true => format!(
-            "{} is not known to be down: it leaves when others have what it holds. To give that \
-             up, ask again when it has been off for a few seconds",
+            "{} is not known to be down, so it will leave once other nodes have its data. To abandon that data, repeat the command after the node has been down for a few seconds",
             plain(&answer["node_id"])
         ),
         Format::Text => {
             let node = plain(&answer["node_id"]);
-            format!("{node} leaves; `sprawlctl nodes` lists it until it has gone")
+            format!("{node} is leaving; `sprawlctl nodes` lists it until it has left")
         }
     })?;
     Ok(true)

@@ -67,7 +67,7 @@ pub(crate) async fn archive(
         let adopted = client.ask(Method::POST, "/store/archives/adopt", None, WAIT).await?;
         output::line(&match format {
             Format::Json => adopted.to_string(),
-            Format::Text => format!("the cluster {} archives here", plain(&adopted["cluster_id"])),
+            Format::Text => format!("cluster {} now archives to this object store", plain(&adopted["cluster_id"])),
         })?;
         return Ok(true);
     }
@@ -110,7 +110,7 @@ pub(crate) async fn restore(
                 rows.push(fields.map(|field| plain(&answer[field])).to_vec());
                 let taken = answer["names_taken"].as_array().into_iter().flatten();
                 failures.extend(taken.map(|id| {
-                    format!("{topic}: {} is not back: another subscription has its name", plain(id))
+                    format!("{topic}: subscription {} was not restored because its name is in use", plain(id))
                 }));
             }
             Err(failure) => failures.push(format!("{topic}: {failure}")),
@@ -118,9 +118,9 @@ pub(crate) async fn restore(
     }
     if format == Format::Text && rows.len() > 1 {
         output::table(&rows)?;
-        output::line("what was stored later than NEWEST had not been archived, and is not back")?;
+        output::line("messages stored after NEWEST had not been archived and were not restored")?;
     } else if format == Format::Text && failures.is_empty() {
-        output::line(if lost { "nothing is lost" } else { "there is nothing to restore" })?;
+        output::line(if lost { "no partitions are lost" } else { "there is nothing to restore" })?;
     }
     failures.iter().for_each(|failure| output::warn(&failure.to_string()));
     Ok(failures.is_empty())
@@ -164,10 +164,10 @@ fn choose<'a>(archives: &'a [Value], id: Option<&str>, own: bool) -> anyhow::Res
         },
         (Some(_), Some(_)) => {
             bail!(
-                "several clusters have archived something; `sprawlctl archive` lists them: {flag}"
+                "several clusters have archives; list them with `sprawlctl archive` and choose one with {flag}"
             )
         }
-        (None, _) => bail!("there is no such archive; `sprawlctl archive` lists them"),
+        (None, _) => bail!("no matching archive found; list the archives with `sprawlctl archive`"),
     }
 }
 
@@ -193,9 +193,9 @@ async fn verify(
             let answer = client.ask(Method::POST, path, Some(&next), WAIT).await?;
             let fields = ["objects", "messages", "bytes"].map(|field| answer[field].as_u64());
             for (sum, found) in sums.iter_mut().zip(fields) {
-                *sum += found.context("a number is missing in the answer")?;
+                *sum += found.context("the node's response lacks a count")?;
             }
-            spinner.set_message(format!("{topic}: {} messages are whole", sums[1]));
+            spinner.set_message(format!("{topic}: {} messages verified", sums[1]));
             spinner.tick();
             problems.extend(answer["problems"].as_array().into_iter().flatten().map(plain));
             let (partition, from) = (&answer["next"]["partition"], &answer["next"]["from"]);

@@ -67,7 +67,7 @@ impl Answer {
     /// Returns the `detail` of the problem document, or the status if there is none.
     pub(crate) fn detail(&self) -> String {
         let detail = self.body.get("detail").and_then(Value::as_str);
-        detail.map_or_else(|| format!("the node answered {}", self.status), str::to_owned)
+        detail.map_or_else(|| format!("the node responded with {}", self.status), str::to_owned)
     }
 
     /// Returns the body of a successful response, or the problem as an error.
@@ -103,7 +103,7 @@ impl Client {
             .connect_timeout(CONNECT_WAIT)
             .no_proxy()
             .build()
-            .context("cannot make an HTTP client")?;
+            .context("cannot create the HTTP client")?;
         // A comma in a password splits a URL in two, so any part may contain a secret.
         let may_hold_secret = nodes.iter().any(|node| node.contains(['@', '?', '#']));
         let (mut names, mut urls) = (Vec::new(), Vec::new());
@@ -113,14 +113,13 @@ impl Client {
             names.push(match public_name(&url) {
                 Some(name) => name,
                 None if may_hold_secret => anyhow::bail!(
-                    "the URL of node {number} is not valid; write http://HOST:PORT, and \
-                     percent-encode special characters in a password"
+                    "the URL of node {number} is not valid; use http://HOST:PORT, and percent-encode special characters in a password"
                 ),
-                None => anyhow::bail!("'{url}' is no URL of a node; write http://HOST:PORT"),
+                None => anyhow::bail!("'{url}' is not a valid node URL; use http://HOST:PORT"),
             });
             urls.push(url);
         }
-        anyhow::ensure!(!urls.is_empty(), "no node is named; write -n http://HOST:PORT");
+        anyhow::ensure!(!urls.is_empty(), "no node was given; use -n http://HOST:PORT");
         let expects_node = Arc::new(AtomicBool::new(waits_for_node));
         Ok(Self {
             http,
@@ -271,7 +270,7 @@ impl Client {
                 Ok(answer) => answer.detail(),
                 Err(failure) => failure.to_string(),
             };
-            output::warn(&format!("{path} and what was made with it stay: {why}"));
+            output::warn(&format!("cannot delete {path}, so it and any remaining temporary resources are left behind: {why}"));
             return;
         }
     }
@@ -290,7 +289,7 @@ impl Client {
                 Err(failure) => last = Some(failure),
             }
         }
-        let failure = last.unwrap_or_else(|| Failure::Refused("no node is named".to_owned()));
+        let failure = last.unwrap_or_else(|| Failure::Refused("no node was given".to_owned()));
         Err(failure)
     }
 }
@@ -343,7 +342,7 @@ impl Patient {
             Err(failure) => failure.to_string(),
         };
         self.told.call_once(|| {
-            output::warn(&format!("{why}; asking again for up to {} s", rest.as_secs()));
+            output::warn(&format!("{why}; retrying for up to {} s", rest.as_secs()));
         });
         self.client.ask(method, path, body, wait, rest).await
     }

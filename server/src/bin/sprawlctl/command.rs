@@ -140,7 +140,7 @@ fn refuse(error: &clap::Error) -> ExitCode {
             ExitCode::SUCCESS
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            eprintln!("sprawlctl: say what to do; try sprawlctl --help");
+            eprintln!("sprawlctl: a subcommand is required; try sprawlctl --help");
             ExitCode::from(2)
         }
         _ => {

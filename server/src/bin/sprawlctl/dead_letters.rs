@@ -184,7 +184,7 @@ impl Queue {
         while redriven < wanted && left > 0 {
             let body = json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
             let response = node.ask(Method::POST, &path, Some(&body), Duration::ZERO).await;
-            let response = response.map_err(|why| anyhow::anyhow!("after {redriven}: {why}"))?;
+            let response = response.map_err(|why| anyhow::anyhow!("redrive failed after {redriven} messages: {why}"))?;
             let number = |field: &str| response[field].as_u64().unwrap_or_default();
             (redriven, left) = (redriven + number("redriven"), number("left"));
             if number("redriven") == 0 {

@@ -20,18 +20,18 @@ const ALWAYS_WRONG: [&str; 2] = ["archive", "seeds"];
 
 /// The endpoints to check, each with the advice to print if it fails.
 const CHECKS: [(&str, &str); 12] = [
-    ("/health/live", "the process runs but the node has ended: look at its log, start it again"),
-    ("/health/ready", "wait until recovery is through; if it lasts, look at the node's log"),
-    ("/health", "look at the findings above"),
-    ("/status", "the machine is overloaded, or the disk hangs: look at both"),
-    (CLUSTER, "the control machine does not answer: look at the node's log"),
-    ("/health/membership", "the machine is overloaded: look at its load"),
-    ("/dht", "the machine is overloaded: look at its load"),
-    ("/topics", "the machine is overloaded, or the disk hangs: look at both"),
-    ("/subscriptions", "the machine is overloaded: look at its load"),
-    ("/metrics?format=json", "the machine is overloaded, or the disk hangs: look at both"),
-    ("/metrics?format=text", "the machine is overloaded, or the disk hangs: look at both"),
-    ("/openapi.json", "another program answers on this address: look at --nodes"),
+    ("/health/live", "the process is running but the node has stopped; check its log and restart it"),
+    ("/health/ready", "wait for recovery to finish; if this persists, check the node's log"),
+    ("/health", "see the findings above"),
+    ("/status", "check for an overloaded machine or a stalled disk"),
+    (CLUSTER, "the control plane is not responding; check the node's log"),
+    ("/health/membership", "check whether the machine is overloaded"),
+    ("/dht", "check whether the machine is overloaded"),
+    ("/topics", "check for an overloaded machine or a stalled disk"),
+    ("/subscriptions", "check whether the machine is overloaded"),
+    ("/metrics?format=json", "check for an overloaded machine or a stalled disk"),
+    ("/metrics?format=text", "check for an overloaded machine or a stalled disk"),
+    ("/openapi.json", "another program is listening on this address; check --nodes"),
 ];
 
 /// The result of one check.
@@ -79,9 +79,9 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
                 finding.print()?;
             }
             output::line(&match wrong {
-                0 => "nothing is wrong".to_owned(),
-                1 => "1 thing is wrong".to_owned(),
-                _ => format!("{wrong} things are wrong"),
+                0 => "no problems found".to_owned(),
+                1 => "1 problem found".to_owned(),
+                _ => format!("{wrong} problems found"),
             })?;
         }
     }
@@ -109,7 +109,7 @@ fn judge(node: &str, path: &str, advice: &str, asked: Result<Answer, Failure>) -
     let answer = match asked {
         Ok(answer) => answer,
         Err(failure) => {
-            let advice = "start a node with: sprawl; or name another with -n http://HOST:PORT";
+            let advice = "start a node with `sprawl`, or choose another with -n http://HOST:PORT";
             return vec![finding("critical", failure.to_string(), advice)];
         }
     };

@@ -56,6 +56,6 @@ fn main() -> std::process::ExitCode {
 /// The simulation build has no real network, so the client cannot run.
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
-    eprintln!("sprawlctl: this is the simulated build; cargo run --release --bin sprawlctl");
+    eprintln!("sprawlctl: this is a simulation build; use `cargo run --release --bin sprawlctl`");
     std::process::ExitCode::FAILURE
 }

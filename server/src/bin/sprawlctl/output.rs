@@ -39,7 +39,7 @@ fn write(bytes: &[u8]) -> anyhow::Result<bool> {
     let written = out.write_all(bytes).and_then(|()| out.write_all(b"\n"));
     match written.and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-        written => written.map(|()| true).context("standard output"),
+        written => written.map(|()| true).context("cannot write to standard output"),
     }
 }
 
@@ -84,9 +84,9 @@ pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
         (Format::Json, _, _) => write(message.to_string().as_bytes()),
         (Format::Text, Some(text), _) => write(text.as_bytes()),
         (Format::Text, None, Some(encoded)) => {
-            write(&STANDARD.decode(encoded).context("payload_base64")?)
+            write(&STANDARD.decode(encoded).context("the node sent an invalid payload_base64")?)
         }
-        (Format::Text, None, None) => bail!("a message came without a payload"),
+        (Format::Text, None, None) => bail!("the node sent a message without a payload"),
     }?;
     if !is_read {
         std::process::exit(0);

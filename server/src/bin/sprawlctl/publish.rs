@@ -136,7 +136,7 @@ pub(crate) async fn publish(
     }
     bar.finish_and_clear();
     if failed > 1 {
-        output::warn(&format!("{failed} of {all} messages were not stored for certain"));
+        output::warn(&format!("{failed} of {all} messages were not confirmed as stored"));
     }
     Ok(failed == 0)
 }
@@ -219,7 +219,7 @@ fn open_text(path: &Path) -> anyhow::Result<File> {
 }
 
 fn describe(file: &Path) -> String {
-    format!("the file {}", file.display())
+    format!("cannot read the file {}", file.display())
 }
 
 fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
@@ -231,10 +231,10 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
     }
     let mut stdin = io::stdin().lock();
     if stdin.is_terminal() {
-        eprintln!("sprawlctl: type the payload, then Ctrl-D");
+        eprintln!("sprawlctl: type the payload, then press Ctrl-D");
     }
     let mut payload = Vec::new();
-    stdin.read_to_end(&mut payload).context("standard input")?;
+    stdin.read_to_end(&mut payload).context("cannot read standard input")?;
     Ok(payload)
 }
 
@@ -244,14 +244,14 @@ async fn send(client: &Client, message: &Value, patience: Duration) -> anyhow::R
     let asked = client.ask(Method::POST, "/publish", Some(message), Duration::ZERO, patience);
     let answer = match asked.await {
         Err(failure) if client.found_no_node() => return Err(failure.into()),
-        asked => asked.with_context(|| format!("message {id} may not be stored"))?,
+        asked => asked.with_context(|| format!("message {id} may not have been stored"))?,
     };
     if answer.status.is_success() {
         return Ok(answer.body);
     }
     let stored = match answer.body.get("stored").and_then(Value::as_str) {
-        Some("no") => "is not stored",
-        Some(_) | None => "may not be stored",
+        Some("no") => "was not stored",
+        Some(_) | None => "may not have been stored",
     };
     Err(anyhow::anyhow!("message {id} {stored}: {}", answer.detail()))
 }

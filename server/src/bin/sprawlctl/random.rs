@@ -3,7 +3,7 @@
 /// Returns `count` random bytes.
 pub(crate) fn bytes(count: usize) -> anyhow::Result<Vec<u8>> {
     let mut bytes = vec![0; count];
-    getrandom::fill(&mut bytes).map_err(|error| anyhow::anyhow!("no randomness: {error}"))?;
+    getrandom::fill(&mut bytes).map_err(|error| anyhow::anyhow!("cannot get random bytes from the operating system: {error}"))?;
     Ok(bytes)
 }
 

@@ -65,7 +65,7 @@ impl Reader {
         let Value::Array(messages) = page["messages"].take() else {
             anyhow::bail!("the node's response has no messages");
         };
-        anyhow::ensure!(next > self.next || messages.is_empty(), "the node repeats messages");
+        anyhow::ensure!(next > self.next || messages.is_empty(), "the node returned messages without advancing the offset");
         // A page that does not advance ends a bounded read.
         self.end = if next > self.next { self.end.or(Some(end)) } else { Some(end.min(next)) };
         (self.next, self.partition_id) = (next, page["partition_id"].as_u64());

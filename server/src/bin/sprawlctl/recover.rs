@@ -31,9 +31,9 @@ pub(crate) struct Arguments {
 pub(crate) async fn go_on(arguments: Arguments, format: Format) -> anyhow::Result<bool> {
     let Arguments { data_dir, keep, is_unsafe } = arguments;
     let at = data_dir.display();
-    ensure!(data_dir.join(IDENTITY_FILE).is_file(), "{at} is no data directory of a node");
+    ensure!(data_dir.join(IDENTITY_FILE).is_file(), "{at} is not a node's data directory");
     if let Ok(why) = std::fs::read_to_string(data_dir.join(REFUSED_FILE)) {
-        bail!("the node of {at} was refused for good, and does not start: {}", why.trim());
+        bail!("the node in {at} was permanently refused by its cluster and cannot start: {}", why.trim());
     }
     let disk = DataDir::open(&data_dir, RocksOptions::default())?;
     let remains = survey(&disk, &keep).await?;
@@ -60,30 +60,28 @@ fn as_json(remains: &Remains, done: bool) -> serde_json::Value {
 fn as_text(remains: &Remains, data: &Path, done: bool) -> String {
     let Remains { node, cluster, end: (term, index), lost, kept, topics } = remains;
     let mut lines = vec![
-        format!("node {node} goes on with cluster {cluster}, as of term {term}, entry {index}"),
-        format!("WARNING: retired for good, with all that they alone hold: {}", lost.join(", ")),
-        "WARNING: what they agreed on and this node never received is forgotten: of several \
-         survivors take the one with the greatest term, then the greatest entry, and only that \
-         one; any other choice makes the metadata of those that are kept differ from its own"
+        format!("node {node} recovers cluster {cluster} from term {term}, entry {index}"),
+        format!("WARNING: these nodes are decommissioned permanently, and data that only they hold is lost: {}", lost.join(", ")),
+        "WARNING: committed metadata that this node never received is lost. If several nodes survive, recover only the one with the highest term, then the highest entry; otherwise the metadata of the kept nodes diverges from this node's"
             .to_owned(),
-        "WARNING: a lost node that runs on elsewhere makes a second cluster: see that each is off"
+        "WARNING: a lost node that is still running forms a second cluster; make sure that all of them are stopped"
             .to_owned(),
     ];
     if topics.is_empty() {
-        lines.push("every partition is on a node that stays".to_owned());
+        lines.push("every partition has a replica on a surviving node".to_owned());
     }
     for (topic, count) in topics {
-        lines.push(format!("WARNING: {count} partitions of topic {topic} are on lost nodes only"));
+        lines.push(format!("WARNING: {count} partitions of topic {topic} exist only on lost nodes"));
     }
     if !kept.is_empty() {
         let kept = kept.join(", ");
-        lines.push(format!("these stay members; start them after this node: {kept}"));
+        lines.push(format!("these nodes remain members; start them after this node: {kept}"));
     }
     let data = data.display();
     lines.push(if done {
         format!("done: start the node with --data-dir {data}")
     } else {
-        "nothing was changed: --unsafe does it".to_owned()
+        "nothing was changed; add --unsafe to apply the recovery".to_owned()
     });
     lines.join("\n")
 }

@@ -51,7 +51,7 @@ async fn compact(client: &Client) -> anyhow::Result<Value> {
         let completed = number("completed");
         anyhow::ensure!(
             shown["node_id"] == asked["node_id"] && completed >= before,
-            "{} has started anew, or is not reached any more: ask again",
+            "node {} restarted or became unreachable during the compaction; run the command again",
             plain(&asked["node_id"])
         );
         if completed >= request {

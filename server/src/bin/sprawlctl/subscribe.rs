@@ -49,7 +49,7 @@ pub(crate) async fn subscribe(
     tokio::select! {
         biased;
         interrupted = tokio::signal::ctrl_c() => {
-            interrupted.context("cannot listen for signals")?;
+            interrupted.context("cannot install a signal handler")?;
             Ok(true)
         }
         ended = follow(&node, &arguments, format) => ended,
@@ -71,7 +71,7 @@ async fn follow(node: &Patient, arguments: &Arguments, format: Format) -> anyhow
     }
     node.ask(Method::POST, "/subscribe", Some(&wanted), Duration::ZERO).await?;
     if arguments.id.is_none() {
-        eprintln!("sprawlctl: subscription {id}; --id {id} goes on with it later");
+        eprintln!("sprawlctl: created subscription {id}; resume it later with --id {id}");
     }
     let mut left = arguments.max.unwrap_or(u64::MAX);
     while left > 0 {
@@ -79,7 +79,7 @@ async fn follow(node: &Patient, arguments: &Arguments, format: Format) -> anyhow
         let path = format!("/subscriptions/{id}/messages?max={max}&wait={}s", WAIT.as_secs());
         let pulled = node.ask(Method::GET, &path, None, WAIT).await?;
         let Some(messages) = pulled["messages"].as_array() else {
-            bail!("the node's answer has no messages");
+            bail!("the node's response has no messages");
         };
         if messages.is_empty() {
             continue;

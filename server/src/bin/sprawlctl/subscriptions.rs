@@ -89,7 +89,7 @@ pub(crate) async fn subscriptions(
                 ("filter", settings.filter),
                 ("expires", settings.expires),
             ]);
-            anyhow::ensure!(!fields.is_empty(), "no setting is given; try --help");
+            anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             (Method::PATCH, id, Some(Value::Object(fields)), Some("updated"))
         }
         Command::Delete { id } => (Method::DELETE, id, None, Some("deleted")),

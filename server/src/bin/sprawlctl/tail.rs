@@ -56,7 +56,7 @@ pub(crate) async fn tail(
     let node = client.patient(PATIENCE);
     tokio::select! {
         biased;
-        interrupted = tokio::signal::ctrl_c() => interrupted.context("cannot listen for signals")?,
+        interrupted = tokio::signal::ctrl_c() => interrupted.context("cannot install a signal handler")?,
         ended = follow(&node, arguments, output) => ended?,
     }
     Ok(true)

@@ -29,7 +29,7 @@ pub(crate) struct TopicArgument {
 
 impl TopicArgument {
     pub(crate) fn name(self) -> anyhow::Result<TopicName> {
-        self.name.or(self.topic).context("no topic is named")
+        self.name.or(self.topic).context("no topic was given")
     }
 }
 
@@ -138,14 +138,14 @@ pub(crate) async fn topics(
             let topic = topic.name()?;
             // PUT would reset the settings of an existing topic.
             let exists = node.find(&format!("/topics/{topic}")).await?.is_some();
-            anyhow::ensure!(!exists, "topic '{topic}' exists; change it with `topics update`");
+            anyhow::ensure!(!exists, "topic '{topic}' already exists; change it with `topics update`");
             let mut fields = settings.fields();
             fields.extend(values::object([("partitions", partitions.map(Value::from))]));
             (Method::PUT, topic, String::new(), Some(Value::Object(fields)), "created")
         }
         Command::Update { topic, settings } => {
             let fields = settings.fields();
-            anyhow::ensure!(!fields.is_empty(), "no setting is given; try --help");
+            anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             (Method::PATCH, topic.name()?, String::new(), Some(Value::Object(fields)), "updated")
         }
         Command::Purge { topic, partition, before } => {

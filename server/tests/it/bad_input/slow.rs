@@ -25,8 +25,8 @@ fn head(path: &str, length: usize) -> String {
 
 #[track_caller]
 fn dial(at: &str) -> TcpStream {
-    let stream = TcpStream::connect(at).expect("it listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a limit");
+    let stream = TcpStream::connect(at).expect("connect to the node");
+    stream.set_read_timeout(Some(PATIENCE)).expect("set the timeout");
     stream
 }
 
@@ -38,7 +38,7 @@ fn drawl(at: &str, head: &str) {
         if stream.write_all(&[byte]).is_err() {
             break;
         }
-        assert!(began.elapsed() < PATIENCE, "the node still listens to {head:?}");
+        assert!(began.elapsed() < PATIENCE, "the node is still reading {head:?}");
         park_timeout(PAUSE);
     }
     // An error, like the end of the stream, means that the node closed the connection.
@@ -47,7 +47,7 @@ fn drawl(at: &str, head: &str) {
 
 /// Sends a body at one byte per second, and expects a 408 before it is complete.
 fn drawl_body(at: &str, path: &str) {
-    let mut connection = Connection::open(at).expect("it listens");
+    let mut connection = Connection::open(at).expect("connect to the node");
     let mut writer = connection.writer().expect("a second handle");
     let began = Instant::now();
     let reply = scope(|scope| {
@@ -63,7 +63,7 @@ fn drawl_body(at: &str, path: &str) {
         });
         let reply = connection.send_raw(b"");
         connection.shutdown();
-        reply.expect("an answer")
+        reply.expect("get a response")
     });
     let document = is_problem(&reply, 408, "did not arrive within 30 s", path);
     assert_eq!(document.get("stored"), (path == "/publish").then(|| "no".into()).as_ref());
@@ -71,7 +71,7 @@ fn drawl_body(at: &str, path: &str) {
 
 #[test]
 fn whoever_is_slow_is_cut_off_and_nobody_waits() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let (node, before) = filled(&folder);
     let at = &*node.address;
     let resident_before = resident(&node);
@@ -88,20 +88,20 @@ fn whoever_is_slow_is_cut_off_and_nobody_waits() {
     let resident_after = resident(&node);
     println!("{} slow clients, resident {resident_before}, {resident_after}", 5 * CLIENTS);
     assert!(resident_after.saturating_sub(resident_before) < GROWTH_BYTES_MAX);
-    assert_eq!(read_all(at, "t"), before, "what was stored");
+    assert_eq!(read_all(at, "t"), before, "the stored messages changed");
 }
 
 #[test]
 fn whoever_stops_halfway_is_answered_or_let_go() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create temp dir");
     let (node, before) = filled(&folder);
     let at = &*node.address;
     let resident_before = resident(&node);
     let publish = format!("{}{PUBLISH}", head("/publish", PUBLISH.len()));
     for end in [1, 20, 40, publish.len() - 1] {
         let mut stream = dial(at);
-        stream.write_all(&publish.as_bytes()[..end]).expect("it takes it");
-        stream.shutdown(Shutdown::Write).expect("half of it");
+        stream.write_all(&publish.as_bytes()[..end]).expect("write to the socket");
+        stream.shutdown(Shutdown::Write).expect("half-close the socket");
         let mut said = Vec::new();
         // An error, like the end of the stream, means that the node closed the connection.
         let _ = stream.read_to_end(&mut said);
@@ -110,16 +110,16 @@ fn whoever_stops_halfway_is_answered_or_let_go() {
     }
     for head in [SOCKET, EVENTS] {
         let mut stream = dial(at);
-        stream.write_all(head.as_bytes()).expect("it takes it");
-        stream.shutdown(Shutdown::Write).expect("half of it");
+        stream.write_all(head.as_bytes()).expect("write to the socket");
+        stream.shutdown(Shutdown::Write).expect("half-close the socket");
         let _ = stream.read_to_end(&mut Vec::new());
     }
-    assert_eq!(read_all(at, "t"), before, "what was stored");
+    assert_eq!(read_all(at, "t"), before, "the stored messages changed");
     // An unread stream buffers only what its socket accepts.
     let silent: Vec<TcpStream> = (0..CLIENTS)
         .map(|_| {
             let mut stream = dial(at);
-            stream.write_all(EVENTS.as_bytes()).expect("it takes it");
+            stream.write_all(EVENTS.as_bytes()).expect("write to the socket");
             stream
         })
         .collect();
@@ -128,7 +128,7 @@ fn whoever_stops_halfway_is_answered_or_let_go() {
         assert_eq!(request(at, "POST", "/publish", &large).status, 200);
     }
     let resident_after = resident(&node);
-    println!("halves and silence, resident {resident_before} before, {resident_after} after");
+    println!("truncated requests and unread streams, resident {resident_before} before, {resident_after} after");
     assert!(resident_after.saturating_sub(resident_before) < 2 * GROWTH_BYTES_MAX);
     drop(silent);
     assert_eq!(read_all(at, "t").len(), before.len() + 100);

@@ -185,7 +185,7 @@ impl Expected {
             for message in &received {
                 let stored = &self.topics[text(&message["topic"])].messages;
                 let stored = stored.iter().find(|one| position(one) == position(message));
-                assert_fields(&format!("delivery of {id}"), stored.expect("it is stored"), message);
+                assert_fields(&format!("delivery of {id}"), stored.expect("the delivered message is stored"), message);
             }
             let tokens: Vec<&Value> = received.iter().map(|one| &one["ack_token"]).collect();
             let body = json!({ "tokens": tokens }).to_string();

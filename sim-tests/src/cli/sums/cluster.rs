@@ -11,10 +11,10 @@ use crate::worlds::cluster::{Outcome, classes};
 const SEEDS_FOR_ALL: u64 = 100;
 
 /// Counts messages that were lost together with all their replicas.
-const LOST: &str = "messages lost with all their disks";
+const LOST: &str = "messages lost with all their replicas";
 /// Counts messages that need not be delivered, because the subscription's start position is
 /// uncertain.
-const EXCUSED: &str = "deliveries excused";
+const EXCUSED: &str = "messages exempt from delivery";
 /// Counts runs with too few deliveries to test subscriptions.
 const MEAGRE: &str = "runs with few deliveries";
 /// Runs in which only the post-recovery checks stored messages, so that faults threatened no data.
@@ -74,35 +74,35 @@ impl Clusters {
         let (raft, subscribers) = (&outcome.raft, &outcome.subscribers);
         self.drained_after.extend(outcome.drained_after);
         for (what, count) in [
-            ("changes agreed", outcome.agreed),
-            ("changes of unknown fate", outcome.unknown),
+            ("changes committed", outcome.agreed),
+            ("changes with unknown outcome", outcome.unknown),
             ("elections", raft.elections),
             ("entries committed", raft.commits),
             ("messages stored", outcome.mail.0),
             ("messages stored before healing", outcome.stored_before_healing),
             (IDLE, u64::from(outcome.stored_before_healing == 0)),
-            ("messages read meanwhile", outcome.observed),
+            ("messages read during the run", outcome.observed),
             ("messages read back", outcome.mail.1),
             ("messages removed", outcome.removed),
             ("acknowledged early and lost", outcome.forgotten),
-            ("states given to replicas", outcome.installed),
+            ("replica snapshots installed", outcome.installed),
             ("partitions restored", outcome.restored),
-            ("copies moved", outcome.moved.0),
-            ("leads moved", outcome.moved.1),
-            ("members with a tail", outcome.moved.2),
+            ("replicas moved", outcome.moved.0),
+            ("leaderships moved", outcome.moved.1),
+            ("ISR joins while backfilling", outcome.moved.2),
             (LOST, outcome.mail.2),
-            ("subscriptions made", subscribers.made),
+            ("subscriptions created", subscribers.made),
             ("messages delivered", subscribers.delivered),
-            ("deliveries again", subscribers.repeated),
+            ("redeliveries", subscribers.repeated),
             ("deliveries acknowledged", subscribers.acked),
-            ("deliveries given back", subscribers.given_back),
+            ("deliveries nacked", subscribers.given_back),
             ("dead letters", subscribers.buried),
             (EXCUSED, subscribers.excused),
             (MEAGRE, subscribers.meagre),
-            ("logs cut back", raft.truncations),
+            ("Raft logs truncated", raft.truncations),
             ("membership changes", raft.membership_changes),
             ("purges", raft.purges),
-            ("snapshots installed", raft.snapshots_installed),
+            ("Raft snapshots installed", raft.snapshots_installed),
             ("starts", raft.starts),
             ("views compared", outcome.compared),
             ("votes for others", raft.votes),
@@ -156,20 +156,20 @@ impl Clusters {
         self.lived.sort();
         let [least, median] = [0, 50].map(|part| quantile(&self.lived, part));
         let pace = pace(self.lived.iter().sum(), elapsed);
-        println!("{pace}; a run {median:.1?} at the median, {least:.1?} at least");
+        println!("{pace}; per run: median {median:.1?}, min {least:.1?}");
         println!("events: {}, nodes: {}", self.events, self.nodes);
-        println!("a seed holds: {}", self.each());
-        println!("of all: {}", list(&self.counts));
-        println!("faults: {}; forbidden: {}", list(&self.faults), self.forbidden);
+        println!("per seed: {}", self.each());
+        println!("total: {}", list(&self.counts));
+        println!("faults: {}; rejected by the fault budget: {}", list(&self.faults), self.forbidden);
         for (what, all) in [
-            ("led after healing", &mut self.led_after),
-            ("settled after healing", &mut self.settled_after),
-            ("written after healing", &mut self.writable_after),
-            ("led after healing during an address change", &mut self.led_after_move),
-            ("written after healing during an address change", &mut self.writable_after_move),
-            ("led again after a leader's death", &mut self.led_again_after),
-            ("served on after one was told to end", &mut self.served_on_after),
-            ("served again after a third's death", &mut self.served_again_after),
+            ("leader elected after healing", &mut self.led_after),
+            ("converged after healing", &mut self.settled_after),
+            ("writable after healing", &mut self.writable_after),
+            ("leader elected after healing during an address change", &mut self.led_after_move),
+            ("writable after healing during an address change", &mut self.writable_after_move),
+            ("leader elected after a leader crash", &mut self.led_again_after),
+            ("writable after a controlled shutdown", &mut self.served_on_after),
+            ("writable after losing a third of the nodes", &mut self.served_again_after),
             ("drained at the end", &mut self.drained_after),
         ] {
             all.sort();
@@ -177,13 +177,13 @@ impl Clusters {
             println!("{what}: p50 {p50:.2?}, p99 {p99:.2?}, max {max:.2?}");
         }
         for (claim, limit) in self.late() {
-            println!("{claim}: in one of 100 seeds it takes more than {limit:?}");
+            println!("{claim}: p99 exceeds {limit:?}");
         }
         for what in self.missing() {
-            println!("vacuous: in no seed was there any of: {what}");
+            println!("vacuous: never occurred in any seed: {what}");
         }
         for kind in self.too_frequent() {
-            println!("vacuous: more than one of ten are {kind}");
+            println!("vacuous: more than 10 % are {kind}");
         }
         println!("vacuous: {}", self.vacuous);
         println!("violated: {}", list(&self.violations));
@@ -201,7 +201,7 @@ impl Clusters {
             (count("deliveries acknowledged"), "acknowledged by subscribers"),
             (faults, "faults"),
             (count("elections"), "elections"),
-            (count("leads moved"), "changes of a partition's leader"),
+            (count("leaderships moved"), "partition leader changes"),
         ];
         let each = |(all, what)| format!("{:.1} {what}", all as f64 / self.seeds.max(1) as f64);
         all.map(each).join(", ")
@@ -279,6 +279,6 @@ mod tests {
         let idle = |outcome: &mut Outcome| outcome.stored_before_healing = 0;
         assert_eq!([code(10, idle), code(11, idle)], [0, exit::COVERAGE]);
         assert_eq!(code(1, |outcome| outcome.mail.1 = 0), exit::COVERAGE);
-        assert_eq!(code(1, |outcome| outcome.has_faults = true), exit::COVERAGE, "none struck");
+        assert_eq!(code(1, |outcome| outcome.has_faults = true), exit::COVERAGE, "no fault was injected");
     }
 }

@@ -28,7 +28,7 @@ impl Matrix {
         if is_whole {
             self.print();
             for (class, phase) in &missing {
-                println!("never: {class} in {}", phase.name());
+                println!("not covered: {class} in {}", phase.name());
             }
         }
         println!("{}", self.line());
@@ -61,7 +61,7 @@ impl Matrix {
             _ => String::new(),
         };
         format!(
-            "a fault met a phase: {met} of {all} pairs; excused {excused}, missing {count}{named}"
+            "fault and phase pairs covered: {met} of {all}; exempt {excused}, missing {count}{named}"
         )
     }
 
@@ -81,6 +81,6 @@ impl Matrix {
         }
         let shown = |phase: &Phase| self.reached.phases[*phase as usize].to_string();
         let shown: Vec<_> = self.phases.iter().map(shown).collect();
-        println!("| *how often* | {} |\n", shown.join(" | "));
+        println!("| *phase count* | {} |\n", shown.join(" | "));
     }
 }

@@ -78,7 +78,7 @@ impl Nodes {
             self.stored, self.seen, self.acknowledged
         );
         let work: Vec<_> = self.work.iter().map(|(kind, n)| format!("{kind} {n}")).collect();
-        println!("of them and beside: {}", work.join(", "));
+        println!("client activity: {}", work.join(", "));
         let faults: Vec<_> = self.faults.iter().map(|(class, n)| format!("{class} {n}")).collect();
         println!("faults: {}", if faults.is_empty() { "none".into() } else { faults.join(", ") });
         self.writable_after.sort();
@@ -86,13 +86,13 @@ impl Nodes {
         println!("all writable after healing: p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}");
         println!("vacuous: {}", self.vacuous);
         for kind in self.missing() {
-            println!("vacuous: in no seed was there any of: {kind}");
+            println!("vacuous: never occurred in any seed: {kind}");
         }
         for (invariant, count) in &self.violations {
             println!("violated: {invariant} in {count} seeds");
         }
         if self.violations.is_empty() {
-            println!("violated: nothing");
+            println!("violated: none");
         }
     }
 }

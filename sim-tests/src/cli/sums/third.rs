@@ -47,10 +47,9 @@ impl Thirds {
         println!("{}", summary(self.seeds, elapsed));
         println!("{}", pace(self.simulated, elapsed));
         let Self { acknowledged, read, lost, .. } = self;
-        println!("acknowledged: {acknowledged}, read back: {read}, lost with all disks: {lost}");
+        println!("acknowledged: {acknowledged}, read back: {read}, lost with all replicas: {lost}");
         println!(
-            "| left of a partition | partitions | share | taken again after: p50 | p99 | max \
-             | never |"
+            "| surviving replicas | partitions | share | writable again after: p50 | p99 | max | never |"
         );
         println!("|---|---|---|---|---|---|---|");
         let all: usize = self.gaps.values().map(Vec::len).sum();
@@ -63,7 +62,7 @@ impl Thirds {
             });
             let left = match class {
                 Class::Left(left) => format!("{left}"),
-                Class::NoQuorum(left) => format!("{left}, and no majority of the voters"),
+                Class::NoQuorum(left) => format!("{left}, and no metadata quorum"),
             };
             let (count, never) = (gaps.len(), gaps.len() - took.len());
             let share = 100.0 * count as f64 / all as f64;
@@ -72,12 +71,12 @@ impl Thirds {
         self.restored_after.sort();
         if !self.restored_after.is_empty() {
             let [p50, p99, max] = [50, 99, 100].map(|part| quantile(&self.restored_after, part));
-            println!("all copies there again after: p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}");
+            println!("fully replicated again after: p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}");
         }
         let violated: Vec<_> =
             self.violations.iter().map(|(what, count)| format!("{what} {count}")).collect();
         let violated = if violated.is_empty() { "none".to_owned() } else { violated.join(", ") };
-        println!("violated: {violated}; runs that say nothing: {}", self.vacuous);
+        println!("violated: {violated}; vacuous runs: {}", self.vacuous);
     }
 
     pub(super) fn code(&self) -> u8 {

@@ -82,10 +82,10 @@ impl Zoo {
         for ((bug, again), anew) in bugs.iter().zip(again).zip(anew) {
             let (id, all) = (bug.id(), [&again[..], &anew[..]].concat());
             let (times, starts) = (all.iter().flatten().count(), all.len());
-            print!("{id:<28} {:<26} caught in {times} of {starts} starts", bug.invariant);
+            print!("{id:<28} {:<26} caught in {times} of {starts} searches", bug.invariant);
             let mut is_worse = false;
             if let Some(now) = measure(&anew) {
-                print!(", median {} seeds ({} run)", now.seeds, now.runs);
+                print!(", median {} seeds ({} runs)", now.seeds, now.runs);
                 if let Some(before) = record.0.insert(id.clone(), now) {
                     print!(", was {}", before.seeds);
                     is_worse = !self.bless && now.is_worse_than(&before);
@@ -124,7 +124,7 @@ impl Zoo {
                 Some(Caught { by, runs, .. }) => format!("caught by seed {by}, run {runs}"),
                 None => format!("not caught within {RUNS_MAX} runs"),
             };
-            println!("{} from {from} on: {what}, {:.1?}", bug.id(), began.elapsed());
+            println!("{} from seed {from}: {what}, {:.1?}", bug.id(), began.elapsed());
             caught
         };
         side_by_side(0..starts * count, self.jobs, budget, seek, |number, caught| {

@@ -18,7 +18,7 @@ impl Zoo {
         // The gossip world has no plans.
         bugs.retain(|bug| !matches!(bug.world, World::Gossip | World::Churn));
         if bugs.is_empty() {
-            eprintln!("--short needs a bug of a node or a cluster; gossip runs have no plans");
+            eprintln!("--short needs a single-node or cluster bug; gossip runs have no plans");
             return Ok(exit::USAGE);
         }
         let (from, runs_max) = (self.from.unwrap_or(0), self.runs.unwrap_or(RUNS));

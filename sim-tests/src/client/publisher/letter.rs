@@ -51,7 +51,7 @@ impl Letter {
         self.renamed += 1;
         let id = format!("{}-again-{}", self.id, self.renamed);
         let mut history = shared.history();
-        let before = history.published.get(&self.id).expect("it was entered before");
+        let before = history.published.get(&self.id).expect("the message is in the history");
         let Published { topic, payload, terms, sent_ms, .. } = before.clone();
         let message = Published { topic, payload, terms, sent_ms, ..Published::default() };
         history.published.insert(id.clone(), message);
@@ -59,7 +59,7 @@ impl Letter {
         self.json["id"] = json!(id);
         if let Some(raw) = &mut self.raw {
             let header = raw.headers.iter_mut().find(|(name, _)| name == "sprawl-id");
-            header.expect("each has its id").1.clone_from(&id);
+            header.expect("every raw request has an id header").1.clone_from(&id);
         }
         self.id = id;
     }

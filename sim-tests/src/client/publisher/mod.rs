@@ -102,7 +102,7 @@ pub(crate) async fn rush(shared: Shared, plan: Greedy, dice: impl Fn(u64) -> Dra
     };
     let connections: Vec<_> = (0..plan.connections).map(connection).collect();
     for connection in connections {
-        connection.await.expect("nobody kills a connection");
+        connection.await.expect("connection tasks are not cancelled");
     }
 }
 
@@ -158,7 +158,7 @@ impl Working {
     async fn attempt(&mut self, letters: &[Letter], form: Form, patience: Duration) -> Vec<Told> {
         let shared = self.shared.clone();
         let note = |letter: &Letter, f: &dyn Fn(&mut Published)| {
-            shared.history().published.get_mut(&letter.id).map(f).expect("it was entered before");
+            shared.history().published.get_mut(&letter.id).map(f).expect("the message is in the history");
         };
         letters.iter().for_each(|letter| note(letter, &|message| message.open += 1));
         let (path, headers, body) = request(letters, form);

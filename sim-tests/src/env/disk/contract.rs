@@ -40,7 +40,7 @@ impl Bench for SimBench {
         let mut state = disk.lock();
         let stored = state.platters.log.get_mut(&place).expect("the entry was committed");
         let mut bytes = stored.to_vec();
-        *bytes.last_mut().expect("an entry has bytes") ^= 1;
+        *bytes.last_mut().expect("an entry is not empty") ^= 1;
         *stored = bytes.into();
         drop(state);
         disk

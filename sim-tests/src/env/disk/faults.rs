@@ -157,7 +157,7 @@ impl SimDisk {
         state.found.remove(&of);
         let Platters { log, states, cut, bad, .. } = &mut state.platters;
         if at < entries {
-            let (&place, bytes) = log.iter().nth(at).expect("it was counted");
+            let (&place, bytes) = log.iter().nth(at).expect("the index is in range");
             let bytes = bytes.clone();
             match how {
                 Harm::Bit => drop(log.insert(place, turn(&bytes, bit))),
@@ -173,7 +173,7 @@ impl SimDisk {
             state.atlas.damage(of);
             return Some(of);
         }
-        let state_bytes = states.get_mut(&of).expect("it was counted");
+        let state_bytes = states.get_mut(&of).expect("the index is in range");
         match how {
             Harm::Bit => *state_bytes = turn(state_bytes, bit),
             Harm::Sector => drop(bad.insert((of, STATE))),

@@ -286,7 +286,7 @@ impl Storage for SimStorage {
             return Err(CommitError::Failed("input/output error".to_owned()));
         }
         for _ in 0..written {
-            let batch = state.platters.unsynced.pop_front().expect("it was written before");
+            let batch = state.platters.unsynced.pop_front().expect("the batch was written before the sync");
             state.settle(&batch);
         }
         Ok(())
@@ -485,7 +485,7 @@ impl Platters {
             .map_err(|error| unreadable(error.to_string()))?;
         if record.header().index != index {
             let found = record.header().index;
-            return Err(unreadable(format!("entry {found} lies in its place")));
+            return Err(unreadable(format!("found entry {found} at this index")));
         }
         Ok(record)
     }

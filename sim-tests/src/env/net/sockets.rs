@@ -86,7 +86,7 @@ impl Sockets for SimSockets {
         let halves = self.halves(place);
         std::future::poll_fn(|context| {
             let mut state = self.bound.net.lock();
-            let end = state.end(place).expect("its halves are held");
+            let end = state.end(place).expect("this task holds the connection");
             match end.broken {
                 Some(kind) => Poll::Ready(Err(io::Error::from(kind))),
                 None if end.open => Poll::Ready(Ok(())),
@@ -111,7 +111,7 @@ impl Sockets for SimSockets {
         let number = number.await;
         let halves = self.halves((number, Side::Listener));
         let mut state = self.bound.net.lock();
-        let dialer = state.end((number, Side::Dialer)).expect("its other halves are held");
+        let dialer = state.end((number, Side::Dialer)).expect("the accepted end keeps the connection alive");
         Ok((dialer.at, halves))
     }
 
@@ -148,7 +148,7 @@ impl Half {
         act: impl FnOnce(&mut State, Place) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let mut state = self.net.lock();
-        let end = state.end(self.place).expect("a half of it is held");
+        let end = state.end(self.place).expect("this handle keeps the connection alive");
         match end.broken {
             Some(kind) => Poll::Ready(Err(kind.into())),
             None => act(&mut state, self.place),

@@ -71,7 +71,7 @@ async fn ask(from: &Peers<SimSockets>, wait: Duration) -> Result<Bytes, CallErro
 async fn healed(from: &Peers<SimSockets>) -> Duration {
     let began = Instant::now();
     let calls = async { while ask(from, Duration::from_secs(1)).await.is_err() {} };
-    timeout(SOON, calls).await.expect("the link has healed");
+    timeout(SOON, calls).await.expect("a call succeeds after healing");
     began.elapsed()
 }
 
@@ -85,7 +85,7 @@ impl Bench for SimBench {
 
     async fn fresh(&mut self) -> SimSockets {
         self.last += 1;
-        self.net.bind(address(self.last)).expect("a new machine")
+        self.net.bind(address(self.last)).expect("the address is free")
     }
 
     async fn again(&mut self, at: SocketAddr) -> SimSockets {
@@ -118,14 +118,14 @@ fn a_killed_machine_is_silent() {
         assert_eq!(ask(&one, SOON).await, Err(Unknown::Broken.into()));
         let took = began.elapsed();
         let silence = Duration::from_millis(2_900)..Duration::from_millis(4_100);
-        assert!(silence.contains(&took), "it was noticed by its silence, after {took:?}");
+        assert!(silence.contains(&took), "the failure is detected by a timeout, but took {took:?}");
         assert_eq!(one.counters().silent.get(), 1);
         let began = Instant::now();
         let unreachable = ask(&one, SOON).await;
         let lost =
             matches!(&unreachable, Err(CallError::NotDelivered(NotDelivered::Unreachable(_))));
         assert!(lost, "{unreachable:?}");
-        assert!(began.elapsed() >= Duration::from_secs(2), "connecting meets silence too");
+        assert!(began.elapsed() >= Duration::from_secs(2), "connecting also times out");
         drop(other);
         let (_two, mut inbound) = node(&net, 2, 2);
         echo(&mut inbound, Lane::Control);
@@ -145,7 +145,7 @@ fn a_process_that_ends_closes_its_connections() {
         sleep(Duration::from_millis(100)).await;
         let refused = ask(&one, SOON).await;
         assert!(matches!(refused, Err(CallError::NotDelivered(_))), "{refused:?}");
-        assert!(began.elapsed() < Duration::from_secs(1), "nobody waits for the dead");
+        assert!(began.elapsed() < Duration::from_secs(1), "a call to a dead process fails fast");
     });
 }
 
@@ -155,7 +155,7 @@ fn what_a_process_leaves_behind_does_not_stop_the_others() {
         let net = net(4);
         let sockets = net.bind(address(3)).expect("the address is free");
         let dialer = net.bind(address(4)).expect("the address is free");
-        let halves = dialer.connect(address(3)).await.expect("somebody listens");
+        let halves = dialer.connect(address(3)).await.expect("the listener is bound");
         sleep(SOON).await;
         // The connection is idle, and has not been accepted.
         drop(sockets);
@@ -177,7 +177,7 @@ fn what_gets_there_and_what_comes_back_are_two_links() {
             let cut = ask(&one, SOON).await;
             assert_eq!(cut, Err(Unknown::Broken.into()), "{from} to {to}");
             let took = began.elapsed();
-            assert!(took > Duration::from_secs(2), "noticed by silence alone, after {took:?}");
+            assert!(took > Duration::from_secs(2), "the cut is detected only by a timeout, but took {took:?}");
             let cut = ask(&one, SOON).await;
             assert!(matches!(cut, Err(CallError::NotDelivered(_))), "{cut:?}");
             // Datagrams still pass in the other direction.
@@ -186,7 +186,7 @@ fn what_gets_there_and_what_comes_back_are_two_links() {
                 peers.datagram(address(to), Bytes::from_static(b"x"));
             }
             sleep(Duration::from_millis(50)).await;
-            assert_eq!(net.counts().lost - before, 1, "one way is open");
+            assert_eq!(net.counts().lost - before, 1, "one direction is open");
             net.heal();
             assert!(healed(&one).await < Duration::from_secs(4));
         });
@@ -213,7 +213,7 @@ fn over_a_narrow_link_one_waits_for_another_until_it_heals() {
             send().await
         });
         assert!(first.is_ok() && second.is_ok());
-        assert!(began.elapsed() < half, "what is under way does not wait any longer");
+        assert!(began.elapsed() < half, "healing releases queued data");
     });
 }
 
@@ -229,7 +229,7 @@ fn a_short_cut_breaks_nothing() {
             net.heal();
         };
         let (answer, ()) = tokio::join!(ask(&one, SOON), healing);
-        assert!(answer.is_ok(), "what was under way is sent again: {answer:?}");
+        assert!(answer.is_ok(), "data in flight is retransmitted: {answer:?}");
         assert_eq!(one.counters().outbound.get(), 1);
         assert_eq!(net.counts().connections, 1);
     });
@@ -239,7 +239,7 @@ fn a_short_cut_breaks_nothing() {
 fn arrivals(seed: u64, change: impl Fn(&mut Knobs)) -> Vec<u32> {
     run(seed, async {
         let net = net(seed);
-        let sockets = [1, 2].map(|number| net.bind(address(number)).expect("it is free"));
+        let sockets = [1, 2].map(|number| net.bind(address(number)).expect("the address is free"));
         net.set(machine(1), machine(2), change);
         let mut arrived = Vec::new();
         for number in 0..2_000_u32 {
@@ -250,12 +250,12 @@ fn arrivals(seed: u64, change: impl Fn(&mut Knobs)) -> Vec<u32> {
         let mut buffer = [0; 4];
         let all = async {
             loop {
-                let (length, from) = sockets[1].receive_datagram(&mut buffer).await.expect("one");
+                let (length, from) = sockets[1].receive_datagram(&mut buffer).await.expect("receiving does not fail");
                 assert_eq!((length, from), (4, address(1)));
                 arrived.push(u32::from_le_bytes(buffer));
             }
         };
-        assert!(timeout(Duration::from_secs(3), all).await.is_err(), "there are no more");
+        assert!(timeout(Duration::from_secs(3), all).await.is_err(), "receiving ends only by the timeout");
         arrived
     })
 }
@@ -277,13 +277,13 @@ fn datagrams_are_lost_doubled_and_reordered_as_told() {
     assert!((2_100..2_300).contains(&doubled.len()), "{} of 2000", doubled.len());
     let reordered = arrivals(5, |_| {});
     assert_eq!(reordered.len(), 2_000);
-    assert!(!reordered.is_sorted(), "each takes its own time");
+    assert!(!reordered.is_sorted(), "latency is sampled per datagram");
     let tail = arrivals(5, |knobs| {
         steady(knobs);
         (knobs.tail_permille, knobs.tail_us_max) = (20, 500_000);
     });
     let late = tail.iter().zip(0..).filter(|(found, expected)| *found < expected).count();
-    assert!((10..2_000).contains(&late) && !tail.is_sorted(), "{late} come late");
+    assert!((10..2_000).contains(&late) && !tail.is_sorted(), "{late} datagrams arrived late");
     assert!(arrivals(5, |knobs| knobs.cut = true).is_empty());
 }
 
@@ -316,7 +316,7 @@ fn connections_are_whole_over_a_bad_link() {
             one.tell(address(2), Lane::Data, body(number));
         }
         for number in 0..500 {
-            let incoming = timeout(SOON, lane.recv()).await.expect("in time").expect("it lives");
+            let incoming = timeout(SOON, lane.recv()).await.expect("the message arrives in time").expect("the lane is open");
             assert!(incoming.body == body(number), "message {number}");
         }
     });

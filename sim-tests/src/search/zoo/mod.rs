@@ -58,7 +58,7 @@ impl Planted {
 pub(crate) fn named(id: &str) -> Result<&'static Planted, String> {
     ZOO.iter().find(|planted| planted.id() == id).ok_or_else(|| {
         let all: Vec<_> = ZOO.iter().map(Planted::id).collect();
-        format!("there is no such planted bug; there are {}", all.join(", "))
+        format!("unknown planted bug; valid names are: {}", all.join(", "))
     })
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct Record(pub(crate) BTreeMap<String, Measured>);
 
 impl Record {
     pub(crate) fn read() -> io::Result<Self> {
-        let wrong = || io::Error::other(format!("{FILE}: each line is a name and four numbers"));
+        let wrong = || io::Error::other(format!("{FILE}: each line must be a name and four numbers"));
         Self::parse(&std::fs::read_to_string(FILE)?).ok_or_else(wrong)
     }
 

@@ -47,7 +47,7 @@ impl World {
     /// Returns an address that no machine has had. Its last two bytes identify the machine.
     fn unused_address(&self, machine: &Machine) -> IpAddr {
         let mut candidates = (2..=u8::MAX).map(|subnet| ip_in(subnet, machine.number));
-        candidates.find(|address| !self.net.was_assigned(*address)).expect("a plan has fewer moves")
+        candidates.find(|address| !self.net.was_assigned(*address)).expect("a plan has fewer address changes than subnets")
     }
 }
 

@@ -79,7 +79,7 @@ impl Book {
         let fate = match answered {
             Err(_) => {
                 if undisturbed {
-                    let detail = format!("machine {} was silent to a client", machine.number);
+                    let detail = format!("machine {} did not respond to a metadata change", machine.number);
                     self.findings.violated("EveryRequestResolves", detail);
                 }
                 Fate::Unknown
@@ -120,7 +120,7 @@ pub(super) async fn change(book: Book, client: u64, pause_ms: u64, mut dice: Dra
             let name = own.swap_remove(dice.range(0, own.len() as u64 - 1) as usize);
             book.ask(&machine, &name, false).await;
         } else {
-            let name: TopicName = format!("t{client}-{number}").parse().expect("a good name");
+            let name: TopicName = format!("t{client}-{number}").parse().expect("the topic name is valid");
             if book.ask(&machine, &name, true).await == Fate::Agreed {
                 own.push(name);
             }

@@ -43,7 +43,7 @@ impl World {
             }
         } else {
             self.outcome.forbidden += 1;
-            self.watch.world("the atlas forbids it");
+            self.watch.world("rejected by the fault budget");
         }
         self.replicas.check_disks(&self.machines);
     }
@@ -344,7 +344,7 @@ impl World {
     fn spoil(&mut self, machine: &Machine, draw: u64, down: Duration) -> Option<()> {
         self.destroy(machine)?;
         let what = machine.spoil(draw);
-        self.watch.world(&format!("machine {}: damaged is {what:?}", machine.number));
+        self.watch.world(&format!("machine {}: corrupted {what:?}", machine.number));
         machine.start_after(down);
         // With nothing to corrupt, this was only a power failure.
         what.map(drop)

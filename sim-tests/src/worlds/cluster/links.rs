@@ -206,7 +206,7 @@ mod tests {
             };
             let majorities: BTreeSet<_> = all.iter().map(reached).collect();
             assert_eq!(majorities.len(), count);
-            assert!(majorities.iter().all(|some| some.len() * 2 > count), "of {count}");
+            assert!(majorities.iter().all(|some| some.len() * 2 > count), "{count} machines");
             assert!(cut.iter().all(|&(from, to)| cut.contains(&(to, from))));
         }
         assert_eq!(across_a_ring(&[0, 1, 2].map(ip), 7), []);

@@ -296,7 +296,7 @@ impl Machine {
 
     /// Requests a controlled shutdown, and waits for it to finish.
     pub(super) async fn end(&self) {
-        self.watch.process(self.number, Stand::Ends, "is told to end");
+        self.watch.process(self.number, Stand::Ends, "begins a controlled shutdown");
         self.lock().ends = true;
         if let Some(node) = self.handle() {
             node.shutdown().await;
@@ -459,7 +459,7 @@ impl Machine {
         let name = Name::Given(self.name());
         let (disk, entropy) = {
             let mut inner = self.lock();
-            let entropy = inner.dice.bytes(32).try_into().expect("32 bytes were drawn");
+            let entropy = inner.dice.bytes(32).try_into().expect("32 bytes were sampled");
             (inner.disk.clone(), entropy)
         };
         let plan = &self.plan;
@@ -474,7 +474,7 @@ impl Machine {
         };
         let archive = self.bucket.as_ref().map(Bucket::archive);
         let options = Options { name, shards: 1, cluster, budget, archive, entropy };
-        let sockets = self.net.bind(address).expect("the process before is dead");
+        let sockets = self.net.bind(address).expect("the previous process has released the address");
         let trace: Witnesses = Arc::new(self.watch.of(self.number));
         let node = match start(disk, clock, trace, sockets, options).await {
             Ok(node) => node,
@@ -482,9 +482,9 @@ impl Machine {
         };
         self.lock().handle = Some(node.clone());
         match node.ended().await {
-            Ended::Shutdown => "it was shut down".to_owned(),
+            Ended::Shutdown => "shut down".to_owned(),
             Ended::DiskFailed(reason) => format!("the disk failed: {reason}"),
-            Ended::Halted(reason) => format!("it halted: {reason}"),
+            Ended::Halted(reason) => format!("halted: {reason}"),
         }
     }
 }

@@ -117,7 +117,7 @@ impl Outcome {
 /// and the runtime would keep each other alive, and neither would be freed.
 async fn contained<T: Send + 'static>(world: impl Future<Output = T> + Send + 'static) -> T {
     let place = Handle::current().create_node().name("world").build();
-    let outcome = place.spawn(world).await.expect("nobody ends it");
+    let outcome = place.spawn(world).await.expect("the world's task is not cancelled");
     Handle::current().kill(place.id());
     // Killed tasks are dropped only when the scheduler next runs them.
     tokio::time::sleep(Duration::from_millis(1)).await;
@@ -158,7 +158,7 @@ where
     }));
     let (mut outcome, seen) = ran.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
+        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
         findings.violated("NoPanic", text.to_owned());
         Default::default()
     });
@@ -187,10 +187,10 @@ mod tests {
             plan.faults.push(ClusterFault { at_ms: 9_990, what });
             apart(|| run(&plan, Seen::none()))
         });
-        assert!(outcomes.iter().any(|outcome| !outcome.led_after.is_zero()), "one of them led");
+        assert!(outcomes.iter().any(|outcome| !outcome.led_after.is_zero()), "one of the wiped nodes was the leader");
         for Outcome { violations, settled_after, .. } in outcomes {
             assert_eq!(violations, BTreeMap::new());
-            assert!(settled_after < Duration::from_secs(4), "back after {settled_after:?}");
+            assert!(settled_after < Duration::from_secs(4), "rejoined after {settled_after:?}");
         }
     }
 }

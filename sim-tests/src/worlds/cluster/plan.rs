@@ -225,9 +225,9 @@ impl ClusterPlan {
     /// Checks that this build can run the plan.
     pub(crate) fn is_run(&self) -> Result<(), String> {
         match self.version {
-            VERSION if self.starts_ms.is_empty() => Err("starts_ms names no node".to_owned()),
+            VERSION if self.starts_ms.is_empty() => Err("starts_ms must list at least one node".to_owned()),
             VERSION => Ok(()),
-            other => Err(format!("plan version {other}; this build runs {VERSION}")),
+            other => Err(format!("the plan has version {other}, but this build supports only version {VERSION}")),
         }
     }
 }
@@ -268,8 +268,8 @@ mod tests {
         for seed in 0..200 {
             let plan = ClusterPlan::of_seed(seed, None, false);
             assert_eq!(plan, ClusterPlan::of_seed(seed, None, false));
-            let text = serde_json::to_string(&plan).expect("a plan is data");
-            assert_eq!(serde_json::from_str::<ClusterPlan>(&text).expect("it was a plan"), plan);
+            let text = serde_json::to_string(&plan).expect("a plan serializes");
+            assert_eq!(serde_json::from_str::<ClusterPlan>(&text).expect("a serialized plan parses"), plan);
         }
     }
 
@@ -278,7 +278,7 @@ mod tests {
         for class in classes() {
             let has = |seed| faults(seed).iter().any(|fault| fault.what.class() == class);
             let on = (0..100).filter(|&seed| has(seed)).count();
-            assert!((25..75).contains(&on), "{class} is on in {on} of 100");
+            assert!((25..75).contains(&on), "{class} is on in {on} of 100 seeds");
         }
     }
 }

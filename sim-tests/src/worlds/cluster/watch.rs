@@ -155,7 +155,7 @@ impl Watch {
     pub(super) fn stands_still(&self, machine: usize, still: bool) {
         let mut watched = self.lock();
         watched.chronicle.columns.stands_still(machine, still);
-        watched.passes(machine, if still { "stands still" } else { "goes on" });
+        watched.passes(machine, if still { "pauses" } else { "resumes" });
     }
 
     /// Skips `passes` occurrences of `phase`, then resolves to the machine of the next one.
@@ -164,7 +164,7 @@ impl Watch {
     }
 
     pub(super) fn springs(&self, machine: usize, what: &Event) {
-        self.world(&format!("it strikes machine {machine}: {what:?}"));
+        self.world(&format!("trigger fired on machine {machine}: {what:?}"));
         self.strikes(what.class());
         self.lock().sprung.push(what.class());
     }
@@ -219,7 +219,7 @@ impl Watch {
     }
 
     pub(super) fn harmed(&self, machine: usize, partition: PartitionId) {
-        self.world(&format!("partition {partition} is harmed on machine {machine}"));
+        self.world(&format!("partition {partition} is corrupted on machine {machine}"));
         self.lock().harmed.insert((partition, machine));
     }
 

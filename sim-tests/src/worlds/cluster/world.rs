@@ -244,7 +244,7 @@ impl World {
 
     /// Ends every fault.
     fn heal(&mut self) {
-        self.watch.world("all heals");
+        self.watch.world("all faults are healed");
         self.outcome.operations = self.operations();
         self.outcome.stored_before_healing = self.mail.counts().0;
         self.outcome.healed_while_moving = self.is_address_change_pending();

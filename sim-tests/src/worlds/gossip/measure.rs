@@ -185,7 +185,7 @@ impl Measure {
         let Observer { node, own, .. } = observer;
         let shown = self.shown[node].entry(event.member).or_default();
         if event.incarnation < *shown {
-            let detail = format!("node {node} went back to {event:?} from {shown:?}");
+            let detail = format!("node {node} reported {event:?} after the newer incarnation {shown:?}");
             self.findings.violated("IncarnationMonotone", detail);
         }
         *shown = event.incarnation.max(*shown);
@@ -243,7 +243,7 @@ impl Measure {
                 if change.paused { &mut self.tally.known_paused } else { &mut self.tally.known };
             known.entry(change.kind).or_default().add(took);
             if self.strict && !change.paused && took > self.known_max {
-                let detail = format!("{member} {:?}: {took} µs to the last node", change.kind);
+                let detail = format!("{member} {:?} took {took} µs to reach the last node", change.kind);
                 self.findings.violated("ChangeKnownWithin", detail);
             }
         }
@@ -256,7 +256,7 @@ impl Measure {
         if lives {
             self.tally.false_verdicts += 1;
             if self.strict {
-                let detail = format!("node {observer} took a live node for dead: {event:?}");
+                let detail = format!("node {observer} declared a live node failed: {event:?}");
                 self.findings.violated("NoFalseFailed", detail);
             }
         }
@@ -276,7 +276,7 @@ impl Measure {
             self.deaths.remove(&member);
             self.tally.detected_by_all.add(took);
             if self.strict && u128::from(took) > DETECTED_MAX.as_micros() {
-                let detail = format!("the death of {member} was known everywhere after {took} µs");
+                let detail = format!("the crash of {member} took {took} µs to be detected by all nodes");
                 self.findings.violated("FailureDetectedWithin", detail);
             }
         }
@@ -318,7 +318,7 @@ impl Measure {
     fn overdue(&self, at: u64, member: DiskId, death: &Death) {
         let late = u128::from(at - death.at) > DETECTED_MAX.as_micros();
         if self.strict && late {
-            let detail = format!("the death of {member} was never known to {:?}", death.missing);
+            let detail = format!("the crash of {member} was never detected by nodes {:?}", death.missing);
             self.findings.violated("FailureDetectedWithin", detail);
         }
     }
@@ -333,7 +333,7 @@ impl Measure {
         {
             if self.strict && at - change.began > self.known_max && !change.paused {
                 let Change { kind, missing, .. } = change;
-                let detail = format!("{member} {kind:?} was never known to {missing:?}");
+                let detail = format!("{member} {kind:?} never reached nodes {missing:?}");
                 self.findings.violated("ChangeKnownWithin", detail);
             }
         }
@@ -400,7 +400,7 @@ mod tests {
     fn a_verdict_on_the_living_and_a_step_back_are_noticed() {
         let failed = [(0, 0, event(MemberEventKind::Failed, 0))];
         assert!(judged(&failed, Some(1), 10).contains(&"NoFalseFailed"));
-        assert_eq!(judged(&failed, Some(2), 10), [""; 0], "an earlier run of it is dead");
+        assert_eq!(judged(&failed, Some(2), 10), [""; 0], "an earlier boot of the node has failed");
         let back = [1, 0].map(|counter| (0, 0, event(MemberEventKind::Refuted, counter)));
         assert_eq!(judged(&back, Some(1), 10), ["IncarnationMonotone"]);
     }

@@ -89,7 +89,7 @@ pub(crate) fn run(settings: &Settings) -> Outcome {
     }));
     let mut outcome = lived.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
+        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
         findings.violated("NoPanic", text.to_owned());
         Outcome::default()
     });

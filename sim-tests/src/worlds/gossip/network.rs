@@ -97,7 +97,7 @@ mod tests {
         let (least, most) = (arrived.iter().min(), arrived.iter().max());
         assert!(least >= Some(&500) && most <= Some(&5_000), "{least:?} {most:?}");
         let lost = times.len() - arrived.len();
-        assert!((120..280).contains(&lost), "1 % of 20 000 is not {lost}");
+        assert!((120..280).contains(&lost), "{lost} of 20 000 datagrams were lost; expected about 1 %");
     }
 
     #[test]

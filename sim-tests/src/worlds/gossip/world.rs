@@ -98,7 +98,7 @@ fn address(node: usize) -> SocketAddr {
 fn node_at(address: SocketAddr) -> usize {
     match address.ip() {
         IpAddr::V4(ip) => (ip.to_bits() - 0x0a00_0001) as usize,
-        IpAddr::V6(ip) => panic!("no node is at {ip}"),
+        IpAddr::V6(ip) => panic!("no node has the address {ip}"),
     }
 }
 
@@ -200,7 +200,7 @@ impl World {
                 break;
             }
             self.now = at;
-            let what = self.events[place].take().expect("an event happens once");
+            let what = self.events[place].take().expect("each event is queued once");
             self.free.push(place);
             self.steps += 1;
             self.happen(sequence, what);
@@ -214,7 +214,7 @@ impl World {
             && self.converged_after.is_none()
         {
             let why = self.disagreement().unwrap_or_default();
-            let detail = format!("{} s after healing: {why}", (self.now - healed) / 1_000_000);
+            let detail = format!("not converged {} s after healing: {why}", (self.now - healed) / 1_000_000);
             self.findings.violated("Converges", detail);
         }
         let seconds = self.node_time as f64 / 1e6;
@@ -351,13 +351,13 @@ impl World {
             }
             GossipEffect::Answer { id, answer } => {
                 let asker = self.asked.remove(&id);
-                let (asker, run, exchange) = asker.expect("an answer is to a request");
+                let (asker, run, exchange) = asker.expect("every response has a pending request");
                 self.sent.0 += answer.len() as u64;
                 self.answer(node, asker, run, exchange, Some(answer));
             }
             GossipEffect::Show(members) => self.nodes[node].shown = Some(members),
             GossipEffect::Event(event) => {
-                let owner = self.owners.get(&event.member).copied().expect("a node's identity");
+                let owner = self.owners.get(&event.member).copied().expect("every member is a simulated node");
                 let subject = &self.nodes[owner];
                 let same = subject.disk == event.member && subject.machine.is_some();
                 let truth = Truth { runs: same.then_some(subject.boot) };
@@ -533,7 +533,7 @@ impl World {
                 healthy.map(|member| (member.disk, member.incarnation(), member.state())).collect();
             let expected = truth.iter().map(|(d, i)| (*d, *i, MemberState::Healthy));
             if !view.iter().copied().eq(expected) {
-                return Some(format!("node {at} believes {view:?}, where {truth:?} live"));
+                return Some(format!("node {at} sees {view:?}, but the live members are {truth:?}"));
             }
         }
         None

@@ -35,7 +35,7 @@ impl World {
     }
 
     fn is_named_damaged(&self, name: &str) -> bool {
-        let name = name.parse::<TopicName>().expect("a name");
+        let name = name.parse::<TopicName>().expect("the topic name is valid");
         let view = self.shared.trace.view();
         let mut ranges = view.topics.get(&name).into_iter().flat_map(|found| &found.partitions);
         ranges.any(|range| self.disk.lock().atlas.is_damaged(range.partition))
@@ -44,7 +44,7 @@ impl World {
     pub(super) async fn judge(&mut self) {
         // Wait for the publishers' last retries, to which no recovery limit applies.
         for publisher in std::mem::take(&mut self.publishers) {
-            publisher.await.expect("nobody kills a publisher");
+            publisher.await.expect("publishers are not killed");
         }
         while self.shared.history().published.values().any(|message| message.open > 0) {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -78,7 +78,7 @@ impl World {
         let quiet = tokio::time::Instant::now();
         while let Some(name) = bucket.left_behind(&self.shared.trace.view()) {
             if quiet.elapsed() > TIDY_LIMIT {
-                let detail = format!("{name} is there after {TIDY_LIMIT:?}, and its topic is not");
+                let detail = format!("object {name} of a deleted topic still exists after {TIDY_LIMIT:?}");
                 return self.shared.findings.violated("NothingIsLeftBehind", detail);
             }
             tokio::time::sleep(LOOK_PAUSE).await;
@@ -91,10 +91,10 @@ impl World {
         for topic in 0..self.plan.topics {
             let shared = self.shared.clone();
             let read = async move { client::read_back(&shared, topic).await };
-            let mut read = self.judge.spawn(read).await.expect("nobody kills the judge");
+            let mut read = self.judge.spawn(read).await.expect("the verifier is not killed");
             let harmed = self.is_damaged(topic);
             if read.damaged && !harmed {
-                let detail = format!("topic {topic} is said to be damaged, and nothing harmed it");
+                let detail = format!("the node reports topic {topic} as corrupt, but no fault corrupted it");
                 self.shared.findings.violated("NothingAckedIsLost", detail);
             }
             read.damaged |= harmed;
@@ -113,7 +113,7 @@ impl World {
                 return;
             }
             if quiet.elapsed() > DRAIN_LIMIT {
-                let detail = format!("a subscription lacks messages after {DRAIN_LIMIT:?}");
+                let detail = format!("a subscription is still missing messages after {DRAIN_LIMIT:?}");
                 return self.shared.findings.violated("GroupsDrain", detail);
             }
             tokio::time::sleep(LOOK_PAUSE).await;
@@ -132,7 +132,7 @@ impl World {
                 let mut http = Http::default();
                 client::read_letters(&shared, &mut http, topic, from.unwrap_or(0)).await.0
             };
-            let next = self.judge.spawn(look).await.expect("nobody kills the judge");
+            let next = self.judge.spawn(look).await.expect("the verifier is not killed");
             self.letters.insert(topic, next);
         }
     }

@@ -87,7 +87,7 @@ pub(crate) fn run(plan: &Plan, watch: Watch) -> Outcome {
     }));
     let mut outcome = ran.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
+        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
         findings.violated("NoPanic", text.to_owned());
         Outcome::default()
     });
@@ -136,10 +136,10 @@ impl World {
         let node = Handle::current()
             .create_node()
             .name("node")
-            .ip("10.0.0.1".parse().expect("an address"))
+            .ip("10.0.0.1".parse().expect("the address is valid"))
             .init(move || running.clone().live())
             .build();
-        let address = "10.0.2.1".parse().expect("an address");
+        let address = "10.0.2.1".parse().expect("the address is valid");
         let judge = Handle::current().create_node().name("judge").ip(address).build();
         let (tolerance_ms, keeping) = (plan.tolerance_ms(), plan.keeping.clone());
         let history = History { tolerance_ms, keeping, ..History::default() };
@@ -174,7 +174,7 @@ impl World {
         let seed = self.plan.seed;
         let clients = &mut self.clients;
         let mut client = |name: String| {
-            let ip = format!("10.0.1.{}", clients.len() + 1).parse().expect("an address");
+            let ip = format!("10.0.1.{}", clients.len() + 1).parse().expect("the address is valid");
             let machine = Handle::current().create_node().name(name).ip(ip).build();
             clients.push(machine.id());
             machine
@@ -226,7 +226,7 @@ impl World {
     async fn pass_until(&mut self, time: Duration) {
         while self.began.elapsed() < time {
             if let Some(reason) = self.process.take_exit() {
-                self.shared.trace.world(&format!("the process ended: {reason}"));
+                self.shared.trace.world(&format!("the process exited: {reason}"));
                 self.restart(Duration::from_millis(100), false).await;
             }
             let left = time.saturating_sub(self.began.elapsed());
@@ -275,7 +275,7 @@ impl World {
             *self.outcome.faults.entry(class).or_insert(0) += 1;
             self.shared.trace.strikes(class);
         } else {
-            self.shared.trace.world("it does not happen");
+            self.shared.trace.world("the fault was skipped");
         }
     }
 
@@ -315,7 +315,7 @@ impl World {
 
     /// Heals all faults, and measures the time until every topic accepts a message again.
     async fn heal(&mut self) {
-        self.shared.trace.world("all heals");
+        self.shared.trace.world("all faults are healed");
         self.outcome.operations = self.shared.history().operations();
         self.disk.heal();
         self.bucket.iter().for_each(Bucket::heal);
@@ -329,13 +329,13 @@ impl World {
             let shared = self.shared.clone();
             let probe = async move { client::probe(&shared, topic, WRITABLE_LIMIT).await };
             let probing = tokio::time::Instant::now();
-            let writable = self.judge.spawn(probe).await.expect("nobody kills the judge");
+            let writable = self.judge.spawn(probe).await.expect("the verifier is not killed");
             if writable {
                 self.outcome.writable_after = healed.elapsed() - unwritable;
             } else if self.is_damaged(topic) {
                 unwritable += probing.elapsed();
             } else {
-                let detail = format!("topic {topic} took no message in {WRITABLE_LIMIT:?}");
+                let detail = format!("topic {topic} accepted no message within {WRITABLE_LIMIT:?}");
                 self.shared.findings.violated("WritableWithin", detail);
             }
         }

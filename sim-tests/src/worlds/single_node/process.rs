@@ -91,17 +91,17 @@ impl Process {
         let cluster = Cluster::alone(ADDRESS, (ADDRESS.ip(), 9070).into());
         let (archive, entropy) = (self.bucket.as_ref().map(Bucket::archive), self.entropy());
         let options = Options { name, shards, cluster, budget, archive, entropy };
-        let sockets = self.net.bind(ADDRESS).expect("the process before is dead");
+        let sockets = self.net.bind(ADDRESS).expect("the previous process has released the address");
         let (disk, trace) = (self.disk.clone(), Arc::new(self.trace.clone()) as Witnesses);
         let started = start(disk, clock, trace, sockets, options).await;
         let node = match started {
             Ok(node) => node,
-            Err(error) => return format!("it does not start: {error}"),
+            Err(error) => return format!("failed to start: {error}"),
         };
         self.started.store(true, Ordering::Relaxed);
         let listener = match TcpListener::bind("0.0.0.0:9070").await {
             Ok(listener) => listener,
-            Err(error) => return format!("it does not listen: {error}"),
+            Err(error) => return format!("failed to listen: {error}"),
         };
         let settings = Settings {
             in_memory: false,
@@ -115,17 +115,17 @@ impl Process {
         tokio::select! {
             biased;
             ended = node.ended() => match ended {
-                Ended::Shutdown => "it was shut down".to_owned(),
+                Ended::Shutdown => "shut down".to_owned(),
                 Ended::DiskFailed(reason) => format!("the disk failed: {reason}"),
                 Ended::Halted(reason) => panic!("the node halted: {reason}"),
             },
-            () = face => "its face ended".to_owned(),
+            () = face => "the HTTP server stopped".to_owned(),
         }
     }
 
     fn entropy(&self) -> [u8; 32] {
         let mut dice = self.dice.lock().unwrap_or_else(PoisonError::into_inner);
-        dice.bytes(32).try_into().expect("32 bytes were drawn")
+        dice.bytes(32).try_into().expect("32 bytes were sampled")
     }
 
     fn exit(&self) -> MutexGuard<'_, Option<String>> {

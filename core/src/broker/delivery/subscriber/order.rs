@@ -199,7 +199,7 @@ mod tests {
 
     fn subscriber(cursor: Cursor) -> Subscriber {
         let subscription = Subscription {
-            id: "s".parse().expect("a name"),
+            id: "a valid name".parse().expect("a name"),
             created: ChangeIndex(1),
             topics: Vec::new(),
             matched: Default::default(),
@@ -235,7 +235,7 @@ mod tests {
         ) {
             let mut priorities = PriorityIndex::default();
             for (offset, number) in (0..).zip(&numbers) {
-                priorities.insert(Offset(offset), Priority::new(*number).expect("a priority"));
+                priorities.insert(Offset(offset), Priority::new(*number).expect("a valid priority"));
             }
             let mut subscriber = subscriber(Cursor::at(ChangeIndex(1), Offset(0)));
             let (end, delayed) = (Offset(numbers.len() as u64), &BTreeSet::new());

@@ -97,7 +97,7 @@ impl Leader {
             if removed.contains(&disk) && is_proposed {
                 continue;
             } else if removed.contains(&disk) {
-                let progress = self.followers.get_mut(&disk).expect("it is slow");
+                let progress = self.followers.get_mut(&disk).expect("known follower");
                 progress.send_away(scene.now);
             } else {
                 let (partition, epoch) = (self.id, self.epoch);

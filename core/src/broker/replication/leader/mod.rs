@@ -447,15 +447,15 @@ impl Leader {
 
     fn send_entries(&mut self, to: DiskId, records: Vec<Record>, scene: &mut Scene<'_>) {
         let bytes = records.iter().map(Record::len).sum();
-        let last = records.last().expect("there are some").header().index;
+        let last = records.last().expect("records is not empty").header().index;
         let records = records.iter().map(|record| record.bytes().clone()).collect();
         self.send_append(to, records, scene);
-        let progress = self.followers.get_mut(&to).expect("it is sent something");
+        let progress = self.followers.get_mut(&to).expect("known follower");
         progress.fly(last, bytes, scene.now);
     }
 
     fn send_append(&mut self, to: DiskId, records: Vec<Bytes>, scene: &mut Scene<'_>) {
-        let progress = self.followers.get_mut(&to).expect("it is sent something");
+        let progress = self.followers.get_mut(&to).expect("known follower");
         let index = EntryIndex(progress.next.0 - 1);
         let made_in = scene.replica.epoch_at(index).unwrap_or_default();
         let (previous, commit) = (Place { epoch: made_in, index }, self.commit);
@@ -471,7 +471,7 @@ impl Leader {
         let due = self.followers.iter().filter(|(_, progress)| due(progress));
         let due: Vec<DiskId> = due.map(|(disk, _)| *disk).collect();
         for to in due {
-            let progress = self.followers.get_mut(&to).expect("it is due");
+            let progress = self.followers.get_mut(&to).expect("known follower");
             match progress.stage {
                 Stage::Matching => {
                     progress.sent(scene.now);
@@ -496,7 +496,7 @@ impl Leader {
                     let (held, wait) = (progress.held, progress.wait);
                     progress.go_back(held);
                     self.pump(to, scene);
-                    let progress = self.followers.get_mut(&to).expect("it is due");
+                    let progress = self.followers.get_mut(&to).expect("known follower");
                     // Resending is not progress, so keep the backoff.
                     progress.wait = wait;
                     progress.sent(scene.now);
@@ -536,7 +536,7 @@ impl Leader {
         let (followers, proposals) = (self.followers.len(), self.proposed.len());
         if self.commit > last || self.start > last {
             return Err(format!(
-                "(1) commit {} and start {} behind {last}",
+                "(1) commit {} or start {} is beyond entry {last}",
                 self.commit, self.start
             ));
         }

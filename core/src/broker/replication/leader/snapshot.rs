@@ -47,7 +47,7 @@ impl Leader {
         let those = self.followers.iter().filter(needs);
         let those: Vec<DiskId> = those.map(|(disk, _)| *disk).collect();
         for disk in those {
-            let progress = self.followers.get_mut(&disk).expect("it needs one");
+            let progress = self.followers.get_mut(&disk).expect("known follower");
             progress.loses_all(Stage::Lacking, scene.now);
         }
     }
@@ -72,7 +72,7 @@ impl Leader {
     /// Starts sending a snapshot to a follower, if a transfer slot is free.
     pub(super) fn begin_install(&mut self, to: DiskId, scene: &mut Scene<'_>) {
         let now = scene.now;
-        let progress = self.followers.get_mut(&to).expect("it is due");
+        let progress = self.followers.get_mut(&to).expect("known follower");
         let Some(place) = scene.images.to_send() else { return progress.waits(now) };
         let image = scene.replica.image();
         if image.bytes.len() > BASE_IMAGE_BYTES_MAX && scene.view.level < SETTINGS_LEVEL {
@@ -87,7 +87,7 @@ impl Leader {
 
     /// Sends the next snapshot chunk, or abandons a stalled transfer.
     pub(super) fn send_piece(&mut self, to: DiskId, scene: &mut Scene<'_>) {
-        let progress = self.followers.get_mut(&to).expect("it is due");
+        let progress = self.followers.get_mut(&to).expect("known follower");
         let Some(sending) = progress.sending.as_ref().filter(|one| !one.is_stuck(scene.now)) else {
             // Free the transfer slot for other followers.
             progress.rematch(scene.now);

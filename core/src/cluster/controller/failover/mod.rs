@@ -363,7 +363,7 @@ impl Failover {
         if !self.put_question(suspects, known, now, out) {
             return None;
         }
-        let mut again = self.round.take().expect("a question was put");
+        let mut again = self.round.take().expect("a round was just started");
         again.about.clone_from(&round.about);
         again.versions.clone_from(&round.versions);
         again.ends.clone_from(&round.ends);
@@ -474,13 +474,13 @@ impl Failover {
     /// Describes the violated invariant.
     pub fn check(&self) -> Result<(), String> {
         let bounds = [
-            ("(1) nodes failing", self.failing.len(), NODES_MAX),
-            ("(2) complaints", self.complaints.len(), COMPLAINTS_MAX),
-            ("(2) damaged members", self.damaged.len(), 2 * COMPLAINTS_MAX),
+            ("(1) failing nodes", self.failing.len(), NODES_MAX),
+            ("(2) slow member reports", self.complaints.len(), COMPLAINTS_MAX),
+            ("(2) corrupt ISR members", self.damaged.len(), 2 * COMPLAINTS_MAX),
             ("(2) slow or full nodes", self.balance.resting(), NODES_MAX + COMPLAINTS_MAX),
         ];
         match bounds.iter().find(|(_, len, max)| len > max) {
-            Some((what, len, max)) => Err(format!("{len} {what}, the bound is {max}")),
+            Some((what, len, max)) => Err(format!("{len} {what}; the limit is {max}")),
             None => Ok(()),
         }
     }

@@ -15,14 +15,14 @@ pub(super) fn explain(body: &[u8], start: usize, error: &serde_json::Error) -> P
         return Problem::new(Kind::Impossible, reason.to_owned());
     }
     let detail = match (text::utf8(body), error.classify()) {
-        (Err(cause), _) => format!("it is not JSON: {cause}"),
+        (Err(cause), _) => format!("invalid JSON: {cause}"),
         (Ok(text), _) if text.trim_ascii().is_empty() => {
             "the body is empty; it must be a JSON object".to_owned()
         }
         (Ok(_), Category::Data) => wrong_form(message),
         (Ok(_), Category::Io | Category::Eof) => {
             let at = text::position(body, start + offset(&body[start..], error));
-            format!("it is not JSON: it ends too early: {message} at {at}")
+            format!("invalid JSON: the input ends too early: {message} at {at}")
         }
         (Ok(_), Category::Syntax) => {
             return syntax(body, start + offset(&body[start..], error), message);
@@ -36,7 +36,7 @@ pub(super) fn syntax(body: &[u8], offset: usize, message: &str) -> Problem {
     let at = text::position(body, offset);
     let hint = hint(body.get(offset..).unwrap_or_default(), message);
     let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-    Problem::new(Kind::Malformed, format!("it is not JSON: {message} at {at}{hint}"))
+    Problem::new(Kind::Malformed, format!("invalid JSON: {message} at {at}{hint}"))
 }
 
 /// Returns the offset of the byte that an error is about. `serde_json` counts columns in bytes.
@@ -54,7 +54,7 @@ fn hint(rest: &[u8], message: &str) -> Option<&'static str> {
         }
         _ if message == "invalid escape" => "write a backslash in a string as \\\\",
         '{' if message == "trailing characters" => {
-            "it holds more than one JSON object, which only /publish/batch accepts"
+            "the body holds more than one JSON object, which only /publish/batch accepts"
         }
         '`' => "remove the Markdown code fence",
         _ if rest.starts_with(b"NaN") || rest.starts_with(b"Infinity") => {
@@ -78,7 +78,7 @@ fn wrong_form(message: &str) -> String {
     if let Some(rest) = message.strip_prefix("unknown field `") {
         let (field, rest) = rest.split_once('`').unwrap_or((rest, ""));
         let known = rest.trim_start_matches([',', ' ']).replace('`', "'");
-        return format!("this version does not have the field '{field}'; {known}");
+        return format!("unknown field '{field}'; {known}");
     }
     let (found, expected) = message.rsplit_once(", expected ").unwrap_or((message, ""));
     let is = |kind: &str| found.strip_prefix("invalid type: ").is_some_and(|f| f.starts_with(kind));
@@ -88,7 +88,7 @@ fn wrong_form(message: &str) -> String {
         quoted.is_some_and(|text| text.parse::<u64>().is_ok() || text.parse::<bool>().is_ok());
     let hint = match expected {
         _ if expected.starts_with("struct ") => {
-            return format!("it is not of the expected form: {found}, expected a JSON object");
+            return format!("the JSON does not have the expected form: {found}, expected a JSON object");
         }
         _ if is_scalar && expected.starts_with("a string") => "; put the value in double quotes",
         _ if is_quoted_scalar && (expected.starts_with("a whole") || expected == "a boolean") => {
@@ -97,7 +97,7 @@ fn wrong_form(message: &str) -> String {
         "a sequence" => "; write a list in square brackets",
         _ => "",
     };
-    format!("it is not of the expected form: {message}{hint}")
+    format!("the JSON does not have the expected form: {message}{hint}")
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub(crate) fn parse_with_raw_fields<'de, T: Deserialize<'de>>(
     let body = text::strip_bom(body);
     // Serde would accept an array as the struct's fields in order.
     if body.trim_ascii_start().starts_with(b"[") {
-        let detail = "it is a JSON array; it must be a JSON object";
+        let detail = "expected a JSON object, but the body is a JSON array";
         return Err(Problem::new(Kind::Malformed, detail));
     }
     budget::check(body, raw_fields)?;

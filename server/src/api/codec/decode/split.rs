@@ -23,20 +23,20 @@ const RECORD_SEPARATOR: u8 = 0x1e;
 /// 400 if the body cannot be split; 413 if it has more than `max` messages.
 pub(crate) fn split_batch(body: &[u8], max: usize) -> Result<Vec<&[u8]>, Problem> {
     if let Some(cause) = text::foreign_format(body) {
-        return Err(Problem::new(Kind::Malformed, format!("it is not JSON: {cause}")));
+        return Err(Problem::new(Kind::Malformed, format!("invalid JSON: {cause}")));
     }
     let body = text::strip_bom(body);
     let start = skip_blanks(body, 0);
     let messages = match body.get(start) {
         None => {
-            let detail = "the body is empty; it must be a JSON array, or JSON objects on lines";
+            let detail = "the body is empty; it must be a JSON array, or one JSON object per line";
             return Err(Problem::new(Kind::Malformed, detail));
         }
         Some(b'[') => arrays(body, start, max)?,
         Some(_) => objects(body, start, max)?,
     };
     if messages.len() > max {
-        let detail = format!("a batch has at most {max} messages; send less at once");
+        let detail = format!("a batch can have at most {max} messages; split it into several requests");
         return Err(Problem::new(Kind::TooLarge, detail));
     }
     Ok(messages)
@@ -121,7 +121,7 @@ fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     let all = std::iter::from_fn(move || {
         let line = rest;
         // `skip_until` scans many bytes at a time, whereas `split` would test each byte.
-        let length = rest.skip_until(b'\n').expect("memory can be read");
+        let length = rest.skip_until(b'\n').expect("reading from a slice cannot fail");
         (length > 0).then(|| line[skip_blanks(&line[..length], 0)..length].trim_ascii_end())
     });
     all.filter(|line| !line.is_empty())

@@ -39,20 +39,20 @@ impl Writer<'_, '_> {
         let leaderless = partitions().filter(|one| view.is_leaderless(one)).count();
         let lacking = partitions().filter(|one| view.is_under_replicated(one)).count();
         let has_leader = u64::from(group.leader.is_some());
-        self.gauge("sprawl_raft_term", "The reign of the group's leader", group.term)?;
+        self.gauge("sprawl_raft_term", "Current term of the metadata Raft group", group.term)?;
         self.gauge(
             "sprawl_raft_has_leader",
-            "1 when somebody leads whom a majority answers",
+            "1 if the metadata Raft group has a leader with a quorum",
             has_leader,
         )?;
         let leads = u64::from(group.is_leader_ready);
-        self.gauge("sprawl_raft_leads", "1 when this node leads", leads)?;
+        self.gauge("sprawl_raft_leads", "1 if this node leads the metadata Raft group", leads)?;
         let voters = group.voters.len() - group.undecided.len();
-        self.gauge("sprawl_raft_voters", "Nodes that vote", voters as u64)?;
-        self.gauge("sprawl_metadata_version", "The last change that was applied", version)?;
-        let help = "Partitions of the cluster that nobody leads who runs";
+        self.gauge("sprawl_raft_voters", "Voters in the metadata Raft group", voters as u64)?;
+        self.gauge("sprawl_metadata_version", "Metadata version that this node has applied", version)?;
+        let help = "Partitions in the cluster without a running leader";
         self.gauge("sprawl_partitions_leaderless", help, leaderless as u64)?;
-        let help = "Partitions of the cluster with fewer copies than are asked for";
+        let help = "Partitions in the cluster with fewer live replicas than required";
         self.gauge("sprawl_partitions_under_replicated", help, lacking as u64)
     }
 
@@ -60,28 +60,28 @@ impl Writer<'_, '_> {
         let counters = &membership.counters;
         let count = |state| membership.members.count(state) as u64;
         let members = STATES.map(|of| (state(of), ConstGauge::new(count(of))));
-        self.family(("sprawl_members", "Members"), "state", members.into_iter())?;
+        self.family(("sprawl_members", "Gossip members, by state"), "state", members.into_iter())?;
         let slowness = u64::from(membership.slowness);
-        self.gauge("sprawl_gossip_slowness", "Steps slower than a healthy prober", slowness)?;
+        self.gauge("sprawl_gossip_slowness", "Steps by which this node has slowed its probing; 0 if healthy", slowness)?;
         for (name, help, value) in [
-            ("sprawl_gossip_datagrams_in", "Datagrams that came", counters.datagrams_in),
-            ("sprawl_gossip_bytes_in", "Their bytes", counters.bytes_in),
-            ("sprawl_gossip_datagrams_out", "Datagrams sent", counters.datagrams_out),
-            ("sprawl_gossip_bytes_out", "Their bytes", counters.bytes_out),
-            ("sprawl_gossip_exchanges", "Exchanges asked for", counters.exchanges),
-            ("sprawl_gossip_exchanges_failed", "Of them, unanswered", counters.exchanges_failed),
-            ("sprawl_gossip_probes", "Probes", counters.probes),
-            ("sprawl_gossip_probes_failed", "Of them, unanswered", counters.probes_failed),
-            ("sprawl_gossip_probes_by_stream", "Answered by stream", counters.probes_by_stream),
-            ("sprawl_gossip_suspicions", "Suspicions that began", counters.suspicions),
-            ("sprawl_gossip_refutations", "Objections of this node", counters.refutations),
-            ("sprawl_gossip_verdicts", "Verdicts that this node gave", counters.verdicts),
-            ("sprawl_gossip_late_wakes", "Times that it was not there", counters.late_wakes),
+            ("sprawl_gossip_datagrams_in", "Gossip datagrams received", counters.datagrams_in),
+            ("sprawl_gossip_bytes_in", "Bytes of gossip datagrams received", counters.bytes_in),
+            ("sprawl_gossip_datagrams_out", "Gossip datagrams sent", counters.datagrams_out),
+            ("sprawl_gossip_bytes_out", "Bytes of gossip datagrams sent", counters.bytes_out),
+            ("sprawl_gossip_exchanges", "State exchanges started by this node", counters.exchanges),
+            ("sprawl_gossip_exchanges_failed", "State exchanges that got no response", counters.exchanges_failed),
+            ("sprawl_gossip_probes", "Liveness probes sent", counters.probes),
+            ("sprawl_gossip_probes_failed", "Liveness probes that got no response", counters.probes_failed),
+            ("sprawl_gossip_probes_by_stream", "Probes that succeeded only over TCP, not UDP", counters.probes_by_stream),
+            ("sprawl_gossip_suspicions", "Times that a member became suspect", counters.suspicions),
+            ("sprawl_gossip_refutations", "Times that this node refuted a suspicion about itself", counters.refutations),
+            ("sprawl_gossip_verdicts", "Times that this node declared a member failed", counters.verdicts),
+            ("sprawl_gossip_late_wakes", "Gossip timers that fired too late to judge a probe", counters.late_wakes),
         ] {
             self.counter(name, help, value)?;
         }
         let dropped = Drop::ALL.map(|(why, name)| (name, ConstCounter::new(counters.dropped(why))));
-        self.family(("sprawl_gossip_dropped", "Not used"), "reason", dropped.into_iter())
+        self.family(("sprawl_gossip_dropped", "Gossip messages dropped, by reason"), "reason", dropped.into_iter())
     }
 
     fn traffic(&mut self, counters: &[(&'static str, u64)]) -> fmt::Result {
@@ -89,10 +89,10 @@ impl Writer<'_, '_> {
         let each = || counters.iter().copied();
         let connections = each().filter(|(name, _)| held(name));
         let connections = connections.map(|(name, value)| (name, ConstGauge::new(value)));
-        let title = ("sprawl_peer_connections", "Connections to and from nodes");
+        let title = ("sprawl_peer_connections", "Open peer connections, by direction");
         self.family(title, "direction", connections)?;
         let events = each().filter(|(name, _)| !held(name));
         let events = events.map(|(name, value)| (name, ConstCounter::new(value)));
-        self.family(("sprawl_peer_events", "What became of traffic"), "what", events)
+        self.family(("sprawl_peer_events", "Peer transport events, by kind"), "what", events)
     }
 }

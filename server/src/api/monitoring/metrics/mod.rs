@@ -204,13 +204,13 @@ impl From<Requests> for ObjectStore {
 #[utoipa::path(
     get, path = "/metrics", tag = "status",
     params(("format" = Option<String>, Query, pattern = "^(json|text|prometheus)$",
-        description = "`json`, or `text`")),
+        description = "Response format: `json`, or `text` (alias `prometheus`)")),
     responses(
-        (status = 200, description = "The figures", content(
+        (status = 200, description = "The metrics", content(
             (Metrics = "application/json"),
             (String = "application/openmetrics-text"),
         )),
-        (status = 503, description = "Try again", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
 pub(crate) async fn metrics(
@@ -225,7 +225,7 @@ pub(crate) async fn metrics(
         Some("text" | "prometheus") => false,
         None => accepts.contains("application/json"),
         Some(other) => {
-            let detail = format!("format: '{other}' is neither json nor text");
+            let detail = format!("format: must be json or text, got '{other}'");
             return Err(Problem::new(Kind::Impossible, detail));
         }
     };
@@ -237,7 +237,7 @@ pub(crate) async fn metrics(
         return Ok(json(StatusCode::OK, &metrics));
     }
     let text = render(Sample { metrics, group, state, caller }).map_err(|error| {
-        Problem::new(Kind::NotReady, format!("the figures could not be written: {error}"))
+        Problem::new(Kind::NotReady, format!("failed to encode the metrics: {error}"))
     })?;
     let mut response = text.into_response();
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(OPENMETRICS));
@@ -364,9 +364,9 @@ impl Figures for Sample {
         let labels = [("node_id", node_id.as_str()), ("version", VERSION)];
         let one = ConstGauge::new(1_u64);
         let kind = one.metric_type();
-        let mut family = encoder.encode_descriptor("sprawl_node", "The node", None, kind)?;
+        let mut family = encoder.encode_descriptor("sprawl_node", "Always 1; the labels give the node name and version", None, kind)?;
         one.encode(family.encode_family(&labels)?)?;
-        let (name, help) = ("sprawl_subscription_pending", "Messages not acknowledged");
+        let (name, help) = ("sprawl_subscription_pending", "Unacknowledged messages per subscription, in the partitions this node serves");
         let mut family = encoder.encode_descriptor(name, help, None, kind)?;
         for (subscription, count) in pending {
             let labels = [("subscription", subscription.as_str())];
@@ -374,10 +374,10 @@ impl Figures for Sample {
         }
         let mut out = Writer(encoder);
         let service = &self.state.service;
-        out.seconds("sprawl_uptime_seconds", "Time since start", service.uptime().as_secs_f64())?;
-        out.gauge("sprawl_cluster_nodes", "Nodes of the cluster", cluster.nodes as u64)?;
-        out.gauge("sprawl_topics", "Topics", cluster.topics as u64)?;
-        out.gauge("sprawl_subscriptions", "Subscriptions", cluster.subscriptions as u64)?;
+        out.seconds("sprawl_uptime_seconds", "Seconds since the node started", service.uptime().as_secs_f64())?;
+        out.gauge("sprawl_cluster_nodes", "Nodes in the cluster", cluster.nodes as u64)?;
+        out.gauge("sprawl_topics", "Topics in the cluster", cluster.topics as u64)?;
+        out.gauge("sprawl_subscriptions", "Subscriptions in the cluster", cluster.subscriptions as u64)?;
         out.between_nodes(service, &self.caller, &self.group)?;
         out.router(router)?;
         out.storage(storage)?;
@@ -430,74 +430,74 @@ impl Writer<'_, '_> {
 
     fn router(&mut self, router: &Router) -> fmt::Result {
         self.counter("sprawl_published", "Messages committed", router.published)?;
-        self.counter("sprawl_published_bytes", "Their payloads' bytes", router.published_bytes)?;
-        self.counter("sprawl_duplicates", "Publishes of a known id", router.duplicates)?;
-        self.counter("sprawl_fetched", "Messages read by offset", router.fetched)?;
-        self.counter("sprawl_delivered", "Messages given to subscribers", router.delivered)?;
-        self.counter("sprawl_redelivered", "Of them, repeats", router.redelivered)?;
-        self.counter("sprawl_acknowledged", "Acknowledgements taken", router.acknowledged)?;
-        self.counter("sprawl_given_back", "Messages given back", router.given_back)?;
-        self.counter("sprawl_extended", "Deadlines moved", router.extended)?;
-        self.counter("sprawl_expired", "Messages whose time was over", router.expired)?;
-        self.counter("sprawl_filtered", "Messages that no filter wanted", router.filtered)?;
-        self.counter("sprawl_pulls_throttled", "Pulls that met a limit", router.pulls_throttled)?;
-        self.counter("sprawl_dead_lettered", "Dead letters stored", router.dead_lettered)?;
+        self.counter("sprawl_published_bytes", "Payload bytes committed", router.published_bytes)?;
+        self.counter("sprawl_duplicates", "Publishes recognized as duplicates", router.duplicates)?;
+        self.counter("sprawl_fetched", "Messages read without a subscription", router.fetched)?;
+        self.counter("sprawl_delivered", "Messages delivered to subscribers, including redeliveries", router.delivered)?;
+        self.counter("sprawl_redelivered", "Deliveries after the first attempt", router.redelivered)?;
+        self.counter("sprawl_acknowledged", "Messages acknowledged", router.acknowledged)?;
+        self.counter("sprawl_given_back", "Messages nacked by subscribers", router.given_back)?;
+        self.counter("sprawl_extended", "Ack deadlines extended", router.extended)?;
+        self.counter("sprawl_expired", "Messages skipped because their TTL expired", router.expired)?;
+        self.counter("sprawl_filtered", "Messages skipped by a subscription filter", router.filtered)?;
+        self.counter("sprawl_pulls_throttled", "Pulls cut short by a limit on unacknowledged messages", router.pulls_throttled)?;
+        self.counter("sprawl_dead_lettered", "Messages moved to a dead-letter topic", router.dead_lettered)?;
         let help = "Failed attempts to store a dead letter";
         self.counter("sprawl_dead_letter_failures", help, router.dead_letter_failures)?;
-        self.counter("sprawl_trimmed", "Messages removed", router.trimmed)?;
-        let help = "Retention passes that a delayed message stopped";
+        self.counter("sprawl_trimmed", "Messages deleted by retention or a purge", router.trimmed)?;
+        let help = "Retention passes blocked by a delayed message";
         self.counter("sprawl_retention_blocked", help, router.retention_blocked)?;
-        let help = "Reads that met an entry which is damaged";
+        let help = "Reads that hit a corrupt entry";
         self.counter("sprawl_unreadable", help, router.unreadable)?;
-        self.counter("sprawl_queued", "Publishes that waited for their turn", router.queued)?;
-        self.counter("sprawl_shed", "Publishes refused for the load", router.shed)?;
-        self.counter("sprawl_refused", "Requests refused", router.refused)?;
-        self.counter("sprawl_unknown", "Requests that ended unknown", router.unknown)?;
-        self.counter("sprawl_forwarded", "Requests from shard to shard", router.forwarded)?;
-        self.counter("sprawl_calls", "Requests handed to other nodes", router.calls)?;
-        self.counter("sprawl_call_retries", "Of them, further tries", router.call_retries)?;
-        self.counter("sprawl_asked", "Requests taken from other nodes", router.asked)?;
-        self.counter("sprawl_route_hits", "Lookups that the cache answered", router.route_hits)?;
-        self.counter("sprawl_route_misses", "Lookups that it did not", router.route_misses)?;
-        self.counter("sprawl_redirects", "Answers that named a later owner", router.redirects)?;
+        self.counter("sprawl_queued", "Publishes that waited in the admission queue", router.queued)?;
+        self.counter("sprawl_shed", "Publishes rejected because of overload", router.shed)?;
+        self.counter("sprawl_refused", "Requests rejected", router.refused)?;
+        self.counter("sprawl_unknown", "Requests that ended with an unknown outcome", router.unknown)?;
+        self.counter("sprawl_forwarded", "Requests forwarded between shards", router.forwarded)?;
+        self.counter("sprawl_calls", "Attempts to forward a request to another node", router.calls)?;
+        self.counter("sprawl_call_retries", "Retries of requests forwarded to another node", router.call_retries)?;
+        self.counter("sprawl_asked", "Requests received from other nodes", router.asked)?;
+        self.counter("sprawl_route_hits", "Route cache hits", router.route_hits)?;
+        self.counter("sprawl_route_misses", "Route cache misses", router.route_misses)?;
+        self.counter("sprawl_redirects", "Responses that redirected to a newer leader", router.redirects)?;
         let opened = router.breakers_opened;
-        self.counter("sprawl_breakers_opened", "Pauses for nodes that are not reached", opened)
+        self.counter("sprawl_breakers_opened", "Circuit breakers opened for unreachable nodes", opened)
     }
 
     fn storage(&mut self, storage: &Storage) -> fmt::Result {
         let kind = std::iter::once((storage.storage_type, ConstGauge::new(1_u64)));
-        self.family(("sprawl_storage_type", "1 for where messages are kept"), "type", kind)?;
+        self.family(("sprawl_storage_type", "Always 1; the label gives the configured storage type"), "type", kind)?;
         let full = u64::from(storage.disk_full);
-        self.gauge("sprawl_disk_full", "1 when publishes are refused for want of room", full)?;
+        self.gauge("sprawl_disk_full", "1 if publishes are rejected because the disk is full", full)?;
         self.gauge("sprawl_archived_messages", "Messages in the object store", storage.archived)?;
         let waiting = storage.archive_waiting_bytes;
-        self.gauge("sprawl_archive_waiting_bytes", "Bytes to be archived", waiting)?;
+        self.gauge("sprawl_archive_waiting_bytes", "Bytes waiting to be uploaded to the object store", waiting)?;
         let failing = storage.archive_failing;
-        self.gauge("sprawl_archive_failing", "Partitions that are not archived", failing)?;
-        self.gauge("sprawl_partitions", "Partitions held", storage.partitions)?;
-        self.gauge("sprawl_partitions_serving", "Partitions served", storage.serving)?;
-        self.gauge("sprawl_partitions_damaged", "Partitions damaged", storage.damaged)?;
+        self.gauge("sprawl_archive_failing", "Partitions whose last archive attempt failed", failing)?;
+        self.gauge("sprawl_partitions", "Partitions with a replica on this node", storage.partitions)?;
+        self.gauge("sprawl_partitions_serving", "Partitions that this node leads and serves", storage.serving)?;
+        self.gauge("sprawl_partitions_damaged", "Partitions whose local log is corrupt", storage.damaged)?;
         self.gauge("sprawl_messages", "Messages retained", storage.messages)?;
         let in_flight = storage.in_flight_bytes;
-        self.gauge("sprawl_in_flight_bytes", "Bytes that the disk has before it", in_flight)?;
+        self.gauge("sprawl_in_flight_bytes", "Bytes waiting to be written to disk", in_flight)?;
         let level = storage.level as u64;
-        self.gauge("sprawl_load_level", "0 calm, 1 elevated, 2 high, 3 severe", level)?;
+        self.gauge("sprawl_load_level", "Load of the busiest shard: 0 calm, 1 elevated, 2 high, 3 severe", level)?;
         let waiting = storage.waiting_bytes;
-        self.gauge("sprawl_waiting_bytes", "Bytes of publishes that wait for a turn", waiting)?;
-        self.gauge("sprawl_waiting_clients", "Clients that wait", storage.waiting_clients)?;
+        self.gauge("sprawl_waiting_bytes", "Bytes of publishes in the admission queues", waiting)?;
+        self.gauge("sprawl_waiting_clients", "Clients with queued publishes, on the shard with the most", storage.waiting_clients)?;
         let window = storage.window_bytes;
-        self.gauge("sprawl_window_bytes", "Bytes that the disk may have before it", window)?;
+        self.gauge("sprawl_window_bytes", "Admission window: bytes that may be in flight to the disk", window)?;
         let seconds = storage.commit_seconds;
-        self.seconds("sprawl_commit_seconds", "How long a commit takes, smoothed", seconds)?;
-        self.gauge("sprawl_cached_bytes", "Bytes kept for readers", storage.cached_bytes)?;
-        self.counter("sprawl_cache_hits", "Reads that memory answered", storage.cache_hits)?;
-        self.counter("sprawl_cache_misses", "Reads from the disk", storage.cache_misses)
+        self.seconds("sprawl_commit_seconds", "Smoothed commit latency of the slowest shard", seconds)?;
+        self.gauge("sprawl_cached_bytes", "Bytes in the read cache", storage.cached_bytes)?;
+        self.counter("sprawl_cache_hits", "Reads served from the cache", storage.cache_hits)?;
+        self.counter("sprawl_cache_misses", "Reads served from disk", storage.cache_misses)
     }
 
     fn object_store(&mut self, asked: &ObjectStore) -> fmt::Result {
         let requests =
             asked.requests.iter().map(|(what, count)| (*what, ConstCounter::new(*count)));
-        let title = ("sprawl_object_requests", "Requests to the object store");
+        let title = ("sprawl_object_requests", "Requests to the object store, by operation");
         self.family(title, "operation", requests)?;
         let help = "Bytes sent to the object store";
         self.counter("sprawl_object_sent_bytes", help, asked.bytes_sent)?;
@@ -506,14 +506,14 @@ impl Writer<'_, '_> {
     }
 
     fn system(&mut self, host: &Reading) -> fmt::Result {
-        self.seconds("sprawl_host_cpu_percent", "Processors in use", host.cpu_percent)?;
-        self.gauge("sprawl_host_memory_used_bytes", "Memory in use", host.memory_used_bytes)?;
-        self.gauge("sprawl_host_memory_total_bytes", "Memory", host.memory_total_bytes)?;
+        self.seconds("sprawl_host_cpu_percent", "Usage of all CPUs, in percent", host.cpu_percent)?;
+        self.gauge("sprawl_host_memory_used_bytes", "Used memory of the host or cgroup", host.memory_used_bytes)?;
+        self.gauge("sprawl_host_memory_total_bytes", "Total memory of the host or cgroup", host.memory_total_bytes)?;
         let resident = host.process_resident_bytes;
-        self.gauge("sprawl_process_resident_bytes", "Memory of this process", resident)?;
-        self.gauge("sprawl_data_bytes", "Bytes of the data directory", host.data_bytes)?;
-        self.gauge("sprawl_disk_total_bytes", "Bytes of the disk", host.disk_total_bytes)?;
+        self.gauge("sprawl_process_resident_bytes", "Resident memory of this process", resident)?;
+        self.gauge("sprawl_data_bytes", "Disk space used by the data directory", host.data_bytes)?;
+        self.gauge("sprawl_disk_total_bytes", "Size of the data directory's file system", host.disk_total_bytes)?;
         let free = host.disk_available_bytes;
-        self.gauge("sprawl_disk_available_bytes", "Bytes of it that are free", free)
+        self.gauge("sprawl_disk_available_bytes", "Free space on the data directory's file system", free)
     }
 }

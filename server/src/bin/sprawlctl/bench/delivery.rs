@@ -99,7 +99,7 @@ impl Delivery {
             acknowledged?;
             let mut pulled = pulled?;
             let now = Instant::now();
-            let messages = pulled["messages"].as_array_mut().context("an answer of no node")?;
+            let messages = pulled["messages"].as_array_mut().context("the node's response has no messages")?;
             self.with_received(|received| received.take(&self.messages, messages, &schedule, now));
             self.news.send_replace(());
             tokens = messages.iter_mut().map(|message| message["ack_token"].take()).collect();

@@ -79,7 +79,7 @@ impl Load {
             workers.spawn(self.clone().work(connection));
         }
         while let Some(ended) = workers.join_next().await {
-            ended.context("a connection's task")??;
+            ended.context("a publisher task failed")??;
         }
         for turn in self.next.load(Ordering::Relaxed)..self.schedule.turns() {
             let unsent = self.schedule.of_turn(turn);
@@ -178,7 +178,7 @@ impl Load {
             && self.by_batch
             && absent.contains(&answer.status)
         {
-            bail!("{node} does not have POST {path}: leave --batch out, or update the node");
+            bail!("{node} does not have POST {path}; omit --batch or upgrade the node");
         }
         Ok(if self.by_batch { of_batch(&asked, numbers.len()) } else { vec![of_one(&asked)] })
     }

@@ -79,7 +79,7 @@ pub(crate) struct Arguments {
 
 fn payload_size(text: &str) -> Result<u64, String> {
     let bytes = Some(size::parse(text)?).filter(|bytes| *bytes <= SIZE_MAX);
-    bytes.ok_or_else(|| format!("it is at most {}", size::render(SIZE_MAX)))
+    bytes.ok_or_else(|| format!("the maximum is {}", size::render(SIZE_MAX)))
 }
 
 /// Runs the benchmark and prints the report. Returns whether every message was stored and, with
@@ -92,7 +92,7 @@ pub(crate) async fn bench(
     let messages = u128::from(arguments.rate) * arguments.duration.as_millis() / 1_000;
     anyhow::ensure!(
         messages <= u128::from(MESSAGES_MAX),
-        "{messages} messages are too many for one run: at most {MESSAGES_MAX}"
+        "--rate and --duration give {messages} messages, but the maximum for one run is {MESSAGES_MAX}"
     );
     let size = usize::try_from(arguments.size)?;
     let messages = Arc::new(Messages::new(arguments.topics, size)?);
@@ -138,7 +138,7 @@ async fn run(
             biased;
             () = delivery.complete(&tally.stored) => {}
             // A subscriber task ends only on an error.
-            Some(ended) = followers.join_next() => ended.context("a subscriber's task")??,
+            Some(ended) = followers.join_next() => ended.context("a subscriber task failed")??,
         }
     }
     let delivery = delivery.map(Arc::as_ref);

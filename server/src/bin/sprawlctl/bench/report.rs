@@ -95,8 +95,7 @@ impl Report<'_> {
         let (arguments, tally) = (self.arguments, self.tally);
         let Arguments { rate, size, topics, connections, batch, .. } = arguments;
         output::line(&format!(
-            "{rate} messages/s asked, {:.1} messages/s stored, {:.1} s; {size} bytes, \
-             {topics} topics, {connections} connections, batches of {batch}",
+            "{rate} messages/s requested, {:.1} messages/s stored, {:.1} s; {size} bytes, {topics} topics, {connections} connections, batches of {batch}",
             self.rate(),
             self.span().as_secs_f64(),
         ))?;
@@ -108,12 +107,11 @@ impl Report<'_> {
             });
         }
         output::table(&rows)?;
-        self.tell("tried again", &tally.retried)?;
+        self.tell("retried", &tally.retried)?;
         self.tell("failed", &tally.failed)?;
         if !self.kept_up() {
             output::line(&format!(
-                "the rate was not kept up: the last messages were sent {:.1} s after they were \
-                 due. The latencies contain that wait; lower --rate, or raise --connections",
+                "could not sustain the rate: the last messages were sent {:.1} s late, and the latencies include that delay; lower --rate or raise --connections",
                 tally.behind.as_secs_f64(),
             ))?;
         }

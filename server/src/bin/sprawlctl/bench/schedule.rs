@@ -123,7 +123,7 @@ mod tests {
                 let turn = turn.min(schedule.turns() - 1);
                 let due = schedule.due(turn);
                 assert_eq!(schedule.due_by(due), turn + 1, "{rate} {batch} {turn}");
-                let before = due.checked_sub(Duration::from_nanos(1)).expect("it is not the first");
+                let before = due.checked_sub(Duration::from_nanos(1)).expect("the clock is past its origin");
                 assert!(turn == 0 || schedule.due_by(before) == turn, "{rate} {batch} {turn}");
             }
             assert_eq!(schedule.due_by(schedule.end() + Duration::from_secs(9)), schedule.turns());

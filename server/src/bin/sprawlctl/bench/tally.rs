@@ -22,7 +22,7 @@ pub(super) struct Latencies(Histogram<u64>);
 impl Latencies {
     pub(super) fn new() -> Self {
         let histogram = Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, DIGITS);
-        Self(histogram.expect("the bounds are in order and the digits at most five"))
+        Self(histogram.expect("the bounds are ordered and there are at most five digits"))
     }
 
     pub(super) fn add(&mut self, latency: Duration, times: u64) {

@@ -11,11 +11,11 @@ pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
     let mut wrongs = Vec::new();
     let is_led = !status["leader"].is_null();
     if status["cluster_id"].is_null() || is_led && status["registered"] == false {
-        let advice = "look at /health/ready of this node: it says whom it waits for";
-        wrongs.push(("the node belongs to no cluster yet".to_owned(), advice));
+        let advice = "check /health/ready on this node to see what it is waiting for";
+        wrongs.push(("the node has not joined a cluster yet".to_owned(), advice));
     } else if !is_led {
-        let advice = "start the nodes that are down: more than half of the voters are needed";
-        wrongs.push(("nobody leads the cluster".to_owned(), advice));
+        let advice = "start the nodes that are down; a majority of the voters is required";
+        wrongs.push(("the cluster has no leader".to_owned(), advice));
     }
     let nodes = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
     for node in nodes {
@@ -28,22 +28,20 @@ pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
             // Without a leader, a decommission cannot be committed.
             let advice = match is_led {
                 true if node["leaving"] == "draining" || node["leaving"] == "at_once" => {
-                    "start it, so that others get what it holds; if it never comes back: sprawlctl \
-                     cluster decommission --at-once NODE, and what it alone has is lost"
+                    "start it so that its data can move to other nodes; if it is gone permanently, run `sprawlctl cluster decommission --at-once NODE`, which loses data that only it holds"
                 }
-                true => "start it; if it never comes back: sprawlctl cluster decommission NODE",
+                true => "start it; if it is gone permanently, run `sprawlctl cluster decommission NODE`",
                 false => "start it",
             };
             wrongs.push((format!("node {} is down{since}", plain(&node["node_id"])), advice));
         }
     }
     let start = "start the nodes that are down";
-    let restore = "restore what is archived of them with `sprawlctl restore --lost`, or delete \
-                   their topics";
+    let restore = "restore their archived data with `sprawlctl restore --lost`, or delete their topics";
     for (field, what, advice) in [
-        ("leaderless", "partitions have nobody who leads them", start),
-        ("lost", "of these are lost: no disk has all of them", restore),
-        ("under_replicated", "partitions have fewer copies than their topics ask for", start),
+        ("leaderless", "partitions have no leader", start),
+        ("lost", "of these are lost because no disk has a complete replica", restore),
+        ("under_replicated", "partitions are under-replicated", start),
     ] {
         let count = &status["partitions"][field];
         if count.as_u64().is_some_and(|count| count > 0) {
@@ -52,7 +50,7 @@ pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
         }
     }
     if let Some(off) = status["clock_off"].as_f64() {
-        let advice = "set the machine's clock right, and keep it so with NTP";
+        let advice = "correct the machine's clock, and keep it synchronized with NTP";
         wrongs.push((format!("the clock differs by {off:.1} s from cluster time"), advice));
     }
     wrongs
@@ -69,12 +67,12 @@ pub(super) fn differences(all: &[Value]) -> Vec<(String, &'static str)> {
     if clusters.len() > 1 {
         let detail =
             format!("the nodes belong to {} clusters: {}", clusters.len(), clusters.join(", "));
-        wrongs.push((detail, "wipe those of the wrong one, and start them with all seeds"));
+        wrongs.push((detail, "wipe the nodes of the wrong cluster, and restart them with the full seed list"));
     }
     let leaders = values("leader");
     if clusters.len() == 1 && leaders.len() > 1 {
-        let detail = format!("the nodes name {} leaders: {}", leaders.len(), leaders.join(", "));
-        wrongs.push((detail, "ask again; if it lasts, the nodes do not reach one another"));
+        let detail = format!("the nodes report {} different leaders: {}", leaders.len(), leaders.join(", "));
+        wrongs.push((detail, "run diagnose again; if this persists, check the network between the nodes"));
     }
     wrongs
 }

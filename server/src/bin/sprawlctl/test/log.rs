@@ -37,7 +37,7 @@ impl Place {
     pub(super) fn of(value: &Value) -> anyhow::Result<Self> {
         match (value["partition"].as_u64(), value["offset"].as_u64()) {
             (Some(partition), Some(offset)) => Ok(Self { partition, offset }),
-            _ => bail!("the node's answer names no partition and offset"),
+            _ => bail!("the node's response has no partition and offset"),
         }
     }
 }
@@ -64,7 +64,7 @@ impl Check {
                 doubled.push((*number, Some(place)));
             }
         }
-        self.none_went("doubled, though its id was known", &doubled)?;
+        self.none_went("duplicated: stored again under the same id", &doubled)?;
         Ok(numbers.len())
     }
 
@@ -72,7 +72,7 @@ impl Check {
         let sample = &self.samples[number];
         let body = sample.body(&self.name);
         let asked = self.node.ask(Method::POST, "/publish", Some(&body), Duration::ZERO);
-        asked.await.with_context(|| format!("message {} is not acknowledged", sample.id))
+        asked.await.with_context(|| format!("message {} was not acknowledged", sample.id))
     }
 
     /// Reads all partitions and compares them with the published messages. Returns the number of
@@ -98,12 +98,12 @@ impl Check {
                 Some(number) if places[*number] == *place => {}
                 Some(number) => doubled.push((*number, Some(*place))),
                 None => {
-                    bail!("a message stands in the log that nobody published: '{id}' ({place})")
+                    bail!("the log contains a message that was never published: '{id}' ({place})")
                 }
             }
         }
-        self.none_went("lost: acknowledged, and not there when read back", &lost)?;
-        self.none_went("doubled: it stands in the log twice", &doubled)?;
+        self.none_went("lost: acknowledged but missing from the log", &lost)?;
+        self.none_went("duplicated: stored twice in the log", &doubled)?;
         Ok(found.len())
     }
 
@@ -145,12 +145,12 @@ impl Check {
                 "/topics/{name}/messages?partition={partition}&offset={next}&max={TAKEN_MAX}"
             );
             let mut page = self.node.ask(Method::GET, &path, None, Duration::ZERO).await?;
-            for message in page["messages"].as_array_mut().context("an answer of no node")? {
+            for message in page["messages"].as_array_mut().context("the node's response has no messages")? {
                 let place = Place::of(message)?;
                 found.insert(place, message.take());
             }
-            let then = page["next_offset"].as_u64().context("an answer of no node")?;
-            let end = page["end_offset"].as_u64().context("an answer of no node")?;
+            let then = page["next_offset"].as_u64().context("the node's response has no next_offset")?;
+            let end = page["end_offset"].as_u64().context("the node's response has no end_offset")?;
             if then <= next || then >= end {
                 return Ok(());
             }

@@ -97,7 +97,7 @@ impl Check {
         self.silence().await?;
         self.done("came again after that", 0, began)?;
         match self.format {
-            Format::Text => output::line("nothing was lost, doubled or altered"),
+            Format::Text => output::line("no messages were lost, duplicated or altered"),
             Format::Json => Ok(()),
         }
     }

@@ -39,10 +39,10 @@ impl Check {
             for message in &messages {
                 let place = Place::of(message)?;
                 let Some(number) = numbers.get(&place) else {
-                    anyhow::bail!("a message was delivered that nobody published ({place})");
+                    anyhow::bail!("received a message that was never published ({place})");
                 };
                 self.compare("delivered", *number, place, message)?;
-                let token = message["ack_token"].as_str().context("a message without ack_token")?;
+                let token = message["ack_token"].as_str().context("received a message without an ack_token")?;
                 taken.insert(token.to_owned(), *number);
             }
             for number in self.acknowledge(taken).await? {
@@ -51,7 +51,7 @@ impl Check {
             }
         }
         let lost: Vec<_> = left.iter().map(|number| (*number, Some(places[*number]))).collect();
-        self.none_went("lost: not delivered, or its acknowledgement never taken", &lost)?;
+        self.none_went("lost: not delivered, or its acknowledgement was never accepted", &lost)?;
         Ok(places.len())
     }
 
@@ -69,8 +69,7 @@ impl Check {
                 more => format!(", and {more} more"),
             };
             anyhow::bail!(
-                "doubled: delivered again after its acknowledgement: message {id} ({place}) of \
-                 topic {}{more}",
+                "duplicated: redelivered after its acknowledgement: message {id} ({place}) of topic {}{more}",
                 self.name
             );
         }
@@ -83,7 +82,7 @@ impl Check {
         let mut pulled = self.node.ask(Method::GET, &path, None, wait).await?;
         match pulled["messages"].take() {
             Value::Array(messages) => Ok(messages),
-            _ => anyhow::bail!("the node's answer has no messages"),
+            _ => anyhow::bail!("the node's response has no messages"),
         }
     }
 

@@ -15,7 +15,7 @@ pub(super) async fn within(world: &mut World, span: Duration, after: &str) -> bo
     let limit = world.began.elapsed() + span;
     until(world, limit, |world| differs(world).is_none().then_some(())).await;
     let Some(why) = differs(world) else { return true };
-    world.findings.violated("Converges", format!("{span:.0?} after {after}: {why}"));
+    world.findings.violated("Converges", format!("not converged {span:.0?} after {after}: {why}"));
     false
 }
 
@@ -26,28 +26,28 @@ pub(crate) fn differs(world: &World) -> Option<String> {
     let live = live(world);
     if live.len() < staying.len() {
         let missing = staying.iter().find(|machine| machine.handle().is_none())?;
-        return Some(format!("machine {} does not run", missing.number));
+        return Some(format!("machine {} is not running", missing.number));
     }
     let newest = live.iter().map(|(_, node)| node.view().version).max()?;
     for (machine, node) in &live {
         let (view, number) = (node.view(), machine.number);
         if let Some(why) = node.waits() {
-            return Some(format!("machine {number} waits: {why}"));
+            return Some(format!("machine {number} is waiting: {why}"));
         }
         if view.version != newest {
-            return Some(format!("machine {number} is at {}, {newest} is known", view.version));
+            return Some(format!("machine {number} has view {}; the newest is {newest}", view.version));
         }
         let identity = node.identity();
         match view.nodes.get(&identity.disk) {
             None => return Some(format!("machine {number} is not registered")),
             Some(known) if known.boot != identity.boot => {
-                return Some(format!("another run of machine {number} is registered"));
+                return Some(format!("machine {number} is registered with a different boot"));
             }
             Some(known) if known.down.is_some() => {
-                return Some(format!("machine {number} is held for down"));
+                return Some(format!("machine {number} is marked down"));
             }
             Some(known) if known.leaving.is_some() && is_led(node) => {
-                return Some(format!("machine {number} was told to leave, and has not"));
+                return Some(format!("machine {number} has not finished decommissioning"));
             }
             Some(_) => {}
         }

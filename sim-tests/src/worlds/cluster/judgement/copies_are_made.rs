@@ -20,11 +20,11 @@ pub(super) async fn has_copies(world: &mut World) -> bool {
     until(world, limit, |world| ready(world).then_some(())).await;
     if let Some(partition) = off(world) {
         let stands = mail::standing(&live(world), &partition).await;
-        world.findings.violated("CopiesAreMade", format!("{SETTLE_LIMIT:?}: {stands}"));
+        world.findings.violated("CopiesAreMade", format!("wrong replica count after {SETTLE_LIMIT:?}: {stands}"));
         return false;
     }
     if let Some(held) = is_uneven(world) {
-        world.findings.violated("CopiesAreSpread", format!("{SETTLE_LIMIT:?}: {held}"));
+        world.findings.violated("CopiesAreSpread", format!("unbalanced after {SETTLE_LIMIT:?}: {held}"));
     }
     true
 }
@@ -39,11 +39,11 @@ fn is_uneven(world: &World) -> Option<String> {
         return view.partitions.values().find_map(|one| {
             let (zone, has, most) = places.neglected(&one.replicas)?;
             let (id, topic) = (one.id, &one.topic);
-            Some(format!("{has} copies of '{topic}', {id}, in zone '{zone}', {most} in another"))
+            Some(format!("'{topic}' ({id}) has {has} replicas in zone '{zone}' and {most} in another"))
         });
     }
     let uneven = held.iter().max()? - held.iter().min()? > 1;
-    uneven.then(|| format!("nodes hold {held:?} copies"))
+    uneven.then(|| format!("replicas per node: {held:?}"))
 }
 
 pub(super) fn lacks(world: &World) -> Option<Partition> {

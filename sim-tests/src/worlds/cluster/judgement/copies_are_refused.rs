@@ -23,12 +23,12 @@ pub(super) async fn copy_one(world: &mut World) {
         said.as_ref().is_some_and(|said| said.contains("copy") || said.contains("copied"));
     if !refused {
         let detail =
-            format!("a copy of machine {} within {COPY_LIMIT:?}: {said:?}", machine.number);
+            format!("a clone of machine {} was not rejected within {COPY_LIMIT:?}; exit reason: {said:?}", machine.number);
         world.findings.violated("CopiesAreRefused", detail);
     }
     let goes_on = machine.handle().is_some_and(|now| now.identity() == node.identity());
     if !goes_on {
-        let detail = format!("machine {} has ended for its copy", machine.number);
+        let detail = format!("machine {} exited because of its clone", machine.number);
         world.findings.violated("CopiesAreRefused", detail);
     }
 }

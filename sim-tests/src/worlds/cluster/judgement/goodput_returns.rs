@@ -59,8 +59,7 @@ pub(super) async fn publish_together(world: &mut World) {
             }
             if let Some((one, many, taken)) = worst {
                 let detail = format!(
-                    "one message to '{}' through machine {} takes {one:?}; of {TOGETHER} at once \
-                     {taken} are taken, in {many:?}",
+                    "one publish to '{}' through machine {} takes {one:?}, but {TOGETHER} concurrent ones took {many:?} and {taken} were acknowledged",
                     partition.topic, door.number
                 );
                 world.findings.violated("GoodputReturns", detail);

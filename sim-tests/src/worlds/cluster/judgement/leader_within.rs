@@ -16,7 +16,7 @@ pub(super) async fn wait(world: &mut World, after: &str) -> Duration {
     let since = world.began.elapsed();
     let leads = |world: &World| live(world).iter().any(|(_, node)| node.group().is_leader_ready);
     if until(world, since + LEADER_LIMIT, |world| leads(world).then_some(())).await.is_none() {
-        let detail = format!("nobody leads {LEADER_LIMIT:?} after {after}");
+        let detail = format!("no metadata leader {LEADER_LIMIT:?} after {after}");
         world.findings.violated("LeaderWithin", detail);
     }
     world.began.elapsed() - since
@@ -32,8 +32,8 @@ pub(super) async fn lose_the_leader(world: &mut World) {
     }
     leader.stands(Standing::Struck);
     leader.kill(false);
-    let after = format!("machine {}", leader.number);
+    let after = format!("killing machine {}", leader.number);
     world.outcome.led_again_after = Some(wait(world, &after).await);
     leader.start();
-    converges::within(world, SETTLE_LIMIT, "the leader's return").await;
+    converges::within(world, SETTLE_LIMIT, "restarting the leader").await;
 }

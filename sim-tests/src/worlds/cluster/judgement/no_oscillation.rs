@@ -22,7 +22,7 @@ pub(super) async fn stay_calm(world: &mut World) {
     world.pass_until(world.began.elapsed() + CALM).await;
     let verdicts = world.watch.verdicts() - before;
     if verdicts > 0 {
-        let detail = format!("{verdicts} times somebody was declared down or back for nothing");
+        let detail = format!("{verdicts} liveness changes in a healthy cluster");
         world.findings.violated("NoOscillation", detail);
     }
 }

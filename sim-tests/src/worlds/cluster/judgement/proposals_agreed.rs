@@ -18,7 +18,7 @@ pub(super) async fn propose_everywhere(world: &mut World) {
         let mut fate = Fate::Unknown;
         for attempt in 0..TRIES {
             let name = format!("last-{}-{attempt}", machine.number);
-            let name: TopicName = name.parse().expect("a good name");
+            let name: TopicName = name.parse().expect("the topic name is valid");
             fate = world.book.ask(&machine, &name, true).await;
             if fate == Fate::Agreed || machine.standing() == Standing::Gone {
                 break;
@@ -26,9 +26,9 @@ pub(super) async fn propose_everywhere(world: &mut World) {
             world.pass_until(world.began.elapsed() + Duration::from_millis(500)).await;
         }
         if fate != Fate::Agreed && machine.standing() != Standing::Gone {
-            let detail = format!("no change is agreed through machine {}", machine.number);
+            let detail = format!("no metadata change committed through machine {}", machine.number);
             world.findings.violated("ProposalsAgreed", detail);
         }
     }
-    converges::within(world, LEADER_LIMIT, "the last changes").await;
+    converges::within(world, LEADER_LIMIT, "the final metadata changes").await;
 }

@@ -45,7 +45,7 @@ pub(super) async fn lose_everything(world: &mut World) {
     }
     let broken = match founder.handle() {
         Some(node) => compare(world, &archivist, &node, &archived).await,
-        None => Some(format!("no cluster is founded: {:?}", founder.exit())),
+        None => Some(format!("the new cluster did not bootstrap: {:?}", founder.exit())),
     };
     founder.kill(false);
     world.outcome.restored = archived.len() as u64;
@@ -87,14 +87,14 @@ async fn archived(world: &World, node: &NodeHandle, archivist: &Archivist) -> Op
                 break;
             }
             if world.began.elapsed() >= limit {
-                let detail = format!("'{topic}' is archived up to {end}, its state {left:?}");
+                let detail = format!("'{topic}' is archived up to {end}, but its restore point is {left:?}");
                 world.findings.violated("RestoreIsAPrefix", detail);
                 return None;
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         let Some(found) = world.mail.read(node, topic, *number, BACK_LIMIT).await else {
-            let detail = format!("'{topic}' is not read before all is lost");
+            let detail = format!("failed to read '{topic}' before destroying the cluster");
             world.findings.violated("EveryRequestResolves", detail);
             return None;
         };
@@ -122,18 +122,18 @@ async fn compare(
     archived: &Archived,
 ) -> Option<String> {
     if !node.settled(BACK_LIMIT).await {
-        return Some("the new cluster does not serve".to_owned());
+        return Some("the new cluster did not become ready".to_owned());
     }
     let own = node.view().cluster;
     let clusters = match archivist.clusters().await {
         Ok(clusters) => clusters,
-        Err(error) => return Some(format!("the clusters are not listed: {error}")),
+        Err(error) => return Some(format!("failed to list the archived clusters: {error}")),
     };
     let before: Vec<_> = clusters.into_iter().filter(|id| Some(*id) != own).collect();
-    let [before] = before[..] else { return Some(format!("of several clusters: {before:?}")) };
+    let [before] = before[..] else { return Some(format!("expected one earlier cluster, found {before:?}")) };
     let view: View = match archivist.metadata(before).await {
         Ok(Some(view)) => view,
-        other => return Some(format!("the metadata: {other:?}")),
+        other => return Some(format!("failed to read the archived metadata: {other:?}")),
     };
     for topic in view.topics.values().filter(|topic| topic.name.as_str().starts_with("mail.")) {
         let legacy = match archivist.legacy(&view, topic).await {
@@ -142,17 +142,17 @@ async fn compare(
         };
         let answer = node.control(legacy.request()).await;
         if answer != ControlResponse::Done {
-            return Some(format!("'{}' is not restored: {answer:?}", topic.name));
+            return Some(format!("failed to restore '{}': {answer:?}", topic.name));
         }
         let goes_on = |view: &View| view.subscribers.get(&topic.name).cloned();
         if goes_on(&view) != goes_on(&node.view()) {
-            return Some(format!("'{}' has lost a subscription", topic.name));
+            return Some(format!("'{}' has different subscriptions after the restore", topic.name));
         }
         for (number, range) in (0..).zip(&topic.partitions) {
             let Some((found, end)) = archived.get(&range.partition) else { continue };
             let back = world.mail.read(node, &topic.name, number, BACK_LIMIT).await;
             let Some(back) = back else {
-                return Some(format!("'{}' is not read in the new cluster", topic.name));
+                return Some(format!("failed to read '{}' in the new cluster", topic.name));
             };
             let is_trimmed = world.mail.may_remove(&topic.name);
             let original = Original { found, end: *end, is_trimmed };

@@ -52,7 +52,7 @@ pub(super) async fn fill_a_disk(world: &mut World) {
     };
     if until(world, limit, has_room).await.is_none() {
         let (holds, lacks) = (disk.log_bytes_of_each(), lacks(world));
-        let detail = format!("{ROOM_LIMIT:?}: {holds:?}, the bound is {bound}; {lacks:?}");
+        let detail = format!("not recovered after {ROOM_LIMIT:?}: bytes used {holds:?}, capacity {bound}, under-replicated: {lacks:?}");
         world.findings.violated("RoomReturns", detail);
     }
     disk.lock().bound = None;

@@ -27,13 +27,13 @@ pub(super) async fn lose_a_third(world: &mut World) {
     let (lost, probe) = (world.began.elapsed(), world.mail.probe("third-died", world.plan.seed));
     let served = until(world, lost + SERVES_LIMIT, |_| probe.took());
     if served.await.is_none() {
-        let detail = format!("{SERVES_LIMIT:?} after {third} of {} machines died", all.len());
+        let detail = format!("not all topics were writable {SERVES_LIMIT:?} after {third} of {} machines were killed", all.len());
         world.findings.violated("ServesAgainWithin", detail);
     }
     world.outcome.served_again_after = Some(world.began.elapsed() - lost);
     backlog::grow(world, &disks).await;
     struck.iter().for_each(Machine::start);
-    converges::within(world, SETTLE_LIMIT, "a third's return").await;
+    converges::within(world, SETTLE_LIMIT, "restarting the killed machines").await;
 }
 
 /// Picks up to a third of the machines, starting at one chosen by the seed, so that each partition

@@ -31,7 +31,7 @@ pub(super) async fn end_one(world: &mut World) {
     });
     let limit = world.began.elapsed() + SERVES_LIMIT;
     if until(world, limit, |_| ended.is_finished().then_some(())).await.is_none() {
-        let detail = format!("machine {} has not ended in {SERVES_LIMIT:?}", machine.number);
+        let detail = format!("machine {} did not shut down within {SERVES_LIMIT:?}", machine.number);
         world.findings.violated("ServesOnWithin", detail);
     }
     machine.kill(false);
@@ -41,10 +41,10 @@ pub(super) async fn end_one(world: &mut World) {
     let is_served = served.await.is_some();
     let took = world.began.elapsed() - told;
     if !is_served || took > SERVES_ON_LIMIT {
-        let detail = format!("it took {took:?} after machine {} was told to end", machine.number);
+        let detail = format!("waited {took:?} for all topics to be writable after machine {} began to shut down", machine.number);
         world.findings.violated("ServesOnWithin", detail);
     }
     world.outcome.served_on_after = Some(took);
     machine.start();
-    converges::within(world, SETTLE_LIMIT, "the return of one that had ended").await;
+    converges::within(world, SETTLE_LIMIT, "restarting the stopped node").await;
 }

@@ -24,9 +24,9 @@ pub(super) async fn takes_messages(world: &mut World, probe: &Probe) -> bool {
         };
         let stands = match view.and_then(|view| unled(&view)) {
             Some(partition) => mail::standing(&live(world), &partition).await,
-            None => "every partition is led".to_owned(),
+            None => "every partition has a leader".to_owned(),
         };
-        world.findings.violated("WritableWithin", format!("it took {took:?}; {stands}"));
+        world.findings.violated("WritableWithin", format!("time until all topics were writable: {took:?}; {stands}"));
     }
     world.outcome.writable_after = took.unwrap_or(SETTLE_LIMIT);
     took.is_some()

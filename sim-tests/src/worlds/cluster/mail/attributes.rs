@@ -124,7 +124,7 @@ pub(super) fn submission(source: Source, id: &str, topic: &TopicName, terms: &Te
     let kind = terms.kind.clone().map(|kind| (KIND_HEADER.to_owned(), kind));
     let poison = terms.poison.then(|| ("poison".to_owned(), "yes".to_owned()));
     let envelope = Envelope {
-        id: id.parse().expect("a good id"),
+        id: id.parse().expect("the message id is valid"),
         key: terms.key.clone(),
         sequence: None,
         content_type: kind.is_some().then(|| "text/plain".to_owned()),

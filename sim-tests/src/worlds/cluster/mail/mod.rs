@@ -274,7 +274,7 @@ impl Mail {
             Ok(outcomes) => outcomes,
             Err(_) => {
                 if machine.touched() == touched {
-                    let detail = format!("machine {} kept a publisher waiting", machine.number);
+                    let detail = format!("machine {} did not respond to a publish", machine.number);
                     self.findings.violated("EveryRequestResolves", detail);
                 }
                 vec![Response::Unknown; open.len()]
@@ -350,5 +350,5 @@ async fn configure(machine: &Machine, wanted: &mut BTreeSet<TopicName>, patch: &
 
 /// Returns the name of a workload topic.
 pub(super) fn topic(number: u64) -> TopicName {
-    format!("mail.{number}").parse().expect("a good name")
+    format!("mail.{number}").parse().expect("the topic name is valid")
 }

@@ -80,7 +80,7 @@ impl Mail {
                     let (topic, number) = (&partition.topic, machine.number);
                     let stands = standing(live, partition).await;
                     let detail =
-                        format!("'{topic}' is not read through machine {number}: {stands}");
+                        format!("failed to read '{topic}' through machine {number}: {stands}");
                     return self.findings.violated("EveryRequestResolves", detail);
                 };
                 reads.push(read);

@@ -122,7 +122,7 @@ impl Subscribers {
             inner.topics.insert(name.clone(), topics);
         }
         self.mail.register_subscription(&name, &plan);
-        let id = name.parse().expect("a good name");
+        let id = name.parse().expect("the subscription name is valid");
         let mut client = Client { all: self, name, id, plan, dice, overlaps_until_ms: 0 };
         client.begin().await;
         while !client.all.lock().over {
@@ -176,13 +176,13 @@ impl Subscribers {
                         continue;
                     }
                     let detail = format!(
-                        "{name}: {id} of '{topic}' {partition}/{offset} came {count} times"
+                        "{name}: {id} of '{topic}' at {partition}/{offset} is unacknowledged after {count} deliveries"
                     );
                     owed.push((invariant, detail));
                 }
             }
             if one.before.is_none() {
-                owed.push(("GroupsDrain", format!("{name} was never made")));
+                owed.push(("GroupsDrain", format!("subscription {name} was never created")));
             }
         }
         inner.counts.excused = excused;
@@ -221,7 +221,7 @@ impl Subscribers {
         let count = owed.len();
         self.lock().over = count == 0 || is_last;
         for (invariant, detail) in owed.into_iter().filter(|_| is_last) {
-            let detail = format!("{detail} ({count} such)");
+            let detail = format!("{detail} ({count} in total)");
             self.mail.findings.violated(invariant, detail);
         }
         count == 0
@@ -276,7 +276,7 @@ impl Client {
             if let Ok(ControlResponse::Subscribed { .. }) = answered {
                 let before = Some(self.all.mail.lock().tried.clone());
                 let mut inner = self.all.lock();
-                inner.all.get_mut(&self.name).expect("it is there").before = before;
+                inner.all.get_mut(&self.name).expect("the subscription is registered").before = before;
                 return self.all.mail.watch.client(&format!("{}: subscribed", self.name));
             }
             tokio::time::sleep(PAUSE).await;
@@ -289,7 +289,7 @@ impl Client {
         let touched = machine.touched();
         let answer = tokio::time::timeout(ANSWER_WAIT, node.request(request)).await;
         if answer.is_err() && machine.touched() == touched {
-            let detail = format!("machine {} kept a subscriber waiting", machine.number);
+            let detail = format!("machine {} did not respond to a subscriber", machine.number);
             self.all.mail.findings.violated("EveryRequestResolves", detail);
         }
         answer.ok()
@@ -327,7 +327,7 @@ impl Client {
         let pulled = self.all.led(one.token.partition, asked_ms);
         for (id, offset) in &found {
             if !mail.lock().tried.contains(id) {
-                mail.findings.violated("NoPhantom", format!("{} was given {id}", self.name));
+                mail.findings.violated("NoPhantom", format!("{} received {id}, which was never published", self.name));
             }
             let (place, attempt) = ((one.topic.clone(), one.partition, *offset), one.token.attempt);
             mail.watch.client(&format!(
@@ -335,7 +335,7 @@ impl Client {
                 self.name, one.partition
             ));
             let mut inner = self.all.lock();
-            let delivered = inner.all.get_mut(&self.name).expect("it is there");
+            let delivered = inner.all.get_mut(&self.name).expect("the subscription is registered");
             let checked =
                 delivered.receive(place, id, pulled).and(delivered.check_attempt(id, attempt));
             if let Err(Broken { invariant, detail }) = checked {
@@ -409,7 +409,7 @@ impl Client {
         let (taken, of) = (at_ms.is_some(), held.len());
         self.all.mail.watch.client(&format!("{}: acknowledged {of}: {taken}", self.name));
         let mut inner = self.all.lock();
-        let delivered = inner.all.get_mut(&self.name).expect("it is there");
+        let delivered = inner.all.get_mut(&self.name).expect("the subscription is registered");
         for one in held.iter().filter(|one| !expired.contains(&one.token)) {
             let Ok(Body::Message(Draft { envelope, .. })) = one.record.body() else { continue };
             let place = (one.topic.clone(), one.partition, one.record.header().offset);

@@ -95,7 +95,7 @@ async fn strike(world: &mut World, plan: &ThirdPlan, writers: &Writers) -> Optio
     let settled = |world: &World| differs(world).is_none().then_some(());
     if until(world, SETTLE_LIMIT, settled).await.is_none() {
         let why = differs(world).unwrap_or_default();
-        world.findings.violated("Converges", format!("{SETTLE_LIMIT:?} after the start: {why}"));
+        world.findings.violated("Converges", format!("not converged {SETTLE_LIMIT:?} after the start: {why}"));
         return None;
     }
     writers.begin(plan.partitions, Duration::from_millis(plan.pause_ms), plan.cluster.seed);
@@ -106,7 +106,7 @@ async fn strike(world: &mut World, plan: &ThirdPlan, writers: &Writers) -> Optio
     };
     let limit = world.began.elapsed() + SETTLE_LIMIT;
     if until(world, limit, all_begun).await.is_none() {
-        let detail = format!("{} of {} partitions are whole", writers.begun(), plan.partitions);
+        let detail = format!("not fully replicated before the failure; {} of {} partitions accepted a message", writers.begun(), plan.partitions);
         world.findings.violated("CopiesAreMade", detail);
         return None;
     }
@@ -181,16 +181,16 @@ async fn judge(
         seen.gaps.push((class, gap));
         match (limit_of(class), gap) {
             (Some(limit), None) => {
-                let detail = format!("partition {number}, {class:?}: not within {PATIENCE:?}");
-                world.findings.violated("WritableWithin", format!("{detail}, and not {limit:?}"));
+                let detail = format!("partition {number}, {class:?}: not writable within {PATIENCE:?}");
+                world.findings.violated("WritableWithin", format!("{detail}; the limit is {limit:?}"));
             }
             (Some(limit), Some(_)) if writers.stood_still(number) > limit => {
                 let took = writers.stood_still(number);
-                let detail = format!("partition {number}, {class:?}: nothing for {took:?}");
+                let detail = format!("partition {number}, {class:?}: accepted no message for {took:?}");
                 world.findings.violated("WritableWithin", detail);
             }
             (None, Some(gap)) => {
-                let detail = format!("partition {number}, {class:?}: written after {gap:?}");
+                let detail = format!("partition {number}, {class:?}: must be unavailable, but accepted a message after {gap:?}");
                 world.findings.violated("NothingAckedIsLost", detail);
             }
             (Some(_), Some(_)) | (None, None) => {}
@@ -225,7 +225,7 @@ async fn restore(
         return Some(world.began.elapsed() - struck);
     }
     let stands = mail::standing(&live(world), &lacks(world)?).await;
-    world.findings.violated("CopiesAreMade", format!("{RESTORE_LIMIT:?}: {stands}"));
+    world.findings.violated("CopiesAreMade", format!("still under-replicated after {RESTORE_LIMIT:?}: {stands}"));
     None
 }
 
@@ -245,7 +245,7 @@ async fn read_back(world: &mut World, gone: &BTreeSet<TopicName>) {
         let request = mail::fetch(topic, 0, Offset(0), 1, Duration::ZERO);
         let answer = node.request(request).await;
         if !matches!(answer, Response::Refused(_)) {
-            let detail = format!("'{topic}' is lost, and machine {}: {answer:?}", machine.number);
+            let detail = format!("'{topic}' is lost, but machine {} responded with {answer:?}", machine.number);
             world.findings.violated("NothingAckedIsLost", detail);
         }
     }

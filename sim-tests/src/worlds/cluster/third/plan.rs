@@ -160,7 +160,7 @@ mod tests {
                     assert!(struck.iter().all(|&number| number < nodes));
                     let zones: BTreeSet<usize> =
                         struck.iter().map(|number| number % plan.cluster.zones as usize).collect();
-                    assert_eq!(zones.len(), 1, "one zone dies, or there is one");
+                    assert_eq!(zones.len(), 1, "all victims are in one zone");
                 }
             }
         }
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_plan_survives_its_text() {
         let plan = ThirdPlan::of_seed(7, Scenario::Restarts, 9);
-        let text = serde_json::to_string(&plan).expect("a plan is data");
-        assert_eq!(serde_json::from_str::<ThirdPlan>(&text).expect("it was a plan"), plan);
+        let text = serde_json::to_string(&plan).expect("a plan serializes");
+        assert_eq!(serde_json::from_str::<ThirdPlan>(&text).expect("a serialized plan parses"), plan);
     }
 }

@@ -36,12 +36,12 @@ pub(super) async fn recover(world: &mut World) {
     let limit = world.began.elapsed() + SETTLE_LIMIT;
     if until(world, limit, |world| differs(world).is_none().then_some(())).await.is_none() {
         let why = differs(world).unwrap_or_default();
-        world.findings.violated("Converges", format!("{SETTLE_LIMIT:?} after recovery: {why}"));
+        world.findings.violated("Converges", format!("not converged {SETTLE_LIMIT:?} after unsafe recovery: {why}"));
     }
 }
 
 fn says_no(world: &World, machine: &Machine, why: &str) {
-    let detail = format!("machine {} is not let go on alone: {why}", machine.number);
+    let detail = format!("unsafe recovery failed on machine {}: {why}", machine.number);
     world.findings.violated("Converges", detail);
 }
 
