@@ -22,12 +22,14 @@ pub enum Refused {
     NoSubscription(SubscriptionId),
     /// The subscription exists with different settings.
     #[error(
-        "subscription '{0}' exists with different {1}; delete it first, choose another id, or change its delivery settings with PATCH /subscriptions/{0}"
+        "subscription '{0}' exists with different {1}; delete it first, choose another id, or \
+         change its delivery settings with PATCH /subscriptions/{0}"
     )]
     SubscriptionDiffers(SubscriptionId, &'static str),
     /// The topic does not exist, and the node does not create topics implicitly.
     #[error(
-        "topic '{0}' does not exist, and --auto-create-topics is off; create it with PUT /topics/{0}"
+        "topic '{0}' does not exist, and --auto-create-topics is off; create it with PUT \
+         /topics/{0}"
     )]
     AutoCreateDisabled(TopicName),
     /// The request would exceed the topic limit.
@@ -40,7 +42,8 @@ pub enum Refused {
     TooManySubscriptions(usize),
     /// A topic would need more in-sync replicas than it has replicas.
     #[error(
-        "min_in_sync ({min_in_sync}) is above replication ({replication}); lower min_in_sync or raise replication"
+        "min_in_sync ({min_in_sync}) is above replication ({replication}); lower min_in_sync or \
+         raise replication"
     )]
     MinInSyncAboveReplication {
         /// The minimum number of in-sync replicas.
@@ -64,7 +67,10 @@ pub enum Refused {
     },
     /// The sequence number is below the producer's latest, so an earlier publish of this message
     /// may or may not have been stored.
-    #[error("sequence {number} is below the producer's latest ({newest}); it may or may not have been stored")]
+    #[error(
+        "sequence {number} is below the producer's latest ({newest}); it may or may not have \
+         been stored"
+    )]
     NumberPassed {
         /// The message's sequence number.
         number: u64,
@@ -76,7 +82,8 @@ pub enum Refused {
     PayloadTooLarge(TopicName, u32),
     /// The message would expire, or be removed by retention, before it is due.
     #[error(
-        "the delay exceeds the message's ttl or the topic's retention, so the message would never be delivered"
+        "the delay exceeds the message's ttl or the topic's retention, so the message would \
+         never be delivered"
     )]
     ExpiresBeforeDue,
     /// The id is not in the dedup window.
@@ -111,7 +118,8 @@ pub enum Refused {
     NotReady,
     /// The partition is below its minimum ISR, and cannot commit.
     #[error(
-        "the partition has too few in-sync replicas; it accepts messages again when a failed replica returns or a replacement catches up"
+        "the partition has too few in-sync replicas; it accepts messages again when a failed \
+         replica returns or a replacement catches up"
     )]
     Frozen,
     /// Another node leads the partition, and the request exceeds the size limit for forwarding.
@@ -125,10 +133,11 @@ pub enum Refused {
     Unread(String),
     /// A stored entry is corrupt, and no other replica can serve it.
     #[error("stored data is corrupt: {0}")]
-    Damaged(Unreadable),
+    Damaged(ReadFailure),
     /// The operation needs a feature level that some node does not support yet.
     #[error(
-        "the operation needs feature level {needed}, but the cluster is at level {current}; upgrade every node, and decommission those that are permanently down"
+        "the operation needs feature level {needed}, but the cluster is at level {current}; \
+         upgrade every node, and decommission those that are permanently down"
     )]
     FeatureLevel {
         /// The level that the operation needs.
@@ -144,7 +153,7 @@ pub enum Refused {
 /// Error for a stored entry that is corrupt or could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("partition {partition}, entry {index}: {reason}")]
-pub struct Unreadable {
+pub struct ReadFailure {
     /// The partition.
     pub partition: PartitionId,
     /// The corrupt entry, or 0 for an I/O error that implicates no entry.

@@ -27,7 +27,7 @@ pub struct BadNumber(pub u64);
 /// # Errors
 ///
 /// Returns [`BadNumber`] if it is above [`NUMBER_MAX`].
-pub(crate) fn plausible(number: u64) -> Result<u64, BadNumber> {
+pub(crate) fn check_range(number: u64) -> Result<u64, BadNumber> {
     if number <= NUMBER_MAX { Ok(number) } else { Err(BadNumber(number)) }
 }
 
@@ -45,7 +45,7 @@ macro_rules! number {
         impl TryFrom<u64> for $name {
             type Error = BadNumber;
             fn try_from(number: u64) -> Result<Self, BadNumber> {
-                plausible(number).map(Self)
+                check_range(number).map(Self)
             }
         }
 
@@ -115,20 +115,20 @@ number! {
 impl Epoch {
     /// Number of epochs per line (generation): more than are ever used between two disaster
     /// recoveries.
-    const LINE: u64 = 1 << 20;
+    const EPOCHS_PER_LINE: u64 = 1 << 20;
 
     /// The first epoch of this epoch's line, the block of epochs used between two disaster
     /// recoveries. Epochs of earlier lines may have belonged to nodes that this cluster knows
     /// nothing about.
     #[must_use]
     pub fn line(self) -> Self {
-        Self(self.0 - self.0 % Self::LINE)
+        Self(self.0 - self.0 % Self::EPOCHS_PER_LINE)
     }
 
     /// The first epoch of the next line. See [`Epoch::line`].
     #[must_use]
     pub fn next_line(self) -> Self {
-        Self(self.line().0 + Self::LINE)
+        Self(self.line().0 + Self::EPOCHS_PER_LINE)
     }
 }
 
@@ -410,11 +410,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_keep_to_the_rules() {
+    fn names_are_validated() {
         for good in ["a", "orders.eu.paid", "A-b_c.9", "x_", "_system", &"n".repeat(249)] {
             assert_eq!(good.parse::<TopicName>().map(|n| n.to_string()), Ok(good.to_owned()));
         }
-        for (bad, why) in [
+        for (bad, error) in [
             ("", BadName::Length),
             (&"n".repeat(250), BadName::Length),
             ("a b", BadName::Character),
@@ -426,12 +426,12 @@ mod tests {
             (".a", BadName::EmptyLevel),
             ("a.", BadName::EmptyLevel),
         ] {
-            assert_eq!(bad.parse::<TopicName>(), Err(why), "{bad:?}");
+            assert_eq!(bad.parse::<TopicName>(), Err(error), "{bad:?}");
         }
     }
 
     #[test]
-    fn message_ids_are_bounded_text() {
+    fn message_ids_are_validated() {
         assert!("é 1".parse::<MessageId>().is_ok());
         assert_eq!("".parse::<MessageId>(), Err(BadMessageId));
         assert_eq!("a\nb".parse::<MessageId>(), Err(BadMessageId));
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slot_is_the_head_of_the_sha_256() {
+    fn slot_is_first_64_bits_of_sha_256() {
         // SHA-256("abc") = ba7816bf 8f01cfea 414140de 5dae2223 …
         assert_eq!(IdHash::of(b"abc").0, 0xba78_16bf_8f01_cfea_4141_40de_5dae_2223);
         assert_eq!(IdHash::of(b"abc").slot(), 0xba78_16bf_8f01_cfea);

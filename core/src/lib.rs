@@ -6,9 +6,9 @@
 //! plane).
 
 pub mod broker;
+pub mod cluster;
 #[cfg(not(no_compat))]
 mod compat;
-pub mod cluster;
 pub mod digest;
 pub mod error;
 pub mod ids;
@@ -24,4 +24,3 @@ pub mod zoo;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use compat::*;
-

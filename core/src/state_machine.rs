@@ -31,12 +31,12 @@ pub trait Machine {
     /// # Errors
     ///
     /// Returns the violated invariant and the offending values.
-    fn check(&self) -> Result<(), Broken>;
+    fn check(&self) -> Result<(), InvariantViolation>;
 }
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct InvariantViolation {
     /// The invariant's name, as in `docs/invariants.md`.
     pub invariant: &'static str,
     /// The offending values.

@@ -3,7 +3,7 @@
 use std::ops::Add;
 use std::time::Duration;
 
-use crate::ids::{BadNumber, plausible};
+use crate::ids::{BadNumber, check_range};
 
 /// An instant on the node's monotonic clock, in microseconds since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -11,8 +11,8 @@ pub struct Time(pub u64);
 
 impl Add<Duration> for Time {
     type Output = Time;
-    fn add(self, span: Duration) -> Time {
-        Time(self.0.saturating_add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)))
+    fn add(self, duration: Duration) -> Time {
+        Time(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
     }
 }
 
@@ -44,7 +44,7 @@ pub struct WallTime(pub u64);
 impl TryFrom<u64> for WallTime {
     type Error = BadNumber;
     fn try_from(millis: u64) -> Result<Self, BadNumber> {
-        plausible(millis).map(Self)
+        check_range(millis).map(Self)
     }
 }
 

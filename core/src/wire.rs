@@ -5,6 +5,9 @@
 //! error. Message payloads bypass bincode: a log entry (`Record`) carries its payload after its
 //! frame.
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::wire::*;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::error::{DecodeError, EncodeError};
 use bytes::BufMut;
@@ -19,7 +22,7 @@ pub const FRAME_BYTES_MAX: usize = 64 << 20;
 /// their unacknowledged messages.
 pub const STATE_BYTES_MAX: usize = 1 << 30;
 /// Initial buffer capacity; most frames fit without reallocating.
-const USUAL_BYTES: usize = 64;
+const INITIAL_CAPACITY: usize = 64;
 
 type Config<const BYTES_MAX: usize> = Configuration<LittleEndian, Varint, Limit<BYTES_MAX>>;
 const fn config<const BYTES_MAX: usize>() -> Config<BYTES_MAX> {
@@ -49,8 +52,8 @@ pub enum BadFrame {
 ///
 /// Panics if the frame exceeds [`FRAME_BYTES_MAX`]. Everything stored or sent has a lower limit.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut frame = Vec::with_capacity(USUAL_BYTES);
-    encode_behind(value, &mut frame);
+    let mut frame = Vec::with_capacity(INITIAL_CAPACITY);
+    encode_into(value, &mut frame);
     frame
 }
 
@@ -66,8 +69,8 @@ pub fn length<T: Serialize>(value: &T) -> usize {
 /// # Panics
 ///
 /// As [`encode`].
-pub fn encode_behind<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
-    put::<FRAME_BYTES_MAX>(FORMAT, value, bytes);
+pub fn encode_into<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
+    write_frame::<FRAME_BYTES_MAX>(FORMAT, value, bytes);
 }
 
 /// Encodes a state as a frame.
@@ -82,17 +85,23 @@ pub fn encode_state<T: Serialize>(state: &T) -> Vec<u8> {
 /// Encodes a state under the given format number.
 pub(crate) fn encode_state_as<T: Serialize>(format: u8, state: &T) -> Vec<u8> {
     let mut frame = Vec::new();
-    put::<STATE_BYTES_MAX>(format, state, &mut frame);
+    write_frame::<STATE_BYTES_MAX>(format, state, &mut frame);
     frame
 }
 
-fn put<const BYTES_MAX: usize>(format: u8, value: &impl Serialize, bytes: &mut impl BufMut) {
-    let mut behind = bytes.writer();
-    behind.get_mut().put_u8(format);
+fn write_frame<const BYTES_MAX: usize>(
+    format: u8,
+    value: &impl Serialize,
+    bytes: &mut impl BufMut,
+) {
+    let mut writer = bytes.writer();
+    writer.get_mut().put_u8(format);
     let config = config::<BYTES_MAX>();
-    let length = match bincode::serde::encode_into_std_write(value, &mut behind, config) {
+    let length = match bincode::serde::encode_into_std_write(value, &mut writer, config) {
         Ok(length) => 1 + length,
-        Err(error @ EncodeError::Io { .. }) => unreachable!("writing to memory cannot fail: {error}"),
+        Err(error @ EncodeError::Io { .. }) => {
+            unreachable!("writing to memory cannot fail: {error}")
+        }
         Err(error) => panic!("value cannot be encoded: {error}"),
     };
     assert!(length <= BYTES_MAX, "frame of {length} bytes exceeds the limit");
@@ -104,7 +113,7 @@ fn put<const BYTES_MAX: usize>(format: u8, value: &impl Serialize, bytes: &mut i
 ///
 /// Returns [`BadFrame`] for invalid input; no input causes a panic.
 pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
-    take::<FRAME_BYTES_MAX, T>(FORMAT, frame)
+    read_frame::<FRAME_BYTES_MAX, T>(FORMAT, frame)
 }
 
 /// Decodes a state.
@@ -121,10 +130,10 @@ pub(crate) fn decode_state_as<T: DeserializeOwned>(
     format: u8,
     frame: &[u8],
 ) -> Result<T, BadFrame> {
-    take::<STATE_BYTES_MAX, T>(format, frame)
+    read_frame::<STATE_BYTES_MAX, T>(format, frame)
 }
 
-fn take<const BYTES_MAX: usize, T: DeserializeOwned>(
+fn read_frame<const BYTES_MAX: usize, T: DeserializeOwned>(
     expected: u8,
     frame: &[u8],
 ) -> Result<T, BadFrame> {

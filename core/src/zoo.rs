@@ -232,7 +232,7 @@ pub enum Bug {
 #[cfg(zoo)]
 std::thread_local! {
     static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
-    static SEAT: std::cell::Cell<u128> = const { std::cell::Cell::new(0) };
+    static CURRENT_NODE: std::cell::Cell<u128> = const { std::cell::Cell::new(0) };
 }
 
 /// Plants a bug on this thread; `None` removes it.
@@ -308,11 +308,11 @@ impl Tally {
 /// If `bug` is planted, sorts the disks by a hash seeded with a memory address, so that their order
 /// differs between processes.
 #[cfg(zoo)]
-pub fn jumble(bug: Bug, some: &mut [crate::ids::DiskId]) {
+pub fn jumble(bug: Bug, disks: &mut [crate::ids::DiskId]) {
     use std::hash::{Hash, Hasher};
     let seed = PLANTED.with(|cell| std::ptr::from_ref(cell).addr());
     if planted(bug) {
-        some.sort_by_key(|disk| {
+        disks.sort_by_key(|disk| {
             let mut hash = crate::digest::Digest::default();
             (seed, disk).hash(&mut hash);
             hash.finish()
@@ -327,8 +327,8 @@ pub const fn jumble(_: Bug, _: &mut [crate::ids::DiskId]) {}
 
 /// Records which node is running on this thread, for bugs that make results differ between nodes.
 #[cfg(zoo)]
-pub fn sit(seat: u128) {
-    SEAT.set(seat);
+pub fn sit(node: u128) {
+    CURRENT_NODE.set(node);
 }
 
 /// No-op without `--cfg zoo`.
@@ -340,7 +340,7 @@ pub const fn sit(_: u128) {}
 #[cfg(zoo)]
 #[must_use]
 pub fn seat(bug: Bug) -> u128 {
-    if planted(bug) { SEAT.get() } else { 0 }
+    if planted(bug) { CURRENT_NODE.get() } else { 0 }
 }
 
 /// Always 0 without `--cfg zoo`.

@@ -11,17 +11,17 @@ use tokio::sync::oneshot;
 
 /// A request with the channel for its response.
 #[derive(Debug)]
-pub(crate) struct Asked<Q, A> {
+pub(crate) struct Call<Q, A> {
     pub(crate) request: Q,
-    pub(crate) answer: oneshot::Sender<A>,
+    pub(crate) reply: oneshot::Sender<A>,
 }
 
 /// The request channel of each shard.
-pub(crate) type Shards = Arc<[mpsc::Sender<Asked<Request, Response>>]>;
+pub(crate) type ShardSenders = Arc<[mpsc::Sender<Call<Request, Response>>]>;
 
 /// The reason why a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum ExitReason {
     /// A requested shutdown. Everything was flushed.
     Shutdown,
     /// A write or sync failed, and nothing was acknowledged afterwards. A restart recovers from the
@@ -33,16 +33,16 @@ pub enum Ended {
 }
 
 /// Enqueues a request immediately. The returned future waits for the response.
-pub(crate) fn hand_in(
-    shards: &Shards,
-    door: ShardId,
+pub(crate) fn enqueue(
+    shards: &ShardSenders,
+    entry: ShardId,
     request: Request,
 ) -> impl Future<Output = Response> + use<> {
-    let (answer, answered) = oneshot::channel();
-    let handed = shards[usize::from(door.0)].try_send(Asked { request, answer });
+    let (reply, pending_response) = oneshot::channel();
+    let sent = shards[usize::from(entry.0)].try_send(Call { request, reply });
     async move {
-        match handed {
-            Ok(()) => answered.await.unwrap_or(Response::Unknown),
+        match sent {
+            Ok(()) => pending_response.await.unwrap_or(Response::Unknown),
             Err(mpsc::error::TrySendError::Full(_)) => {
                 Response::Refused(Refused::Overloaded("too many requests are waiting"))
             }
@@ -52,10 +52,10 @@ pub(crate) fn hand_in(
 }
 
 /// Implements [`NodeHandle::describe`].
-pub(crate) async fn describe(shards: &Shards) -> Option<Vec<ShardStatus>> {
+pub(crate) async fn describe(shards: &ShardSenders) -> Option<Vec<ShardStatus>> {
     let mut all = Vec::with_capacity(shards.len());
     for shard in 0..shards.len() as u16 {
-        let response = hand_in(shards, ShardId(shard), Request::Describe).await;
+        let response = enqueue(shards, ShardId(shard), Request::Describe).await;
         let Response::Described(status) = response else {
             return None;
         };

@@ -115,7 +115,8 @@ mod tests {
         let own = [("proc/self/cgroup", groups), ("proc/self/mountinfo", mounts)];
         for (name, content) in own.iter().chain(files) {
             let path = root.path().join(name);
-            fs::create_dir_all(path.parent().expect("the path has a parent")).expect("the directory is created");
+            fs::create_dir_all(path.parent().expect("the path has a parent"))
+                .expect("the directory is created");
             fs::write(path, content).expect("the file is written");
         }
         memory_under(root.path()).map(|memory| (memory.limit, memory.used))

@@ -10,12 +10,12 @@ use sprawl_core::cluster::gossip::read_contacts;
 
 use crate::membership::Membership;
 use crate::storage::Files;
-use crate::sync::watch::Follower;
+use crate::sync::watch::WatchReceiver;
 
 /// The file name. The file holds up to core's `CONTACTS_MAX` addresses.
 pub const CONTACTS_FILE: &str = "contacts";
 /// Minimum time between two writes of the file.
-const WRITE_PAUSE: Duration = Duration::from_secs(5);
+const WRITE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads the addresses saved by an earlier boot. They are optional, so an unreadable file only logs
 /// a warning and yields no addresses.
@@ -34,22 +34,22 @@ pub(crate) async fn read<F: Files>(files: &F) -> Vec<SocketAddr> {
 }
 
 /// Rewrites the file whenever the members' addresses change. Runs for as long as it is polled.
-pub(crate) async fn keep<F: Files>(
+pub(crate) async fn save_on_change<F: Files>(
     files: &F,
-    mut membership: Follower<Arc<Membership>>,
+    mut membership: WatchReceiver<Arc<Membership>>,
 ) -> Infallible {
-    let mut kept = Vec::new();
+    let mut saved = Vec::new();
     loop {
         let contacts = membership.changed().await.members.contacts();
         // A node that has lost contact with all members keeps their last known addresses.
         let is_empty = read_contacts(&contacts).is_ok_and(|addresses| addresses.is_empty());
-        if is_empty || contacts == kept {
+        if is_empty || contacts == saved {
             continue;
         }
         if let Err(error) = files.replace(CONTACTS_FILE, &contacts).await {
             tracing::warn!(%error, "failed to write the contacts file");
         }
-        kept = contacts;
-        tokio::time::sleep(WRITE_PAUSE).await;
+        saved = contacts;
+        tokio::time::sleep(WRITE_INTERVAL).await;
     }
 }

@@ -15,18 +15,18 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
-use sprawl_core::cluster::founding::SeedQuestion;
+use sprawl_core::cluster::bootstrap::SeedRequest;
 use sprawl_core::cluster::metadata::{NODES_MAX, View};
 use sprawl_core::ids::DiskId;
 use sprawl_core::wire;
 use tokio::time::sleep;
 
-use crate::join::DoorAsk;
+use crate::join::JoinRequest;
 use crate::peer::{
     CallError, Lane, Location, Network, NotDelivered, PeerIdentity, Peers, Refusal, Sockets,
 };
 use crate::seeds::Seeds;
-use crate::sync::watch::Signal;
+use crate::sync::watch::WatchSender;
 
 /// The pause between rounds while this node, or a member that it has found, is not registered.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -54,11 +54,11 @@ pub(crate) struct Discovery {
     /// Members that announced an address that is not in the metadata yet.
     moved: Arc<Mutex<BTreeMap<DiskId, Location>>>,
     /// Whether `moved` has entries.
-    has_moved: Signal<bool>,
+    has_moved: WatchSender<bool>,
     /// The addresses of the members that responded recently, for gossip.
-    pub(crate) contacts: Signal<Vec<SocketAddr>>,
+    pub(crate) contacts: WatchSender<Vec<SocketAddr>>,
     /// The seeds that have another cluster id or cluster key.
-    pub(crate) foreign_seeds: Signal<BTreeSet<SocketAddr>>,
+    pub(crate) foreign_seeds: WatchSender<BTreeSet<SocketAddr>>,
 }
 
 impl Discovery {
@@ -67,9 +67,9 @@ impl Discovery {
             me,
             view: Arc::new(RwLock::new(view)),
             moved: Arc::default(),
-            has_moved: Signal::new(false),
-            contacts: Signal::new(Vec::new()),
-            foreign_seeds: Signal::new(BTreeSet::new()),
+            has_moved: WatchSender::new(false),
+            contacts: WatchSender::new(Vec::new()),
+            foreign_seeds: WatchSender::new(BTreeSet::new()),
         }
     }
 
@@ -77,7 +77,11 @@ impl Discovery {
     pub(crate) fn on_locate(&self, from: &PeerIdentity) -> Bytes {
         // The handshake has refused nodes of other clusters.
         if from.cluster.is_some() {
-            self.note(Location { disk: from.disk, boot: from.boot, address: from.address });
+            self.record_location(Location {
+                disk: from.disk,
+                boot: from.boot,
+                address: from.address,
+            });
         }
         let moved = self.moved().values().map(|location| location.address).collect();
         wire::encode(&LocateResponse { responder: self.me, moved }).into()
@@ -97,7 +101,7 @@ impl Discovery {
         self.moved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, location: Location) {
+    fn record_location(&self, location: Location) {
         if location.disk == self.me.disk || !location.is_new(&self.view()) {
             return;
         }
@@ -130,7 +134,7 @@ impl Discovery {
             let first = next % targets.len().max(1);
             next = first + count;
             let round: Vec<_> = targets.iter().copied().cycle().skip(first).take(count).collect();
-            hints = self.ask(network, round, &resolved.all).await;
+            hints = self.locate(network, round, &resolved.all).await;
 
             let is_registered = self.view().has_registered(self.me.disk, self.me.boot);
             let is_idle = is_registered && hints.is_empty();
@@ -139,20 +143,20 @@ impl Discovery {
     }
 
     /// Sends `Locate` to all `targets`. Returns the addresses of moved members that they report.
-    async fn ask<S: Sockets>(
+    async fn locate<S: Sockets>(
         &self,
         network: &Peers<S>,
         targets: Vec<SocketAddr>,
         seeds: &BTreeSet<SocketAddr>,
     ) -> BTreeSet<SocketAddr> {
-        let request = Bytes::from(wire::encode(&DoorAsk::Locate));
+        let request = Bytes::from(wire::encode(&JoinRequest::Locate));
         let mut calls = FuturesUnordered::new();
         for to in targets {
             let call = network.call(to, Lane::Join, request.clone(), REQUEST_TIMEOUT);
             calls.push(async move { (to, call.await) });
         }
         let (mut hints, mut contacts) = (BTreeSet::new(), BTreeSet::new());
-        let mut foreign = &self.foreign_seeds.follow().get() & seeds;
+        let mut foreign = &self.foreign_seeds.subscribe().get() & seeds;
         while let Some((to, result)) = calls.next().await {
             let is_foreign = matches!(
                 result,
@@ -168,7 +172,7 @@ impl Discovery {
             self.foreign_seeds.set(foreign.clone());
             let response = result.ok().and_then(|body| wire::decode(&body).ok());
             if let Some(LocateResponse { responder, moved }) = response {
-                self.note(responder);
+                self.record_location(responder);
                 contacts.insert(responder.address);
                 hints.extend(moved.into_iter().take(NODES_MAX.saturating_sub(hints.len())));
             }
@@ -183,7 +187,7 @@ impl Discovery {
     /// directory never keeps the traffic of an original that is reachable.
     async fn relocate<S: Sockets>(&self, network: &Peers<S>) {
         loop {
-            self.has_moved.follow().until(|has_moved| *has_moved).await;
+            self.has_moved.subscribe().wait_for(|has_moved| *has_moved).await;
             let view = self.view();
             let moved: Vec<Location> = self.moved().values().copied().collect();
             let checks = moved.iter().map(|location| self.has_left(network, &view, *location));
@@ -205,7 +209,7 @@ impl Discovery {
             return false;
         }
         let Some(registered) = view.nodes.get(&to.disk) else { return true };
-        let request = wire::encode(&DoorAsk::Seed(SeedQuestion { disk: self.me.disk })).into();
+        let request = wire::encode(&JoinRequest::Seed(SeedRequest { disk: self.me.disk })).into();
         let original = (registered.address, to.disk);
         network.call(original, Lane::Join, request, REQUEST_TIMEOUT).await.is_err()
     }

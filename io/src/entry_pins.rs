@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sprawl_core::broker::log::Submission;
+use sprawl_core::broker::log::PublishRequest;
 use sprawl_core::broker::routing::is_ordered;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Source, TopicName};
@@ -30,7 +30,7 @@ pub(crate) struct Pinned {
 impl EntryPins {
     /// Pins the topics of one client's request that do not exist or are already pinned. Returns
     /// `None` if there are none, or if no message has a key or producer.
-    pub(crate) fn pin(&self, view: &View, items: &[Submission]) -> Option<Pinned> {
+    pub(crate) fn pin(&self, view: &View, items: &[PublishRequest]) -> Option<Pinned> {
         let source = items.iter().find(|item| is_ordered(item))?.source;
         let mut all = self.lock();
         let own = all.get(&source);
@@ -83,25 +83,28 @@ impl Drop for Pinned {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use sprawl_core::broker::log::{Draft, Envelope, Terms};
+    use sprawl_core::broker::log::{Draft, Envelope, PublishOptions};
     use sprawl_core::cluster::topic::{Topic, TopicConfig};
 
     use super::*;
 
-    fn message(source: u64, key: Option<&str>) -> [Submission; 1] {
+    fn message(source: u64, key: Option<&str>) -> [PublishRequest; 1] {
         let (id, key) = ("m".parse().expect("the id is valid"), key.map(str::to_owned));
         let envelope =
             Envelope { id, key, sequence: None, content_type: None, headers: Vec::new() };
         let draft = Draft { envelope, payload: Bytes::new() };
         let topic = "new".parse().expect("the name is valid");
-        [Submission { source: Source(source), topic, draft, terms: Terms::default() }]
+        [PublishRequest { source: Source(source), topic, draft, terms: PublishOptions::default() }]
     }
 
     #[test]
     fn a_new_topic_stays_pinned_until_all_pinned_requests_are_answered() {
         let (pins, mut view, keyed) =
             (EntryPins::default(), View::default(), message(1, Some("k")));
-        assert!(pins.pin(&view, &message(1, None)).is_none(), "a message without a key needs no ordering");
+        assert!(
+            pins.pin(&view, &message(1, None)).is_none(),
+            "a message without a key needs no ordering"
+        );
         let first = pins.pin(&view, &keyed).expect("the topic does not exist");
         let name = keyed[0].topic.clone();
         let topic =

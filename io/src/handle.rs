@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use sprawl_core::broker::log::Submission;
+use sprawl_core::broker::log::PublishRequest;
 use sprawl_core::broker::request::{Request, Response, Routed, entry_shard};
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::cluster::consensus::RaftStatus;
-use sprawl_core::cluster::control::FAREWELL_WAIT;
+use sprawl_core::cluster::control::HANDOVER_TIMEOUT;
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::View;
@@ -16,43 +16,46 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{PartitionId, ShardId, shard_of};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::archive::Archivist;
-pub use crate::call::Ended;
-use crate::call::{Asked, Shards, describe, hand_in};
-use crate::census::Figures;
+use crate::archive::ArchiveClient;
+use crate::call::ExitReason;
+use crate::call::{Call, ShardSenders, describe, enqueue};
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::handle::*;
 use crate::data_dir::Identity;
 use crate::entry_pins::EntryPins;
 use crate::membership::Membership;
+use crate::partition_stats::PartitionStats;
 use crate::peer::Counters;
-use crate::reclaim::{Reclaimed, Reclaimer};
+use crate::reclaim::{ReclaimProgress, Reclaimer};
 use crate::storage::Reclaim;
-use crate::sync::watch::Follower;
+use crate::sync::watch::WatchReceiver;
 
 /// Maximum number of requests queued for one state machine. Further requests are rejected.
 pub const INBOX_REQUESTS_MAX: usize = 16_384;
 
 /// Interval at which a starting node checks whether it is serving the partitions that it leads.
-const SETTLED_LOOK: Duration = Duration::from_millis(2);
+const SETTLED_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A handle to a running node, used by the server to serve clients. Clones refer to the same node.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     pub(crate) identity: Arc<Identity>,
     pub(crate) view: Arc<RwLock<Arc<View>>>,
-    pub(crate) control: mpsc::Sender<Asked<ControlRequest, ControlResponse>>,
-    pub(crate) shards: Shards,
+    pub(crate) control: mpsc::Sender<Call<ControlRequest, ControlResponse>>,
+    pub(crate) shards: ShardSenders,
     pub(crate) pins: EntryPins,
-    pub(crate) census: mpsc::Sender<Asked<Vec<PartitionId>, Vec<Figures>>>,
-    pub(crate) group: Follower<RaftStatus>,
-    pub(crate) waits: Follower<Option<String>>,
-    pub(crate) membership: Follower<Arc<Membership>>,
-    pub(crate) foreign_seeds: Follower<BTreeSet<std::net::SocketAddr>>,
+    pub(crate) stats: mpsc::Sender<Call<Vec<PartitionId>, Vec<PartitionStats>>>,
+    pub(crate) raft_status: WatchReceiver<RaftStatus>,
+    pub(crate) wait_reason: WatchReceiver<Option<String>>,
+    pub(crate) membership: WatchReceiver<Arc<Membership>>,
+    pub(crate) foreign_seeds: WatchReceiver<BTreeSet<std::net::SocketAddr>>,
     pub(crate) traffic: Arc<Counters>,
     pub(crate) reclaimer: Reclaimer,
-    pub(crate) archive: Option<Archivist>,
+    pub(crate) archive: Option<ArchiveClient>,
     pub(crate) creation: CreationPolicy,
     pub(crate) stop: mpsc::Sender<()>,
-    pub(crate) ended: Follower<Option<Ended>>,
+    pub(crate) ended: WatchReceiver<Option<ExitReason>>,
 }
 
 impl NodeHandle {
@@ -71,13 +74,13 @@ impl NodeHandle {
     /// The status of the metadata Raft group, as seen by this node.
     #[must_use]
     pub fn group(&self) -> RaftStatus {
-        self.group.get()
+        self.raft_status.get()
     }
 
     /// The reason why the node has not joined a cluster yet, or `None` once it has.
     #[must_use]
     pub fn waits(&self) -> Option<String> {
-        self.waits.get()
+        self.wait_reason.get()
     }
 
     /// The gossip membership, as seen by this node.
@@ -106,7 +109,7 @@ impl NodeHandle {
 
     /// The client for the object store, if one is configured.
     #[must_use]
-    pub fn archive(&self) -> Option<&Archivist> {
+    pub fn archive(&self) -> Option<&ArchiveClient> {
         self.archive.as_ref()
     }
 
@@ -114,31 +117,31 @@ impl NodeHandle {
     /// compaction is done when `ReclaimProgress::completed` reaches that number.
     #[must_use]
     pub fn compact(&self) -> u64 {
-        self.reclaimer.ask(Reclaim::All)
+        self.reclaimer.request(Reclaim::All)
     }
 
     /// The progress of compaction.
     #[must_use]
-    pub fn reclaimed(&self) -> Reclaimed {
-        self.reclaimer.shown()
+    pub fn reclaimed(&self) -> ReclaimProgress {
+        self.reclaimer.progress()
     }
 
     /// Waits until the node is registered and serves all partitions that it leads. Returns `false`
     /// if the node stops or `wait` elapses first.
     pub async fn settled(&self, wait: Duration) -> bool {
         let settled = async {
-            while !self.serves_what_it_leads().await {
+            while !self.is_serving_led_partitions().await {
                 if self.ended.get().is_some() {
                     return false;
                 }
-                tokio::time::sleep(SETTLED_LOOK).await;
+                tokio::time::sleep(SETTLED_POLL_INTERVAL).await;
             }
             true
         };
         tokio::time::timeout(wait, settled).await.unwrap_or(false)
     }
 
-    async fn serves_what_it_leads(&self) -> bool {
+    async fn is_serving_led_partitions(&self) -> bool {
         let (view, me) = (self.view(), &self.identity);
         if !view.has_registered(me.disk, me.boot) {
             return false;
@@ -146,7 +149,7 @@ impl NodeHandle {
         let Some(shards) = self.describe().await else { return false };
         let partitions = shards.iter().flat_map(|shard| &shard.partitions);
         let serving: BTreeSet<PartitionId> =
-            partitions.filter(|held| held.serving).map(|held| held.partition).collect();
+            partitions.filter(|status| status.serving).map(|status| status.partition).collect();
         let led = view.partitions.values().filter(|partition| partition.leader == me.disk);
         led.map(|partition| partition.id).all(|id| serving.contains(&id))
     }
@@ -158,7 +161,7 @@ impl NodeHandle {
     /// that share a key or producer are stored in the order in which they were enqueued.
     pub async fn request(&self, request: Request) -> Response {
         let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
-        let (door, _pinned) = {
+        let (entry, _pinned) = {
             let view = self.view();
             let pinned = if let Request::Publish(submission) = &request {
                 self.pins.pin(&view, std::slice::from_ref(submission))
@@ -167,46 +170,46 @@ impl NodeHandle {
             } else {
                 None
             };
-            let door =
+            let entry =
                 if pinned.is_some() { ShardId(0) } else { entry_shard(&view, shards, &request) };
-            (door, pinned)
+            (entry, pinned)
         };
-        self.request_at(door, request).await
+        self.request_at(entry, request).await
     }
 
-    async fn request_at(&self, door: ShardId, request: Request) -> Response {
-        hand_in(&self.shards, door, request).await
+    async fn request_at(&self, entry: ShardId, request: Request) -> Response {
+        enqueue(&self.shards, entry, request).await
     }
 
     /// Publishes a batch, sending each message to the shard of its partition. Returns one response
     /// per message, in order.
-    pub async fn publish_batch(&self, items: Vec<Submission>) -> Vec<Response> {
+    pub async fn publish_batch(&self, items: Vec<PublishRequest>) -> Vec<Response> {
         let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
         let view = self.view();
         let pinned = self.pins.pin(&view, &items);
         let mut outcomes = vec![Response::Unknown; items.len()];
         let Routed { version, partitions } = Routed::by(&view, &items);
-        let nothing = Routed { version, partitions: Vec::new() };
-        let mut parts = vec![(Vec::new(), Vec::new(), nothing); shards.into()];
+        let empty_routing = Routed { version, partitions: Vec::new() };
+        let mut parts = vec![(Vec::new(), Vec::new(), empty_routing); shards.into()];
         for (at, (item, partition)) in items.into_iter().zip(partitions).enumerate() {
             // The entry shard does not depend on the leader, so that a failover keeps the order.
             let is_pinned = pinned.as_ref().is_some_and(|pinned| pinned.holds(&item.topic));
-            let door =
+            let entry =
                 partition.filter(|_| !is_pinned).map_or(ShardId(0), |id| shard_of(id, shards));
-            let (places, part, routed) = &mut parts[usize::from(door.0)];
-            places.push(at);
+            let (positions, part, routed) = &mut parts[usize::from(entry.0)];
+            positions.push(at);
             part.push(item);
             routed.partitions.push(partition);
         }
-        let asked = (0..).zip(parts).filter(|(_, (places, ..))| !places.is_empty());
+        let enqueued = (0..).zip(parts).filter(|(_, (positions, ..))| !positions.is_empty());
         // Enqueue all parts before awaiting the first response.
-        let asked = asked.map(|(door, (places, part, routed))| {
-            (places, hand_in(&self.shards, ShardId(door), Request::PublishBatch(part, routed)))
+        let enqueued = enqueued.map(|(entry, (positions, part, routed))| {
+            (positions, enqueue(&self.shards, ShardId(entry), Request::PublishBatch(part, routed)))
         });
-        for (places, answered) in asked.collect::<Vec<_>>() {
-            match answered.await {
+        for (positions, pending_response) in enqueued.collect::<Vec<_>>() {
+            match pending_response.await {
                 Response::Batch(all) => {
-                    for (at, outcome) in places.into_iter().zip(all) {
+                    for (at, outcome) in positions.into_iter().zip(all) {
                         outcomes[at] = outcome;
                     }
                 }
@@ -219,7 +222,7 @@ impl NodeHandle {
                 | Response::Described(_)
                 | Response::Refused(_)
                 | Response::Unknown) => {
-                    places.into_iter().for_each(|at| outcomes[at] = other.clone());
+                    positions.into_iter().for_each(|at| outcomes[at] = other.clone());
                 }
             }
         }
@@ -228,9 +231,9 @@ impl NodeHandle {
 
     /// Sends a request to the control plane.
     pub async fn control(&self, request: ControlRequest) -> ControlResponse {
-        let (answer, answered) = oneshot::channel();
-        match self.control.try_send(Asked { request, answer }) {
-            Ok(()) => answered.await.unwrap_or(ControlResponse::Unknown),
+        let (reply, pending_response) = oneshot::channel();
+        match self.control.try_send(Call { request, reply }) {
+            Ok(()) => pending_response.await.unwrap_or(ControlResponse::Unknown),
             Err(mpsc::error::TrySendError::Full(_)) => {
                 ControlResponse::Refused(Refused::Overloaded("too many requests are waiting"))
             }
@@ -248,14 +251,18 @@ impl NodeHandle {
     /// Returns partition statistics: from each partition's leader if it responds within a second,
     /// otherwise from this node's replica. Returns `None` in the same cases as
     /// [`NodeHandle::describe`].
-    pub async fn figures(&self, of: Vec<PartitionId>) -> Option<BTreeMap<PartitionId, Figures>> {
-        let (answer, answered) = oneshot::channel();
+    pub async fn figures(
+        &self,
+        of: Vec<PartitionId>,
+    ) -> Option<BTreeMap<PartitionId, PartitionStats>> {
+        let (reply, pending_response) = oneshot::channel();
         // If the collector's queue is full, only local replicas are reported.
-        let asked = self.census.try_send(Asked { request: of, answer }).is_ok();
+        let enqueued = self.stats.try_send(Call { request: of, reply }).is_ok();
         let shards = self.describe().await?;
-        let own = shards.iter().flat_map(|shard| &shard.partitions).map(Figures::of);
+        let own =
+            shards.iter().flat_map(|shard| &shard.partitions).map(PartitionStats::from_status);
         let mut all: BTreeMap<_, _> = own.map(|one| (one.partition, one)).collect();
-        let others = if asked { answered.await.unwrap_or_default() } else { Vec::new() };
+        let others = if enqueued { pending_response.await.unwrap_or_default() } else { Vec::new() };
         for one in others {
             all.insert(one.partition, one);
         }
@@ -266,20 +273,20 @@ impl NodeHandle {
     ///
     /// Leadership is handed over as far as possible within a short timeout. Pending writes are
     /// synced and acknowledged. The outcome of other requests is unknown.
-    pub async fn shutdown(&self) -> Ended {
+    pub async fn shutdown(&self) -> ExitReason {
         // The node stops whatever the outcome. Failure detection covers partitions that were not
         // handed over.
-        let farewell = self.control(ControlRequest::Farewell);
-        let _ = tokio::time::timeout(FAREWELL_WAIT * 2, farewell).await;
+        let handover = self.control(ControlRequest::Farewell);
+        let _ = tokio::time::timeout(HANDOVER_TIMEOUT * 2, handover).await;
         // An error means that the node has already stopped; `ended` returns the reason.
         let _ = self.stop.send(()).await;
         self.ended().await
     }
 
     /// Waits until the node has stopped, and returns the reason.
-    pub async fn ended(&self) -> Ended {
+    pub async fn ended(&self) -> ExitReason {
         let mut ended = self.ended.clone();
-        let reason = ended.until(Option::is_some).await;
+        let reason = ended.wait_for(Option::is_some).await;
         reason.expect("wait_for returns only once a reason is set")
     }
 }

@@ -7,13 +7,12 @@
 //! loops.
 
 pub mod archive;
-#[cfg(not(no_compat))]
-mod compat;
 pub mod call;
-pub mod census;
 #[cfg(not(madsim))]
 pub mod cgroup;
 pub mod clock;
+#[cfg(not(no_compat))]
+mod compat;
 pub mod contacts;
 pub mod data_dir;
 mod discovery;
@@ -23,6 +22,7 @@ pub mod handle;
 mod join;
 mod load;
 pub mod membership;
+pub mod partition_stats;
 pub mod peer;
 pub mod raft;
 pub mod reclaim;
@@ -35,3 +35,7 @@ pub mod testing;
 pub mod trace;
 pub mod transport;
 mod writer;
+
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use compat::*;

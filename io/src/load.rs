@@ -19,7 +19,7 @@ pub(crate) struct Gauge {
 
 impl Gauge {
     /// Adds busy time, and sets the current size of the queued publishes.
-    pub(crate) fn note(&self, worked: Duration, waiting_bytes: u64) {
+    pub(crate) fn record(&self, worked: Duration, waiting_bytes: u64) {
         self.busy_micros.fetch_add(worked.as_micros() as u64, Ordering::Relaxed);
         self.waiting_bytes.store(waiting_bytes, Ordering::Relaxed);
     }
@@ -42,8 +42,8 @@ impl Gauges {
     /// Returns the load since the last reading, or `None` if that was less than `READ_INTERVAL`
     /// ago.
     pub(crate) fn read(&mut self, now: Time) -> Option<Load> {
-        let span = now.since(self.read_at);
-        if span < READ_INTERVAL {
+        let elapsed = now.since(self.read_at);
+        if elapsed < READ_INTERVAL {
             return None;
         }
         let sum = |of: fn(&Gauge) -> &AtomicU64| -> u64 {
@@ -51,10 +51,10 @@ impl Gauges {
         };
         let (busy, waiting_bytes) = (sum(|gauge| &gauge.busy_micros), sum(|g| &g.waiting_bytes));
         let worked = u128::from(busy - self.busy_micros);
-        let could = span.as_micros() * self.shards.len().max(1) as u128;
+        let available = elapsed.as_micros() * self.shards.len().max(1) as u128;
         (self.read_at, self.busy_micros) = (now, busy);
         // Work is counted when it finishes, so it may include time from before the last reading.
-        let busy_permille = (worked * 1_000 / could).min(1_000) as u16;
+        let busy_permille = (worked * 1_000 / available).min(1_000) as u16;
         Some(Load { busy_permille, waiting_bytes })
     }
 }
@@ -68,12 +68,12 @@ mod tests {
         let gauges: Vec<Arc<Gauge>> = (0..2).map(|_| Arc::default()).collect();
         let (start, second) = (Time::default(), Duration::from_secs(1));
         let mut read = Gauges::new(gauges.clone(), start);
-        gauges[0].note(second / 2, 10);
-        gauges[1].note(second / 4, 7);
+        gauges[0].record(second / 2, 10);
+        gauges[1].record(second / 4, 7);
         assert_eq!(read.read(start + second / 2), None, "the interval has not elapsed");
         let load = Load { busy_permille: 375, waiting_bytes: 17 };
         assert_eq!(read.read(start + second), Some(load));
-        gauges[1].note(second * 9, 0);
+        gauges[1].record(second * 9, 0);
         let load = Load { busy_permille: 1_000, waiting_bytes: 10 };
         assert_eq!(read.read(start + second * 2), Some(load));
         let idle = Load { busy_permille: 0, waiting_bytes: 10 };

@@ -27,7 +27,7 @@ pub struct Membership {
 
 impl Membership {
     /// The membership before gossip has reported anything.
-    pub(crate) fn nobody(members: Members) -> Self {
+    pub(crate) fn initial(members: Members) -> Self {
         Self {
             members: Arc::new(members),
             events: Arc::default(),

@@ -7,13 +7,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::call::Ended;
+use crate::call::ExitReason;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::reclaim::*;
 use crate::storage::{Reclaim, Storage};
-use crate::sync::watch::{Follower, Signal};
+use crate::sync::watch::{WatchReceiver, WatchSender};
 
 /// The progress of compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reclaimed {
+pub struct ReclaimProgress {
     /// Whether a pass is running.
     pub is_running: bool,
     /// Number of finished parts of the current or last pass.
@@ -26,66 +29,69 @@ pub struct Reclaimed {
 
 /// The next pass to run, and the number of full compaction requests so far.
 #[derive(Debug, Default)]
-struct Wanted {
-    what: Option<Reclaim>,
-    asked: u64,
+struct PendingPass {
+    scope: Option<Reclaim>,
+    full_requests: u64,
 }
 
 /// A handle for requesting compaction and reading its progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Reclaimer {
-    wanted: Arc<(Mutex<Wanted>, Notify)>,
-    shown: Follower<Reclaimed>,
+    pending: Arc<(Mutex<PendingPass>, Notify)>,
+    progress: WatchReceiver<ReclaimProgress>,
 }
 
 impl Reclaimer {
     /// Spawns the task that runs requested passes until the node stops.
-    pub(crate) fn start(storage: impl Storage, mut stopped: Follower<Option<Ended>>) -> Self {
-        let signal = Signal::new(Reclaimed::default());
-        let reclaimer = Self { wanted: Arc::default(), shown: signal.follow() };
+    pub(crate) fn start(
+        storage: impl Storage,
+        mut stopped: WatchReceiver<Option<ExitReason>>,
+    ) -> Self {
+        let signal = WatchSender::new(ReclaimProgress::default());
+        let reclaimer = Self { pending: Arc::default(), progress: signal.subscribe() };
         let next = reclaimer.clone();
         tokio::spawn(async move {
             let mut completed = 0;
             loop {
-                let Some((what, asked)) = next.take() else {
+                let Some((scope, request_number)) = next.take() else {
                     tokio::select! {
                         biased;
-                        _ = stopped.until(Option::is_some) => return,
-                        () = next.wanted.1.notified() => continue,
+                        _ = stopped.wait_for(Option::is_some) => return,
+                        () = next.pending.1.notified() => continue,
                     }
                 };
-                let show = signal.clone();
+                let progress_sender = signal.clone();
                 let progress = move |done, of| {
-                    show.set(Reclaimed { is_running: true, done, of, completed });
+                    progress_sender.set(ReclaimProgress { is_running: true, done, of, completed });
                 };
                 // Most `Much` checks find nothing to compact, so they are not reported as a pass.
-                if what != Reclaim::Much {
+                if scope != Reclaim::Much {
                     progress(0, 0);
                 }
-                storage.reclaim(what, Arc::new(progress)).await;
-                completed = if what == Reclaim::All { asked } else { completed };
-                signal.set(Reclaimed { is_running: false, completed, ..next.shown() });
+                storage.reclaim(scope, Arc::new(progress)).await;
+                completed = if scope == Reclaim::All { request_number } else { completed };
+                signal.set(ReclaimProgress { is_running: false, completed, ..next.progress() });
             }
         });
         reclaimer
     }
 
     fn take(&self) -> Option<(Reclaim, u64)> {
-        let mut wanted = self.wanted.0.lock().unwrap_or_else(PoisonError::into_inner);
-        wanted.what.take().map(|what| (what, wanted.asked))
+        let mut pending = self.pending.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.scope.take().map(|scope| (scope, pending.full_requests))
     }
 
     /// Requests a pass, unless one of at least this scope is pending. Returns the number of the
     /// latest full compaction request.
-    pub(crate) fn ask(&self, what: Reclaim) -> u64 {
-        let mut wanted = self.wanted.0.lock().unwrap_or_else(PoisonError::into_inner);
-        wanted.what = wanted.what.max(Some(what));
-        wanted.asked += u64::from(what == Reclaim::All);
-        self.wanted.1.notify_one();
-        wanted.asked
+    pub(crate) fn request(&self, scope: Reclaim) -> u64 {
+        let mut pending = self.pending.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.scope = pending.scope.max(Some(scope));
+        pending.full_requests += u64::from(scope == Reclaim::All);
+        self.pending.1.notify_one();
+        pending.full_requests
     }
 
-    pub(crate) fn shown(&self) -> Reclaimed {
-        self.shown.get()
+    pub(crate) fn progress(&self) -> ReclaimProgress {
+        self.progress.get()
     }
 }

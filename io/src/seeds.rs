@@ -125,8 +125,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_addresses_are_asked_and_one_family_is_required() {
-        let set = |all: &[&str]| all.iter().map(|one| one.parse().expect("the address is valid")).collect();
+    async fn all_addresses_are_returned_and_one_family_is_required() {
+        let set = |all: &[&str]| {
+            all.iter().map(|one| one.parse().expect("the address is valid")).collect()
+        };
         let name = |host: &str| SeedName {
             host: host.to_owned(),
             port: 7,

@@ -9,45 +9,53 @@
 
 use std::future::Future;
 
-use crate::call::Ended;
-use crate::sync::watch::Signal;
+use crate::call::ExitReason;
+use crate::sync::watch::WatchSender;
 
 /// Maximum number of blocking threads per loop.
 #[cfg(not(madsim))]
-const BLOCKING_MAX: usize = 8;
+const BLOCKING_THREADS_MAX: usize = 8;
 
 /// Spawns a loop on its own named thread.
 #[cfg(not(madsim))]
-pub(crate) fn spawn<F>(name: String, stop: &Signal<Option<Ended>>, task: F) -> std::io::Result<()>
+pub(crate) fn spawn<F>(
+    name: String,
+    stop: &WatchSender<Option<ExitReason>>,
+    task: F,
+) -> std::io::Result<()>
 where
     F: Future<Output = ()> + Send + 'static,
 {
     let runtime = tokio::runtime::Builder::new_current_thread()
-        .max_blocking_threads(BLOCKING_MAX)
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
         .enable_all()
         .build()?;
-    let task = guarded(stop.clone(), task);
+    let task = halt_on_panic(stop.clone(), task);
     std::thread::Builder::new().name(name).spawn(move || runtime.block_on(task))?;
     Ok(())
 }
 
 /// Spawns a loop as a task. The simulator has only one thread.
 #[cfg(madsim)]
-pub(crate) fn spawn<F>(_: String, stop: &Signal<Option<Ended>>, task: F) -> std::io::Result<()>
+pub(crate) fn spawn<F>(
+    _: String,
+    stop: &WatchSender<Option<ExitReason>>,
+    task: F,
+) -> std::io::Result<()>
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    spawn_beside(stop, task);
+    spawn_task(stop, task);
     Ok(())
 }
 
 /// Spawns a loop as a task on the runtime that serves connections.
-pub(crate) fn spawn_beside<F>(stop: &Signal<Option<Ended>>, task: F)
+pub(crate) fn spawn_task<F>(stop: &WatchSender<Option<ExitReason>>, task: F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
     #[cfg(not(madsim))]
-    tokio::spawn(guarded(stop.clone(), task));
+    tokio::spawn(halt_on_panic(stop.clone(), task));
     #[cfg(madsim)]
     {
         let _ = stop;
@@ -57,7 +65,7 @@ where
 
 /// Runs `task`, and halts the node if it panics.
 #[cfg(not(madsim))]
-async fn guarded(stop: Signal<Option<Ended>>, task: impl Future<Output = ()>) {
+async fn halt_on_panic(stop: WatchSender<Option<ExitReason>>, task: impl Future<Output = ()>) {
     use std::panic::AssertUnwindSafe;
 
     use futures_util::FutureExt as _;
@@ -68,7 +76,7 @@ async fn guarded(stop: Signal<Option<Ended>>, task: impl Future<Output = ()>) {
         let why = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no panic message");
         tracing::error!(why, "task panicked; stopping the node");
         let why = format!("a task panicked: {why}");
-        stop.set_where(Option::is_none, Some(Ended::Halted(why)));
+        stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
     }
 }
 
@@ -77,12 +85,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_loop_that_panics_ends_the_node_and_one_that_ends_does_not() {
-        let stop = Signal::new(None);
-        guarded(stop.clone(), async {}).await;
-        assert_eq!(stop.follow().get(), None);
-        guarded(stop.clone(), async { panic!("{} is no number", "x") }).await;
+    async fn only_a_panicking_loop_halts_the_node() {
+        let stop = WatchSender::new(None);
+        halt_on_panic(stop.clone(), async {}).await;
+        assert_eq!(stop.subscribe().get(), None);
+        halt_on_panic(stop.clone(), async { panic!("{} is no number", "x") }).await;
         let why = "a task panicked: x is no number".to_owned();
-        assert_eq!(stop.follow().get(), Some(Ended::Halted(why)));
+        assert_eq!(stop.subscribe().get(), Some(ExitReason::Halted(why)));
     }
 }

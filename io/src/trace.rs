@@ -4,6 +4,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::trace::*;
 use sprawl_core::broker::Shard;
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::gossip::Gossip;
@@ -30,9 +33,9 @@ pub trait TraceRaft {
 }
 
 /// Observes all state machines of a node, and its Raft member.
-pub trait Witness: Trace<Control> + Trace<Shard> + Trace<Gossip> + TraceRaft {}
+pub trait NodeObserver: Trace<Control> + Trace<Shard> + Trace<Gossip> + TraceRaft {}
 
-impl<T: Trace<Control> + Trace<Shard> + Trace<Gossip> + TraceRaft> Witness for T {}
+impl<T: Trace<Control> + Trace<Shard> + Trace<Gossip> + TraceRaft> NodeObserver for T {}
 
 impl<M: Machine, T: Trace<M> + ?Sized> Trace<M> for Arc<T> {
     fn input(&self, machine: &M, now: Now, input: &M::Input) {
@@ -56,19 +59,19 @@ pub struct Observer(Option<Arc<dyn Fn(NodeId, RaftEvent) + Send + Sync>>);
 
 impl Observer {
     /// Creates an observer that is called with the member's id and each event as it happens.
-    pub fn new(tell: impl Fn(NodeId, RaftEvent) + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(tell)))
+    pub fn new(callback: impl Fn(NodeId, RaftEvent) + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(callback)))
     }
 
     /// Whether a callback is set.
-    pub(crate) fn is_somebody(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
     /// Reports an event. The event is built only if a callback is set.
-    pub(crate) fn tell(&self, member: NodeId, event: impl FnOnce() -> RaftEvent) {
-        if let Some(tell) = &self.0 {
-            tell(member, event());
+    pub(crate) fn emit(&self, member: NodeId, event: impl FnOnce() -> RaftEvent) {
+        if let Some(callback) = &self.0 {
+            callback(member, event());
         }
     }
 }

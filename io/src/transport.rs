@@ -2,6 +2,9 @@
 //!
 //! The shards share a process, so messages travel over channels without serialization.
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::transport::*;
 use sprawl_core::broker::event::Message;
 use sprawl_core::ids::ShardId;
 use tokio::sync::mpsc;
@@ -15,11 +18,11 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
 /// A `Transport` over in-process channels.
 #[derive(Clone, Debug)]
-pub struct Neighbours {
+pub struct LocalTransport {
     shards: std::sync::Arc<[mpsc::UnboundedSender<(ShardId, Message)>]>,
 }
 
-impl Neighbours {
+impl LocalTransport {
     /// Creates a transport from each shard's channel. The channels are bounded by the work that the
     /// shards have in flight (core's `FORWARDS_MAX`, `PULLS_MAX`, `WATCHERS_MAX`).
     #[must_use]
@@ -28,7 +31,7 @@ impl Neighbours {
     }
 }
 
-impl Transport for Neighbours {
+impl Transport for LocalTransport {
     fn send(&self, from: ShardId, to: ShardId, message: Message) {
         let shard = self.shards.get(usize::from(to.0));
         if shard.is_none_or(|shard| shard.send((from, message)).is_err()) {

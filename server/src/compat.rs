@@ -5,15 +5,26 @@
 
 #![allow(missing_docs, reason = "each alias is documented at its current path")]
 
-
 pub(crate) mod api {
-pub use crate::service::{MESSAGES_MAX, SHARDS_WAIT_MAX, WAIT_MAX};
+    pub use crate::service::{MESSAGES_MAX, SHARDS_WAIT_MAX, WAIT_MAX};
+}
+
+pub(crate) mod config {
+    #[cfg(not(madsim))]
+    pub use crate::config::{CliAction as Asked, ObjectStoreConfig as Place};
+}
+
+pub(crate) mod duration {
+    pub use crate::duration::{
+        InvalidDuration as BadSpan, InvalidTime as BadMoment, parse_time as moment,
+    };
 }
 
 pub mod quiet {
-pub use crate::net::lazy_flush::{Quiet};
+    pub use crate::net::lazy_flush::LazyFlush as Quiet;
 }
 
 pub(crate) mod serve {
-pub use crate::settings::{HEADERS_MAX, HEAD_BYTES_MAX, Limits};
+    pub use crate::serve::Listeners as Doors;
+    pub use crate::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
 }

@@ -4,6 +4,9 @@
 use std::num::NonZero;
 use std::time::Duration;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::duration::*;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sprawl_core::time::WallTime;
@@ -30,14 +33,15 @@ const UNITS: [(&[&str], u64); 8] = [
 /// Units without a fixed length.
 const CALENDAR_UNITS: [&str; 6] = ["y", "year", "years", "mo", "month", "months"];
 
-const SPAN_FORMS: &str = "expected a number of seconds, or a value such as 250ms, 10s, 1h30m, 7d or PT10S";
+const DURATION_FORMATS: &str =
+    "expected a number of seconds, or a value such as 250ms, 10s, 1h30m, 7d or PT10S";
 const NO_FIXED_LENGTH: &str = "months and years have no fixed length; write days, such as 30d";
 const TOO_LONG: &str = "the maximum is 100 years";
 
 /// Error for an invalid duration. Holds the input and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid duration '{0}': {1}")]
-pub struct BadSpan(String, &'static str);
+pub struct InvalidDuration(String, &'static str);
 
 /// Parses a duration: a number of seconds, numbers with units in descending order (`1h30m`, `2
 /// days`), or ISO 8601 without years and months (`PT10S`, `P1DT12H`).
@@ -45,14 +49,14 @@ pub struct BadSpan(String, &'static str);
 /// # Errors
 ///
 /// Fails for any other input, for negative numbers and for durations above [`SPAN_MAX`].
-pub fn parse(text: &str) -> Result<Duration, BadSpan> {
+pub fn parse(text: &str) -> Result<Duration, InvalidDuration> {
     let trimmed = text.trim();
     let span = match trimmed.strip_prefix(['P', 'p']) {
         Some(iso) => parse_iso(iso),
         None => parse_plain(trimmed),
     };
     let span = span.and_then(|span| if span > SPAN_MAX { Err(TOO_LONG) } else { Ok(span) });
-    span.map_err(|why| BadSpan(text.chars().take(32).collect(), why))
+    span.map_err(|why| InvalidDuration(text.chars().take(32).collect(), why))
 }
 
 fn parse_plain(text: &str) -> Result<Duration, &'static str> {
@@ -93,7 +97,7 @@ fn sum_terms(mut text: &str, allowed: fn(&str) -> bool) -> Result<Duration, &'st
             return Err(NO_FIXED_LENGTH);
         }
         let found = UNITS.iter().find(|(names, _)| names.contains(&unit.as_str()));
-        let &(_, nanos) = found.filter(|_| allowed(&unit)).ok_or(SPAN_FORMS)?;
+        let &(_, nanos) = found.filter(|_| allowed(&unit)).ok_or(DURATION_FORMATS)?;
         if nanos >= previous {
             return Err("write each unit once, from the largest to the smallest, as in 1h30m");
         }
@@ -110,7 +114,7 @@ fn split_term(text: &str) -> Result<(f64, &str, &str), &'static str> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, rest) = (&text[..end], text[end..].trim_start());
     let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
-    Ok((number.parse().map_err(|_| SPAN_FORMS)?, unit, rest.trim_start()))
+    Ok((number.parse().map_err(|_| DURATION_FORMATS)?, unit, rest.trim_start()))
 }
 
 fn term(number: f64, unit_nanos: u64) -> Result<Duration, &'static str> {
@@ -166,12 +170,13 @@ impl Visitor<'_> for SpanVisitor {
     }
 }
 
-const MOMENT_FORMS: &str = "expected RFC 3339, such as 2026-11-21T07:00:00Z, or a date, such as 2026-11-21";
+const TIME_FORMATS: &str =
+    "expected RFC 3339, such as 2026-11-21T07:00:00Z, or a date, such as 2026-11-21";
 
 /// Error for an invalid time. Holds the input and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid time '{0}': {1}")]
-pub struct BadMoment(String, &'static str);
+pub struct InvalidTime(String, &'static str);
 
 /// Parses a time with millisecond precision. Times before 1970 are clamped to the Unix epoch.
 ///
@@ -182,16 +187,16 @@ pub struct BadMoment(String, &'static str);
 /// # Errors
 ///
 /// Fails for any other input, including a time of day without a time zone.
-pub fn moment(text: &str) -> Result<WallTime, BadMoment> {
-    let bad = |why| BadMoment(text.chars().take(40).collect(), why);
-    let (date, rest) = text.trim().split_at_checked(10).ok_or_else(|| bad(MOMENT_FORMS))?;
+pub fn parse_time(text: &str) -> Result<WallTime, InvalidTime> {
+    let bad = |why| InvalidTime(text.chars().take(40).collect(), why);
+    let (date, rest) = text.trim().split_at_checked(10).ok_or_else(|| bad(TIME_FORMATS))?;
     let rest = if rest.is_empty() { "T00:00Z" } else { rest };
-    let rest = rest.strip_prefix(['T', 't', ' ']).ok_or_else(|| bad(MOMENT_FORMS))?;
+    let rest = rest.strip_prefix(['T', 't', ' ']).ok_or_else(|| bad(TIME_FORMATS))?;
     let end = rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c));
     let (clock, zone) = rest.split_at(end.unwrap_or(rest.len()));
     let seconds = if clock.len() == "00:00".len() { ":00" } else { "" };
     let full = format!("{date}T{}{seconds}{}", clock.replace(',', "."), offset(zone.trim_start()));
-    let moment = OffsetDateTime::parse(&full, &Rfc3339).map_err(|_| bad(MOMENT_FORMS))?;
+    let moment = OffsetDateTime::parse(&full, &Rfc3339).map_err(|_| bad(TIME_FORMATS))?;
     if zone.is_empty() {
         return Err(bad("no time zone; add Z for UTC, or an offset such as +01:00"));
     }
@@ -239,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_read_as_people_write_them() {
+    fn parses_common_duration_formats() {
         for (text, millis) in [
             ("0", 0),
             ("10", 10_000),
@@ -267,7 +272,7 @@ mod tests {
         }
         for text in ["", "s", "-1", "1e3", "ten", "1.2.3s", "1h30", "1 2", "P", "PT", "P1H", "PT1"]
         {
-            assert_eq!(parse(text).map_err(|error| error.1), Err(SPAN_FORMS), "{text}");
+            assert_eq!(parse(text).map_err(|error| error.1), Err(DURATION_FORMATS), "{text}");
         }
     }
 
@@ -289,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_as_people_write_them() {
+    fn parses_common_time_formats() {
         for text in [
             "2026-01-01",
             "2026-01-01T00:00:00Z",
@@ -302,18 +307,18 @@ mod tests {
             "2026-01-01 01:00:00+01",
             "2025-12-31T18:30:00-05:30",
         ] {
-            assert_eq!(moment(text), Ok(WallTime(1_767_225_600_000)), "{text}");
+            assert_eq!(parse_time(text), Ok(WallTime(1_767_225_600_000)), "{text}");
         }
         for text in ["2026-01-01T01:00:00", "2026-01-01 01:00"] {
-            assert!(moment(text).expect_err(text).1.contains("no time zone"), "{text}");
+            assert!(parse_time(text).expect_err(text).1.contains("no time zone"), "{text}");
         }
         for text in ["", "now", "01/02/2026", "2026-02-30", "2026-01-01T01:00 PM", "2026-01-0é"] {
-            assert_eq!(moment(text).map_err(|error| error.1), Err(MOMENT_FORMS), "{text}");
+            assert_eq!(parse_time(text).map_err(|error| error.1), Err(TIME_FORMATS), "{text}");
         }
     }
 
     #[test]
-    fn a_span_in_json_is_a_number_or_text() {
+    fn json_duration_is_number_or_string() {
         let read = |text| serde_json::from_str::<Span>(text).map(|span| span.0.as_millis()).ok();
         assert_eq!(read("2"), Some(2_000));
         assert_eq!(read("0.25"), Some(250));
@@ -325,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_rfc_3339() {
+    fn formats_times_as_rfc_3339() {
         assert_eq!(rfc3339(WallTime(0)), "1970-01-01T00:00:00.000Z");
         assert_eq!(rfc3339(WallTime(1_700_000_000_120)), "2023-11-14T22:13:20.120Z");
         assert_eq!(rfc3339(WallTime(1_700_000_000_123)), "2023-11-14T22:13:20.123Z");

@@ -25,6 +25,5 @@ pub mod text;
 #[doc(hidden)]
 pub use compat::*;
 
-
 /// The version of this build, as reported by `--version`, `/health` and the metrics.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

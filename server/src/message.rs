@@ -42,7 +42,7 @@ pub struct Message {
     /// Payload as text. Present if the payload is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    payload: Option<Text>,
+    payload: Option<Utf8Payload>,
     /// Payload in base64. Present if the payload is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_base64: Option<String>,
@@ -78,12 +78,14 @@ impl Message {
     /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Result<Self, BadEntry> {
         let Body::Message(draft) = record.body()? else {
-            return Err(BadEntry::Malformed("expected a message, found a control record".to_owned()));
+            return Err(BadEntry::Malformed(
+                "expected a message, found a control record".to_owned(),
+            ));
         };
         let timing = record.header().timing;
         let sequence = draft.envelope.sequence;
         let (payload, payload_base64) = match std::str::from_utf8(&draft.payload) {
-            Ok(_) => (Some(Text(draft.payload)), None),
+            Ok(_) => (Some(Utf8Payload(draft.payload)), None),
             Err(_) => (None, Some(STANDARD.encode(&draft.payload))),
         };
         Ok(Self {
@@ -136,16 +138,16 @@ impl Message {
 
 /// A payload that was validated as UTF-8 on construction. Shares the stored entry's buffer.
 #[derive(Clone)]
-struct Text(Bytes);
+struct Utf8Payload(Bytes);
 
-impl std::fmt::Debug for Text {
+impl std::fmt::Debug for Utf8Payload {
     /// Prints only the length, so that payloads never reach a log.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-impl Serialize for Text {
+impl Serialize for Utf8Payload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let text = std::str::from_utf8(&self.0).map_err(serde::ser::Error::custom)?;
         serializer.serialize_str(text)
@@ -209,13 +211,13 @@ impl Serialize for Headers {
 
 impl<'de> Deserialize<'de> for Headers {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(InOrder)
+        deserializer.deserialize_map(HeadersVisitor)
     }
 }
 
-struct InOrder;
+struct HeadersVisitor;
 
-impl<'de> Visitor<'de> for InOrder {
+impl<'de> Visitor<'de> for HeadersVisitor {
     type Value = Headers;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_header_is_written_once_with_all_values() {
+    fn repeated_header_values_are_joined() {
         let headers: Headers =
             serde_json::from_str(r#"{"a":"1","b":-7,"a":"2"}"#).expect("headers");
         assert_eq!(headers.0.len(), 3);
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_the_documented_form() {
+    fn message_json_has_the_documented_format() {
         let head = r#"{"id":"m-1","topic":"t","partition":0,"offset":2,"key":"k","#;
         let tail = r#""content_type":null,"headers":{"b":"1","a":"2"},"#;
         let time = r#""timestamp":"1970-01-01T00:00:01.500Z"}"#;

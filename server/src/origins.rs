@@ -44,7 +44,8 @@ impl AllowedOrigins {
 }
 
 fn normalize(entry: &str) -> Result<String, &'static str> {
-    const EXPECTED: &str = "expected a scheme, a host and an optional port, without a path, such as https://app.example or http://localhost:3000";
+    const EXPECTED: &str = "expected a scheme, a host and an optional port, without a path, such \
+         as https://app.example or http://localhost:3000";
     if entry.contains('*') {
         return Err("* cannot be part of an origin; list each origin, or give * alone for all");
     }
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn origins_match_as_browsers_spell_them() {
+    fn origins_are_normalized_like_in_browsers() {
         let text = "HTTPS://App.example:443/, http://localhost:3000 http://[::1]";
         let origins = AllowedOrigins::parse(text).expect("three origins");
         for allowed in ["https://app.example", "http://localhost:3000", "http://[::1]"] {

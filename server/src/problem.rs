@@ -7,7 +7,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use sprawl_core::error::Refused;
-use sprawl_io::archive::Unread;
+use sprawl_io::archive::ArchiveReadError;
 use utoipa::ToSchema;
 
 use crate::service::{ErrorKind, ServiceError};
@@ -164,7 +164,7 @@ impl Problem {
     /// Creates a problem. `detail` should say what failed, on which value, and what to do about it.
     #[must_use]
     pub fn new(kind: Kind, detail: impl Into<String>) -> Self {
-        let (detail, retry_after) = (cut(detail.into()), kind.retry_after());
+        let (detail, retry_after) = (truncate_detail(detail.into()), kind.retry_after());
         Self { kind, detail, publish: None, retry_after }
     }
 
@@ -183,7 +183,7 @@ impl Problem {
     /// Prefixes the detail with a field name.
     #[must_use]
     pub fn about(self, field: &str) -> Self {
-        Self { detail: cut(format!("{field}: {}", self.detail)), ..self }
+        Self { detail: truncate_detail(format!("{field}: {}", self.detail)), ..self }
     }
 
     /// Returns whether the detail already quotes `field`, or the last segment of a dotted path.
@@ -227,7 +227,7 @@ impl Problem {
 }
 
 /// Truncates a detail, which may quote client input of any length.
-fn cut(mut detail: String) -> String {
+fn truncate_detail(mut detail: String) -> String {
     if detail.len() > DETAIL_BYTES_MAX {
         detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
         detail.push('…');
@@ -266,8 +266,8 @@ impl From<Refused> for Problem {
     }
 }
 
-impl From<Unread> for Problem {
-    fn from(error: Unread) -> Self {
+impl From<ArchiveReadError> for Problem {
+    fn from(error: ArchiveReadError) -> Self {
         ServiceError::from(error).into()
     }
 }
@@ -275,7 +275,8 @@ impl From<Unread> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let (status, ..) = self.kind.describe();
-        let body = serde_json::to_vec(&self.document()).expect("a problem document serializes to JSON");
+        let body =
+            serde_json::to_vec(&self.document()).expect("a problem document serializes to JSON");
         let mut response = (status, body).into_response();
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
@@ -296,13 +297,13 @@ impl IntoResponse for Problem {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::error::Unreadable;
+    use sprawl_core::error::ReadFailure;
     use sprawl_core::ids::{EntryIndex, PartitionId};
 
     use super::*;
 
     #[test]
-    fn a_long_detail_is_cut_at_a_character() {
+    fn long_detail_is_truncated_at_a_char_boundary() {
         let problem = Problem::new(Kind::Malformed, "é".repeat(9_999)).about(&"ß".repeat(3_000));
         let detail = problem.document().detail;
         assert!(detail.len() < DETAIL_BYTES_MAX + 4, "{}", detail.len());
@@ -310,11 +311,11 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_has_its_status() {
+    fn rejections_map_to_status_and_retry_after() {
         let topic = "t".parse().expect("a name");
         let subscription: sprawl_core::ids::SubscriptionId = "s".parse().expect("a name");
         let partition = PartitionId(1);
-        let damage = Unreadable { partition, index: EntryIndex(7), reason: "a bit".to_owned() };
+        let damage = ReadFailure { partition, index: EntryIndex(7), reason: "a bit".to_owned() };
         for (refused, status, retry) in [
             (Refused::NoTopic(topic), 404, None),
             (Refused::NoSubscription(subscription.clone()), 404, None),

@@ -13,22 +13,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api;
 use crate::api::ApiState;
-use crate::net::connection::{Terms, converse};
-use crate::origins::AllowedOrigins;
-use crate::service::Service;
-pub use crate::settings::Settings;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::serve::*;
+use crate::net::connection::{ConnectionContext, serve_connection};
+use crate::origins::AllowedOrigins;
+use crate::service::Service;
+pub use crate::settings::Settings;
 
 /// Maximum number of concurrent connections on the health port.
-const PROBES_MAX: usize = 64;
+const HEALTH_CONNECTIONS_MAX: usize = 64;
 /// Backoff after a failed `accept`, whose usual cause is a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The sockets on which a node accepts HTTP requests.
 #[derive(Debug)]
-pub struct Doors {
+pub struct Listeners {
     /// Serves the full API.
     pub api: TcpListener,
     /// Serves only the health endpoints. Its connections do not count towards the client connection
@@ -42,41 +42,45 @@ pub struct Doors {
 /// returns when the last connection has closed, or after [`Limits::drain_wait_max`]. The node keeps
 /// running; the caller shuts it down afterwards.
 pub async fn serve(
-    doors: Doors,
+    listeners: Listeners,
     node: NodeHandle,
     settings: Settings,
     stop: impl Future<Output = ()>,
 ) {
-    serve_with_origins(doors, node, settings, AllowedOrigins::default(), stop).await;
+    serve_with_origins(listeners, node, settings, AllowedOrigins::default(), stop).await;
 }
 
 /// Like [`serve`], but also allows browser requests from `origins`.
 pub async fn serve_with_origins(
-    doors: Doors,
+    listeners: Listeners,
     node: NodeHandle,
     settings: Settings,
     origins: AllowedOrigins,
     stop: impl Future<Output = ()>,
 ) {
     let limits = settings.limits;
-    let http_port = doors.api.local_addr().map_or(0, |address| address.port());
-    let stopping = CancellationToken::new();
-    let service = Service::new(node, settings, stopping.clone());
+    let http_port = listeners.api.local_addr().map_or(0, |address| address.port());
+    let shutdown = CancellationToken::new();
+    let service = Service::new(node, settings, shutdown.clone());
     let state = ApiState::new(service.clone(), http_port);
-    if let Some(listener) = doors.health {
+    if let Some(listener) = listeners.health {
         let router = api::health_router(state.clone(), origins.clone());
-        let terms = Terms { router, limits, stopping: CancellationToken::new() };
-        let slots = Arc::new(Semaphore::new(PROBES_MAX));
-        tokio::spawn(admit(listener, slots, service.clone(), terms));
+        let ctx = ConnectionContext { router, limits, stopping: CancellationToken::new() };
+        let slots = Arc::new(Semaphore::new(HEALTH_CONNECTIONS_MAX));
+        tokio::spawn(accept_loop(listener, slots, service.clone(), ctx));
     }
-    let terms = Terms { router: api::router(state, origins), limits, stopping: stopping.clone() };
+    let ctx = ConnectionContext {
+        router: api::router(state, origins),
+        limits,
+        stopping: shutdown.clone(),
+    };
     let slots = Arc::new(Semaphore::new(limits.connections_max));
     tokio::select! {
         biased;
         () = stop => {}
-        never = admit(doors.api, slots.clone(), service, terms) => match never {},
+        never = accept_loop(listeners.api, slots.clone(), service, ctx) => match never {},
     }
-    stopping.cancel();
+    shutdown.cancel();
     let all = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
     let drained = tokio::time::timeout(limits.drain_wait_max, slots.acquire_many(all)).await;
     if drained.is_err() {
@@ -85,21 +89,21 @@ pub async fn serve_with_origins(
 }
 
 /// Accepts connections and spawns a task for each, until the future is dropped.
-async fn admit(
+async fn accept_loop(
     listener: TcpListener,
     slots: Arc<Semaphore>,
     service: Service,
-    terms: Terms,
+    ctx: ConnectionContext,
 ) -> Infallible {
     loop {
         match accept(&listener, &slots).await {
             Ok((stream, address, slot)) => {
-                let place = service.connect(address.ip(), slot);
-                tokio::spawn(converse(stream, place, terms.clone()));
+                let permit = service.connect(address.ip(), slot);
+                tokio::spawn(serve_connection(stream, permit, ctx.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn parses_common_size_formats() {
         for (text, bytes) in [
             ("0", 0),
             ("4096", 4_096),

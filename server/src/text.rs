@@ -24,7 +24,9 @@ pub fn foreign_format(bytes: &[u8]) -> Option<&'static str> {
         [0xff, 0xfe, ..]
         | [0xfe, 0xff, ..]
         | [1..=0x7f, 0, 1..=0x7f, 0, ..]
-        | [0, 1..=0x7f, 0, 1..=0x7f, ..] => Some("the text is encoded as UTF-16, and must be UTF-8"),
+        | [0, 1..=0x7f, 0, 1..=0x7f, ..] => {
+            Some("the text is encoded as UTF-16, and must be UTF-8")
+        }
         [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] | [b'P', b'K', 3, 4, ..] => {
             Some("the data is compressed, and must be plain UTF-8 text")
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::Shard;
 use sprawl_core::broker::event::{ShardEffect, ShardInput};
-use sprawl_core::broker::log::{Draft, Submission};
+use sprawl_core::broker::log::{Draft, PublishRequest};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::event::{ControlEffect, ControlInput};
@@ -16,38 +16,38 @@ use sprawl_core::cluster::gossip::{Gossip, GossipEffect, GossipInput};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{RequestId, ShardId, TopicName};
 use sprawl_core::time::Now;
-use sprawl_io::trace::{Trace, TraceRaft, Witness};
+use sprawl_io::trace::{NodeObserver, Trace, TraceRaft};
 
-use crate::coverage::{Coverage, Phase, Reached};
-use crate::event_log::{Chronicle, Log, Ticks};
+use crate::coverage::{Coverage, CoverageCounts, Phase};
+use crate::event_log::{EventLog, HashHistory, Verbosity};
 use crate::explain;
-use crate::explain::{Kind, Lane, Story};
-use crate::invariants::{BoundsHold, CommitNeverRegresses, Findings, PullsUnderWay};
+use crate::explain::{EventCategory, Lane, Timeline};
+use crate::invariants::{BoundsHold, CommitNeverRegresses, Findings, InFlightPulls};
 use crate::time::elapsed;
-use crate::until::Until;
+use crate::until::StopCondition;
 
 /// The timeline lane of the only node.
 const NODE: Lane = Lane::Machine(0);
 
 /// The observer type of both worlds. Sharing one type means that the node is compiled only once.
-pub(crate) type Witnesses = Arc<dyn Witness>;
+pub(crate) type SharedObserver = Arc<dyn NodeObserver>;
 
 /// The observer of a single-node run.
 #[derive(Clone)]
 pub(crate) struct SimTrace {
-    inner: Arc<Mutex<Watched>>,
+    inner: Arc<Mutex<TraceState>>,
 }
 
-struct Watched {
-    chronicle: Chronicle,
-    story: Story,
+struct TraceState {
+    event_log: EventLog,
+    timeline: Timeline,
     coverage: Coverage,
     findings: Findings,
     commits: CommitNeverRegresses,
     view: Arc<View>,
     /// Publishes that await a response, by entry shard and request id.
     publishes: BTreeMap<(ShardId, RequestId), (TopicName, Draft)>,
-    pulls: PullsUnderWay,
+    pulls: InFlightPulls,
     /// Whether to change one payload byte, to check that the chain hash detects it.
     tamper: bool,
 }
@@ -55,23 +55,23 @@ struct Watched {
 impl SimTrace {
     pub(crate) fn new(
         findings: Findings,
-        Watch { log, story, ticks, tamper, until }: Watch,
+        RunOptions { log, timeline, hashes: ticks, tamper, until }: RunOptions,
     ) -> Self {
-        let watched = Watched {
-            chronicle: Chronicle::new(log, until, ticks),
-            story,
+        let state = TraceState {
+            event_log: EventLog::new(log, until, ticks),
+            timeline,
             coverage: Coverage::default(),
             findings,
             commits: CommitNeverRegresses::default(),
             view: Arc::default(),
             publishes: BTreeMap::new(),
-            pulls: PullsUnderWay::default(),
+            pulls: InFlightPulls::default(),
             tamper,
         };
-        Self { inner: Arc::new(Mutex::new(watched)) }
+        Self { inner: Arc::new(Mutex::new(state)) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Watched> {
+    fn lock(&self) -> MutexGuard<'_, TraceState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -81,23 +81,23 @@ impl SimTrace {
     }
 
     /// Adds an action of the world to the chain hash, the timeline and the short log.
-    pub(crate) fn world(&self, event: &str) {
-        let mut watched = self.lock();
-        watched.chronicle.event(event);
-        if watched.chronicle.is_short() {
-            watched.chronicle.print("world", event);
+    pub(crate) fn log_world(&self, event: &str) {
+        let mut state = self.lock();
+        state.event_log.record(event);
+        if state.event_log.prints_changes() {
+            state.event_log.print("world", event);
         }
-        watched.story.happens(Lane::World, Kind::Fault, None, || event.to_owned());
+        state.timeline.record(Lane::World, EventCategory::Fault, None, || event.to_owned());
     }
 
     /// Records an injected fault for coverage.
-    pub(crate) fn strikes(&self, class: &'static str) {
-        self.lock().coverage.strikes(class, elapsed());
+    pub(crate) fn on_fault(&self, class: &'static str) {
+        self.lock().coverage.on_fault(class, elapsed());
     }
 
     /// Returns the protocol phases that the faults coincided with.
-    pub(crate) fn reached(&self) -> Reached {
-        self.lock().coverage.reached()
+    pub(crate) fn coverage(&self) -> CoverageCounts {
+        self.lock().coverage.counts()
     }
 
     /// Returns the latest metadata view published by the control state machine.
@@ -106,18 +106,18 @@ impl SimTrace {
     }
 
     /// Adds a client's observation to the chain hash.
-    pub(crate) fn client(&self, event: &impl Hash) {
-        self.lock().chronicle.event(event);
+    pub(crate) fn log_client(&self, event: &impl Hash) {
+        self.lock().event_log.record(event);
     }
 
     /// Records a process start, and drops the previous process's pending requests.
-    pub(crate) fn started(&self) {
-        let mut watched = self.lock();
-        watched.story.happens(NODE, Kind::Process, None, || "starts".to_owned());
-        watched.coverage.passes(Phase::Start, elapsed());
-        watched.commits.restarted();
-        watched.publishes.clear();
-        watched.pulls.restarted();
+    pub(crate) fn on_start(&self) {
+        let mut state = self.lock();
+        state.timeline.record(NODE, EventCategory::Process, None, || "starts".to_owned());
+        state.coverage.on_phase(Phase::Start, elapsed());
+        state.commits.on_restart();
+        state.publishes.clear();
+        state.pulls.on_restart();
     }
 
     /// Returns how many pulls of a subscription arrived while the node was serving another.
@@ -126,25 +126,25 @@ impl SimTrace {
     }
 
     /// Describes a pull that has had no response for `age`, if there is one.
-    pub(crate) fn stuck(&self, age: Duration) -> Option<String> {
+    pub(crate) fn stuck_pull(&self, age: Duration) -> Option<String> {
         self.lock().pulls.stuck(elapsed().saturating_sub(age))
     }
 
     /// Returns the chain hash so far, and the number of events.
     pub(crate) fn chain(&self) -> (u64, u64) {
-        self.lock().chronicle.sum()
+        self.lock().event_log.chain()
     }
 }
 
-impl Watched {
+impl TraceState {
     /// Records a client's publish or pull request to a shard.
-    fn asked(&mut self, id: (ShardId, RequestId), request: &Request) {
+    fn on_request(&mut self, id: (ShardId, RequestId), request: &Request) {
         match request {
-            Request::Publish(Submission { topic, draft, .. }) => {
+            Request::Publish(PublishRequest { topic, draft, .. }) => {
                 self.publishes.insert(id, (topic.clone(), draft.clone()));
             }
             Request::Pull { subscription, .. } => {
-                self.pulls.began(id, subscription.as_str(), elapsed());
+                self.pulls.on_start(id, subscription.as_str(), elapsed());
             }
             Request::PublishBatch(..)
             | Request::Fetch { .. }
@@ -156,12 +156,12 @@ impl Watched {
     }
 
     /// Checks a shard's responses before they are sent.
-    fn answers(&mut self, shard: ShardId, effects: &[ShardEffect]) {
+    fn on_responses(&mut self, shard: ShardId, effects: &[ShardEffect]) {
         for effect in effects {
             let ShardEffect::Reply { id, response } = effect else {
                 continue;
             };
-            self.pulls.ended((shard, *id));
+            self.pulls.on_finish((shard, *id));
             let Some((topic, message)) = self.publishes.remove(&(shard, *id)) else {
                 continue;
             };
@@ -169,7 +169,7 @@ impl Watched {
                 && let Some(found) = self.view.partition_number(&topic, *partition)
             {
                 let log = &mut self.findings.lock().log;
-                log.acknowledged(found.id, *offset, &message);
+                log.on_acknowledged(found.id, *offset, &message);
             }
         }
     }
@@ -179,36 +179,36 @@ impl TraceRaft for SimTrace {}
 
 impl Trace<Shard> for SimTrace {
     fn input(&self, shard: &Shard, now: Now, input: &ShardInput) {
-        let mut watched = self.lock();
-        watched.chronicle.event((shard.id(), now, input));
+        let mut state = self.lock();
+        state.event_log.record((shard.id(), now, input));
         if let ShardInput::Requested { id, request } = input {
-            watched.asked((shard.id(), *id), request);
+            state.on_request((shard.id(), *id), request);
         }
         if let Some(phase) = Phase::of_input(input) {
-            watched.coverage.passes(phase, elapsed());
+            state.coverage.on_phase(phase, elapsed());
         }
-        explain::shard_takes(&watched.story, NODE, input);
-        if watched.chronicle.is_full() {
-            watched.chronicle.print(&format!("shard {}", shard.id().0), &format!("<- {input:?}"));
+        explain::record_shard_input(&state.timeline, NODE, input);
+        if state.event_log.prints_all() {
+            state.event_log.print(&format!("shard {}", shard.id().0), &format!("<- {input:?}"));
         }
     }
 
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
-        let mut watched = self.lock();
-        watched.chronicle.event(effects);
-        watched.answers(shard.id(), effects);
-        let Watched { coverage, view, .. } = &mut *watched;
+        let mut state = self.lock();
+        state.event_log.record(effects);
+        state.on_responses(shard.id(), effects);
+        let TraceState { coverage, view, .. } = &mut *state;
         for effect in effects {
-            Phase::of_effect(effect, view, |phase| coverage.passes(phase, elapsed()));
+            Phase::of_effect(effect, view, |phase| coverage.on_phase(phase, elapsed()));
         }
-        explain::shard_does(&watched.story, NODE, effects);
-        let Watched { commits, findings, .. } = &mut *watched;
-        shard.touched().for_each(|one| commits.stepped(one.id(), one.commit(), findings));
-        watched.findings.stepped(shard);
-        if watched.chronicle.is_full() {
+        explain::record_shard_effects(&state.timeline, NODE, effects);
+        let TraceState { commits, findings, .. } = &mut *state;
+        shard.touched().for_each(|one| commits.on_step(one.id(), one.commit(), findings));
+        state.findings.on_shard_step(shard);
+        if state.event_log.prints_all() {
             for effect in effects {
-                watched
-                    .chronicle
+                state
+                    .event_log
                     .print(&format!("shard {}", shard.id().0), &format!("-> {effect:?}"));
             }
         }
@@ -217,61 +217,61 @@ impl Trace<Shard> for SimTrace {
 
 impl Trace<Gossip> for SimTrace {
     fn input(&self, _: &Gossip, now: Now, input: &GossipInput) {
-        self.lock().chronicle.event((now, input));
+        self.lock().event_log.record((now, input));
     }
 
     fn handled(&self, gossip: &Gossip, effects: &[GossipEffect]) {
-        let mut watched = self.lock();
-        watched.chronicle.event(effects);
-        BoundsHold::stepped(gossip, &watched.findings);
+        let mut state = self.lock();
+        state.event_log.record(effects);
+        BoundsHold::on_step(gossip, &state.findings);
     }
 }
 
 impl Trace<Control> for SimTrace {
     fn input(&self, _: &Control, now: Now, input: &ControlInput) {
-        let mut watched = self.lock();
-        watched.chronicle.event((now, input));
-        if watched.chronicle.is_short() {
-            watched.chronicle.print("control", &format!("<- {input:?}"));
+        let mut state = self.lock();
+        state.event_log.record((now, input));
+        if state.event_log.prints_changes() {
+            state.event_log.print("control", &format!("<- {input:?}"));
         }
     }
 
     fn handled(&self, control: &Control, effects: &[ControlEffect]) {
-        let mut watched = self.lock();
-        watched.chronicle.event(effects);
+        let mut state = self.lock();
+        state.event_log.record(effects);
         for effect in effects {
             if let ControlEffect::Show(view) = effect {
-                BoundsHold::shown(view, &watched.findings);
-                watched.findings.tiers(|tiers| tiers.shown(view));
-                watched.view = view.clone();
+                BoundsHold::on_view(view, &state.findings);
+                state.findings.tiers(|tiers| tiers.on_view(view));
+                state.view = view.clone();
             }
         }
-        BoundsHold::stepped(control, &watched.findings);
+        BoundsHold::on_step(control, &state.findings);
     }
 }
 
 /// Options for observing and stopping a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Watch {
-    pub(crate) log: Log,
+pub(crate) struct RunOptions {
+    pub(crate) log: Verbosity,
     /// The timeline that records the run's events.
-    pub(crate) story: Story,
+    pub(crate) timeline: Timeline,
     /// Receives the chain hash after each event.
-    pub(crate) ticks: Option<Ticks>,
+    pub(crate) hashes: Option<HashHistory>,
     /// Whether to change one payload byte, to check that the chain hash detects it.
     pub(crate) tamper: bool,
-    pub(crate) until: Until,
+    pub(crate) until: StopCondition,
 }
 
-impl Watch {
+impl RunOptions {
     /// Returns options that run to the end, and print and record nothing.
-    pub(crate) fn none() -> Self {
+    pub(crate) fn quiet() -> Self {
         Self {
-            log: Log::None,
-            story: Story::default(),
-            ticks: None,
+            log: Verbosity::None,
+            timeline: Timeline::default(),
+            hashes: None,
             tamper: false,
-            until: Until::default(),
+            until: StopCondition::default(),
         }
     }
 }

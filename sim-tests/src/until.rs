@@ -9,27 +9,28 @@ use crate::time::elapsed;
 
 /// The condition on which a run stops early. The default never stops it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Until {
+pub(crate) struct StopCondition {
     /// Stop after this much simulated time.
     pub(crate) time: Option<Duration>,
     /// Stop when this invariant is violated.
     pub(crate) violated: Option<&'static str>,
 }
 
-impl Until {
+impl StopCondition {
     /// Whether the time limit has passed.
-    pub(crate) fn is_late(self) -> bool {
+    pub(crate) fn is_past_deadline(self) -> bool {
         self.time.is_some_and(|time| elapsed() > time)
     }
 
     /// Runs `world` until it finishes or the condition holds. The condition is checked only when
     /// the world wakes anyway: a timer would add an event and change the run.
-    pub(crate) async fn follow(self, findings: &Findings, life: impl Future<Output = ()>) {
-        let mut life = pin!(life);
-        let is_over = || self.is_late() || self.violated.is_some_and(|name| findings.has(name));
-        std::future::poll_fn(|context| match is_over() {
+    pub(crate) async fn drive(self, findings: &Findings, world: impl Future<Output = ()>) {
+        let mut world = pin!(world);
+        let should_stop =
+            || self.is_past_deadline() || self.violated.is_some_and(|name| findings.has(name));
+        std::future::poll_fn(|context| match should_stop() {
             true => Poll::Ready(()),
-            false => life.as_mut().poll(context),
+            false => world.as_mut().poll(context),
         })
         .await;
     }

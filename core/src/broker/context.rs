@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::delivery::{Burial, Moment};
+use super::delivery::{DeadLetter, InputTime};
 use super::event::ShardEffect;
-use super::log::{Record, Submission};
+use super::log::{PublishRequest, Record};
 use super::options::ShardOptions;
-use super::replication::{Duty, Images};
+use super::replication::{Action, TransferSlots};
 use super::request::{ReplyTo, Response};
 use super::status::Counters;
-use crate::broker::delivery::{DELIVERY_BYTES_MAX, Run};
+use crate::broker::delivery::{DELIVERY_BYTES_MAX, OffsetRange};
 use crate::cluster::ClusterClock;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
@@ -29,28 +29,28 @@ pub(super) const READS_MAX: usize = 256;
 
 /// A read in flight.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PendingRead {
     pub(crate) partition: PartitionId,
-    pub(crate) what: Reading,
+    pub(crate) purpose: ReadPurpose,
     /// Whether the read goes to the object store instead of the disk.
-    pub(crate) is_recalled: bool,
+    pub(crate) is_remote: bool,
 }
 
 /// The purpose of a read, which determines how its result is handled.
 #[derive(Clone, Debug)]
-pub(crate) enum Reading {
+pub(crate) enum ReadPurpose {
     /// A fetch: a read without a subscription.
     Fetch(Fetch),
     /// A seek by time for the start of a fetch. If all messages are older, the fetch starts at its
     /// own `from`.
-    FetchFrom(Fetch, WallTime),
+    FetchSeek(Fetch, WallTime),
     /// A pull of a subscription.
-    Pull(Box<Pulling>),
+    Pull(Box<PendingPull>),
     /// A seek by time for the start of a subscription, identified by its id and the change that
     /// created it. If all messages are older, it starts at the given offset.
-    Begin(SubscriptionId, ChangeIndex, Offset, WallTime),
+    CursorSeek(SubscriptionId, ChangeIndex, Offset, WallTime),
     /// A message to be dead-lettered.
-    Bury(Burial),
+    DeadLetter(DeadLetter),
     /// The delayed messages from this offset on, which a trim carries into the partition's state.
     Carry(Offset),
     /// Entries for a follower.
@@ -64,17 +64,17 @@ pub(crate) enum Reading {
 
 /// The partition and message that a dead letter was created from.
 #[derive(Clone, Debug)]
-pub(crate) struct Grave {
+pub(crate) struct DeadLetterSource {
     pub(crate) partition: PartitionId,
-    pub(crate) burial: Burial,
+    pub(crate) dead_letter: DeadLetter,
 }
 
 /// The dead letters that a shard is publishing.
 #[derive(Debug, Default)]
 pub(crate) struct DeadLetters {
     /// Dead letters that partitions have created and the shard has not routed yet.
-    queued: VecDeque<(Grave, Submission)>,
-    in_flight: BTreeMap<RequestId, Grave>,
+    queued: VecDeque<(DeadLetterSource, PublishRequest)>,
+    in_flight: BTreeMap<RequestId, DeadLetterSource>,
     /// Partitions that wait until fewer dead letters are pending.
     deferred: BTreeSet<PartitionId>,
 }
@@ -90,7 +90,7 @@ impl DeadLetters {
         self.queued.len() + self.in_flight.len()
     }
 
-    pub(crate) fn push(&mut self, source: Grave, message: Submission) {
+    pub(crate) fn push(&mut self, source: DeadLetterSource, message: PublishRequest) {
         self.queued.push_back((source, message));
     }
 
@@ -98,7 +98,7 @@ impl DeadLetters {
     pub(crate) fn start_next(
         &mut self,
         allocate_id: impl FnOnce() -> RequestId,
-    ) -> Option<(RequestId, Submission)> {
+    ) -> Option<(RequestId, PublishRequest)> {
         let (source, message) = self.queued.pop_front()?;
         let id = allocate_id();
         self.in_flight.insert(id, source);
@@ -106,7 +106,7 @@ impl DeadLetters {
     }
 
     /// Removes a dead letter whose publish has ended, and returns its source.
-    pub(crate) fn finish(&mut self, id: RequestId) -> Option<Grave> {
+    pub(crate) fn finish(&mut self, id: RequestId) -> Option<DeadLetterSource> {
         self.in_flight.remove(&id)
     }
 
@@ -122,10 +122,10 @@ impl DeadLetters {
 
 /// The memory accounting of a shard, in bytes, and the eviction order of its cache.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct MemoryBudget {
     pub(crate) in_flight: usize,
     /// Total bytes submitted to the disk since the shard started.
-    pub(crate) entered: u64,
+    pub(crate) submitted: u64,
     pub(crate) cached: usize,
     /// Bytes of uncommitted entries. They are cached and cannot be evicted.
     pub(crate) uncommitted: usize,
@@ -137,91 +137,101 @@ pub(crate) struct Ledger {
 
 /// The state that all partitions of a shard share.
 #[derive(Debug, Default)]
-pub(crate) struct Bench {
+pub(crate) struct ShardResources {
     pub(crate) options: ShardOptions,
     pub(crate) disk: DiskSpace,
-    pub(crate) ledger: Ledger,
+    pub(crate) budget: MemoryBudget,
     pub(crate) counters: Counters,
-    pub(crate) reads: BTreeMap<ReadId, Asked>,
-    pub(crate) answers: VecDeque<(ReplyTo, Response)>,
+    pub(crate) reads: BTreeMap<ReadId, PendingRead>,
+    pub(crate) responses: VecDeque<(ReplyTo, Response)>,
     /// Settle requests that a handover has stopped holding, and whether each is confirmed.
     pub(crate) settlements: VecDeque<(RequestId, bool)>,
     next_read: ReadId,
     /// The number of object store operations started so far, which is also the id of the latest.
-    works: u64,
+    archive_operations: u64,
     /// A counting semaphore: each state upload in flight holds one clone.
-    pub(crate) keeps: Arc<()>,
+    pub(crate) state_uploads: Arc<()>,
     /// The next upload slot for a partial segment: for normal uploads, and for urgent ones that
     /// free disk space.
-    next_small: [Time; 2],
+    next_upload_slots: [Time; 2],
     /// Seeks for the start of a subscription that wait for a free read slot. Bounded by the number
     /// of cursors, because each seek creates one.
-    pub(crate) put_off: BTreeSet<(PartitionId, SubscriptionId)>,
+    pub(crate) deferred_seeks: BTreeSet<(PartitionId, SubscriptionId)>,
     /// Reads for followers that wait for a free read slot. Each follower has at most one for
     /// replication and one for backfill.
-    put_off_scans: BTreeMap<(PartitionId, DiskId, bool), (EntryIndex, usize)>,
+    deferred_scans: BTreeMap<(PartitionId, DiskId, bool), (EntryIndex, usize)>,
     /// A reusable buffer for the actions that a call into replication returns.
-    pub(crate) duties: Vec<Duty>,
+    pub(crate) actions: Vec<Action>,
     /// The slots for the snapshots that the shard's partitions send and receive.
-    pub(crate) images: Images,
+    pub(crate) transfer_slots: TransferSlots,
     /// The latest cluster metadata.
     pub(crate) view: Arc<View>,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) clock: ClusterClock,
 }
 
-impl Bench {
+impl ShardResources {
     pub(crate) fn new(options: ShardOptions, origin: Now) -> Self {
         Self { options, clock: ClusterClock::new(origin), ..Self::default() }
     }
 
     /// Removes and returns the next deferred seek, if a read slot is free.
-    pub(crate) fn next_put_off(&mut self) -> Option<(PartitionId, SubscriptionId)> {
-        if self.reads.len() < READS_MAX { self.put_off.pop_first() } else { None }
+    pub(crate) fn next_deferred_seek(&mut self) -> Option<(PartitionId, SubscriptionId)> {
+        if self.reads.len() < READS_MAX { self.deferred_seeks.pop_first() } else { None }
     }
 
     /// Reserves the next upload slot for a partial segment. Slots are `interval` apart. Urgent
     /// uploads have their own sequence of slots.
-    pub(crate) fn turn(&mut self, is_urgent: bool, now: Time, pause: Duration) -> Time {
-        let next = &mut self.next_small[usize::from(is_urgent)];
-        let turn = now.max(*next);
-        *next = turn + pause;
-        turn
+    pub(crate) fn reserve_upload_slot(
+        &mut self,
+        is_urgent: bool,
+        now: Time,
+        interval: Duration,
+    ) -> Time {
+        let next = &mut self.next_upload_slots[usize::from(is_urgent)];
+        let slot = now.max(*next);
+        *next = slot + interval;
+        slot
     }
 
-    pub(crate) fn desk<'a>(&'a mut self, now: Now, effects: &'a mut Vec<ShardEffect>) -> Desk<'a> {
+    pub(crate) fn context<'a>(
+        &'a mut self,
+        now: Now,
+        effects: &'a mut Vec<ShardEffect>,
+    ) -> Context<'a> {
         let cluster_time = self.clock.at(now);
-        Desk { now, cluster_time, bench: self, effects }
+        Context { now, cluster_time, resources: self, effects }
     }
 }
 
 /// The time, effect list and shard resources for handling one input.
-pub(crate) struct Desk<'a> {
+pub(crate) struct Context<'a> {
     pub(crate) now: Now,
     /// The shard's estimate of cluster time at `now`.
     pub(crate) cluster_time: WallTime,
     pub(crate) effects: &'a mut Vec<ShardEffect>,
-    pub(crate) bench: &'a mut Bench,
+    pub(crate) resources: &'a mut ShardResources,
 }
 
-impl Desk<'_> {
-    pub(crate) fn answer(&mut self, reply: ReplyTo, response: Response) {
-        let is_doubt = matches!(response, Response::Unknown) && planted(Bug::DoubtTakenForRefusal);
-        let response = if is_doubt { Response::Refused(Refused::NotReady) } else { response };
-        self.bench.answers.push_back((reply, response));
+impl Context<'_> {
+    pub(crate) fn respond(&mut self, reply: ReplyTo, response: Response) {
+        let hides_unknown =
+            matches!(response, Response::Unknown) && planted(Bug::DoubtTakenForRefusal);
+        let response = if hides_unknown { Response::Refused(Refused::NotReady) } else { response };
+        self.resources.responses.push_back((reply, response));
     }
 
     pub(crate) fn refuse(&mut self, reply: ReplyTo, refused: Refused) {
-        self.answer(reply, Response::Refused(refused));
+        self.respond(reply, Response::Refused(refused));
     }
 
     pub(crate) fn counters(&mut self) -> &mut Counters {
-        &mut self.bench.counters
+        &mut self.resources.counters
     }
 
     /// The monotonic time and cluster time of the input.
-    pub(crate) fn moment(&self) -> Moment {
-        Moment { time: self.now.since_start, cluster: self.cluster_time }
+    pub(crate) fn input_time(&self) -> InputTime {
+        InputTime { time: self.now.since_start, cluster: self.cluster_time }
     }
 
     /// The time that message TTLs are checked against.
@@ -231,79 +241,80 @@ impl Desk<'_> {
 
     /// Whether the disk has free space for new entries.
     pub(crate) fn may_write(&self) -> bool {
-        self.bench.disk == DiskSpace::Free
+        self.resources.disk == DiskSpace::Free
     }
 
     /// Allocates the id of an object store operation.
-    pub(crate) fn number_work(&mut self) -> u64 {
-        self.bench.works += 1;
-        self.bench.works
+    pub(crate) fn next_archive_id(&mut self) -> u64 {
+        self.resources.archive_operations += 1;
+        self.resources.archive_operations
     }
 
     /// Registers a read and returns its id. Returns the purpose as the error if `READS_MAX` reads
     /// are in flight.
-    pub(crate) fn read(
+    pub(crate) fn register_read(
         &mut self,
         partition: PartitionId,
-        what: Reading,
-    ) -> Result<ReadId, Reading> {
-        if self.bench.reads.len() >= READS_MAX {
-            return Err(what);
+        purpose: ReadPurpose,
+    ) -> Result<ReadId, ReadPurpose> {
+        if self.resources.reads.len() >= READS_MAX {
+            return Err(purpose);
         }
-        self.bench.next_read = self.bench.next_read.next();
-        let asked = Asked { partition, what, is_recalled: false };
-        self.bench.reads.insert(self.bench.next_read, asked);
-        Ok(self.bench.next_read)
+        self.resources.next_read = self.resources.next_read.next();
+        let pending = PendingRead { partition, purpose, is_remote: false };
+        self.resources.reads.insert(self.resources.next_read, pending);
+        Ok(self.resources.next_read)
     }
 
     /// Reads entries for a follower, now or when a read slot is free. The flag in `key` marks a
     /// backfill read, which is deferred separately from the follower's replication read.
     pub(crate) fn scan(
         &mut self,
-        place: (PartitionId, DiskId, bool),
+        key: (PartitionId, DiskId, bool),
         from: EntryIndex,
         bytes_max: usize,
     ) {
-        let (partition, to, _) = place;
-        match self.read(partition, Reading::Entries { to, from }) {
+        let (partition, to, _) = key;
+        match self.register_read(partition, ReadPurpose::Entries { to, from }) {
             Ok(read) => {
                 self.effects.push(ShardEffect::Scan { read, partition, from, bytes_max });
             }
             Err(_) => {
-                self.bench.put_off_scans.insert(place, (from, bytes_max));
+                self.resources.deferred_scans.insert(key, (from, bytes_max));
             }
         }
     }
 
     /// Starts deferred reads for followers while read slots are free.
-    pub(crate) fn scan_put_off(&mut self) {
-        while self.bench.reads.len() < READS_MAX
-            && let Some((place, (from, bytes_max))) = self.bench.put_off_scans.pop_first()
+    pub(crate) fn start_deferred_scans(&mut self) {
+        while self.resources.reads.len() < READS_MAX
+            && let Some((key, (from, bytes_max))) = self.resources.deferred_scans.pop_first()
         {
-            self.scan(place, from, bytes_max);
+            self.scan(key, from, bytes_max);
         }
     }
 
     /// Whether the disk is out of space and the limit on bytes in flight is reached.
-    pub(crate) fn is_flooded(&self) -> bool {
-        !self.may_write() && self.bench.ledger.in_flight >= self.bench.options.in_flight_bytes
+    pub(crate) fn is_write_backlog_full(&self) -> bool {
+        !self.may_write()
+            && self.resources.budget.in_flight >= self.resources.options.in_flight_bytes
     }
 
     /// Whether the entries that wait only for followers, summed over all partitions, exceed the
     /// cache size.
-    pub(crate) fn is_held_up(&self) -> bool {
-        let Ledger { in_flight, uncommitted, .. } = self.bench.ledger;
-        uncommitted - in_flight > self.bench.options.cache_bytes
+    pub(crate) fn is_replication_backlog_full(&self) -> bool {
+        let MemoryBudget { in_flight, uncommitted, .. } = self.resources.budget;
+        uncommitted - in_flight > self.resources.options.cache_bytes
     }
 
     /// Charges a new entry to the memory budget.
     pub(crate) fn account(&mut self, partition: PartitionId, record: &Record) {
-        let ledger = &mut self.bench.ledger;
-        ledger.in_flight += record.len();
-        ledger.entered += record.len() as u64;
-        ledger.cached += record.footprint();
-        ledger.uncommitted += record.len();
-        ledger.evictions.push_back(partition);
+        let budget = &mut self.resources.budget;
+        budget.in_flight += record.len();
+        budget.submitted += record.len() as u64;
+        budget.cached += record.footprint();
+        budget.uncommitted += record.len();
+        budget.evictions.push_back(partition);
     }
 }
 
@@ -321,48 +332,49 @@ pub(in crate::broker) struct Fetch {
 
 /// A pull whose reserved messages are being read.
 #[derive(Clone, Debug)]
-pub(in crate::broker) struct Pulling {
+pub(in crate::broker) struct PendingPull {
     pub(in crate::broker) reply: ReplyTo,
     pub(super) subscription: SubscriptionId,
     /// The messages leased for this pull.
-    pub(super) runs: Vec<Run>,
+    pub(super) ranges: Vec<OffsetRange>,
     /// The number of `ranges` that have been read.
-    pub(super) runs_read: usize,
+    pub(super) ranges_read: usize,
     /// The number of disk reads so far.
     pub(crate) reads: usize,
     pub(super) records: Vec<Record>,
     /// Messages that compaction replaced with newer ones of the same key.
     pub(crate) superseded: BTreeSet<Offset>,
-    pub(crate) round: Round,
+    pub(crate) round: PullRound,
 }
 
-impl Pulling {
+impl PendingPull {
     /// The bytes that may still be added to the response.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn remaining_bytes(&self) -> usize {
         DELIVERY_BYTES_MAX.saturating_sub(self.records.iter().map(Record::len).sum())
     }
 
     /// Adds the records of the next range. Returns `false` if the range is incomplete: the pull
     /// must then stop, so that later ranges do not overtake the rest of it.
-    pub(super) fn take(&mut self, records: Vec<Record>) -> bool {
-        let whole = self.runs.get(self.runs_read).is_some_and(|run| run.count == records.len());
-        self.runs_read += 1;
+    pub(super) fn add_range(&mut self, records: Vec<Record>) -> bool {
+        let is_complete =
+            self.ranges.get(self.ranges_read).is_some_and(|range| range.count == records.len());
+        self.ranges_read += 1;
         self.records.extend(records);
-        whole
+        is_complete
     }
 
     /// Like `add_range`, for a compacted segment. An offset that is missing before the last record
     /// read counts as superseded.
-    pub(super) fn take_sparse(&mut self, mut records: Vec<Record>) -> bool {
-        let Some(run) = self.runs.get(self.runs_read).copied() else { return false };
-        let there: BTreeSet<Offset> = records.iter().map(|one| one.header().offset).collect();
-        let last = there.last().map_or(0, |last| last.0.min(run.from.0 + SUPERSEDED_MAX));
-        let before = (run.from.0..last).map(Offset);
-        self.superseded.extend(before.filter(|offset| !there.contains(offset)));
-        records.retain(|one| run.holds(one.header().offset));
-        self.runs_read += 1;
+    pub(super) fn add_sparse_range(&mut self, mut records: Vec<Record>) -> bool {
+        let Some(range) = self.ranges.get(self.ranges_read).copied() else { return false };
+        let present: BTreeSet<Offset> = records.iter().map(|one| one.header().offset).collect();
+        let last = present.last().map_or(0, |last| last.0.min(range.from.0 + SUPERSEDED_MAX));
+        let before = (range.from.0..last).map(Offset);
+        self.superseded.extend(before.filter(|offset| !present.contains(offset)));
+        records.retain(|one| range.contains(one.header().offset));
+        self.ranges_read += 1;
         self.records.extend(records);
-        run.offsets().all(|offset| there.contains(&offset) || self.superseded.contains(&offset))
+        range.offsets().all(|offset| present.contains(&offset) || self.superseded.contains(&offset))
     }
 }
 
@@ -374,7 +386,7 @@ const READ_AHEAD_GROWTH: usize = 8;
 
 /// The limits of one round of a pull.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Round {
+pub(crate) struct PullRound {
     /// The most messages to send.
     pub(crate) count_max: usize,
     /// The most messages to read.
@@ -383,7 +395,7 @@ pub(crate) struct Round {
     pub(crate) until: Time,
 }
 
-impl Round {
+impl PullRound {
     pub(crate) fn next(self) -> Self {
         Self { read_max: self.read_max.saturating_mul(READ_AHEAD_GROWTH), ..self }
     }

@@ -14,17 +14,17 @@ pub mod rpc;
 pub mod shard;
 pub mod status;
 
-pub use options::{ArchiveOptions, ShardOptions};
-pub use shard::{Shard, ShardSeed};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::*;
+pub use options::{ArchiveOptions, ShardOptions};
+pub use shard::{Shard, ShardSeed};
 
 /// The longest time that the data plane takes to respond to a publish. It is the sum of the waits
 /// for topic creation, forwarding to the leader, admission and the commit.
 pub const PUBLISH_ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(
     routing::TOPIC_WAIT.as_secs()
         + routing::ROUTE_WAIT.as_secs()
-        + admission::LOBBY_WAIT.as_secs()
+        + admission::ADMISSION_WAIT.as_secs()
         + partition::PUBLISH_WAIT.as_secs(),
 );

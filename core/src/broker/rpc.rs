@@ -11,11 +11,11 @@ use crate::zoo::{Bug, planted};
 /// The maximum number of times that a request is forwarded between nodes.
 pub const HOPS_MAX: u8 = 3;
 /// The maximum partitions in one request, and the maximum route hints in one response.
-pub const ROUTES_TOLD_MAX: usize = 10_000;
+pub const ROUTE_HINTS_MAX: usize = 10_000;
 
 /// A request forwarded to another node.
 #[derive(Clone, Debug, Hash)]
-pub struct Ask {
+pub struct PeerRequest {
     /// The hop count.
     pub hops: Hops,
     /// The time for which the sender waits for the response, counted from the request's arrival.
@@ -29,14 +29,14 @@ pub struct Ask {
 
 /// The response to a forwarded request.
 #[derive(Clone, Debug, Hash)]
-pub struct Answer {
+pub struct PeerResponse {
     /// The current leaders of partitions that the receiver does not lead in the requested epoch.
-    pub routes: Vec<Told>,
+    pub routes: Vec<RouteHint>,
     /// The outcome of the request.
     pub response: Response,
 }
 
-impl From<Response> for Answer {
+impl From<Response> for PeerResponse {
     fn from(response: Response) -> Self {
         Self { routes: Vec::new(), response }
     }
@@ -44,7 +44,7 @@ impl From<Response> for Answer {
 
 /// A redirect: the current route of a partition, with its topic and number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Told {
+pub struct RouteHint {
     /// The topic.
     pub topic: TopicName,
     /// The number of the partition within the topic.
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hops_come_to_an_end() {
+    fn hops_are_limited_and_all_counted() {
         let all: Vec<Hops> = std::iter::successors(Some(Hops::NONE), |hops| hops.next()).collect();
         assert_eq!(all.len(), usize::from(HOPS_MAX) + 1);
         assert!(all.iter().all(|hops| hops.hold()), "{all:?}");

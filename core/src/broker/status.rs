@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::dht::Lookups;
-use crate::error::Unreadable;
+use crate::error::ReadFailure;
 use crate::ids::{
     ChangeIndex, DiskId, EntryIndex, Epoch, Offset, PartitionId, SubscriptionId, TopicName,
 };
@@ -109,9 +109,9 @@ pub struct PartitionStatus {
     /// The first retained offset.
     pub start: Offset,
     /// Approximate usage of committed entries on disk.
-    pub disk: Held,
+    pub disk: TierUsage,
     /// Usage of the read cache.
-    pub memory: Held,
+    pub memory: TierUsage,
     /// Usage of the object store. Set only on a serving leader.
     pub archive: ArchiveStatus,
     /// The number of messages that are not due yet.
@@ -123,7 +123,7 @@ pub struct PartitionStatus {
     /// The hash chain over the committed entries.
     pub chain: u64,
     /// The corruption in the log, if any.
-    pub damaged: Option<Unreadable>,
+    pub damaged: Option<ReadFailure>,
     /// The status of each follower. Set only on the leader.
     pub followers: Vec<FollowerStatus>,
 }
@@ -140,7 +140,7 @@ impl PartitionStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ArchiveStatus {
     /// The retained messages that are archived, including those that are still on disk.
-    pub held: Held,
+    pub held: TierUsage,
     /// The number of messages removed by compaction.
     pub superseded: u64,
     /// Bytes of committed entries that are not archived yet.
@@ -151,7 +151,7 @@ pub struct ArchiveStatus {
 
 /// The usage of one storage tier by one or more partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Held {
+pub struct TierUsage {
     /// The number of messages.
     pub messages: u64,
     /// Bytes of entries.
@@ -162,7 +162,7 @@ pub struct Held {
     pub newest: Option<WallTime>,
 }
 
-impl Held {
+impl TierUsage {
     /// Combines two usages.
     #[must_use]
     pub fn with(self, other: Self) -> Self {

@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::metadata::{Partition, View};
-pub use super::topic::Key;
 use super::topic::Topic;
-pub use super::topic::topic_key;
+pub use super::topic::{Key, topic_key};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::cluster::dht::*;
@@ -40,7 +39,7 @@ impl Route {
 
     /// The sort key of the route: the greater one is newer. A higher partition id means that the
     /// topic was deleted and re-created.
-    fn age(&self) -> (PartitionId, Epoch) {
+    fn freshness(&self) -> (PartitionId, Epoch) {
         (self.partition, self.epoch)
     }
 }
@@ -70,18 +69,18 @@ pub struct Dht {
 impl Dht {
     /// Returns the newest known route to a partition, or `None` if the partition does not exist.
     pub fn find(&mut self, view: &View, topic: &TopicName, number: u32) -> Option<Route> {
-        let agreed = view.partition_number(topic, number)?;
-        let place = (topic.clone(), number);
-        let cached = self.routes.get(&place);
-        match cached.filter(|route| route.age() >= (agreed.id, agreed.epoch)) {
+        let committed = view.partition_number(topic, number)?;
+        let cache_key = (topic.clone(), number);
+        let cached = self.routes.get(&cache_key);
+        match cached.filter(|route| route.freshness() >= (committed.id, committed.epoch)) {
             Some(route) => {
                 self.lookups.hits += 1;
                 Some(route.clone())
             }
             None => {
                 self.lookups.misses += 1;
-                let route = Route::of(agreed);
-                self.keep(place, route.clone());
+                let route = Route::of(committed);
+                self.insert(cache_key, route.clone());
                 Some(route)
             }
         }
@@ -90,12 +89,12 @@ impl Dht {
     /// Records a route from another node's redirect, unless it is no newer than the cached one.
     /// Returns whether it was newer.
     pub fn redirected(&mut self, topic: &TopicName, number: u32, route: Route) -> bool {
-        let place = (topic.clone(), number);
-        let known = self.routes.get(&place);
-        let is_later = known.is_none_or(|known| known.age() < route.age());
+        let cache_key = (topic.clone(), number);
+        let known = self.routes.get(&cache_key);
+        let is_later = known.is_none_or(|known| known.freshness() < route.freshness());
         if is_later && !route.owners.is_empty() {
             self.lookups.redirects += 1;
-            self.keep(place, route);
+            self.insert(cache_key, route);
         }
         is_later
     }
@@ -126,16 +125,19 @@ impl Dht {
     pub fn check(&self) -> Result<(), String> {
         if self.routes.len() > ROUTES_MAX || self.order.len() != self.routes.len() {
             let (routes, order) = (self.routes.len(), self.order.len());
-            return Err(format!("{routes} cached routes and {order} in the eviction queue; the limit is {ROUTES_MAX}"));
+            return Err(format!(
+                "{routes} cached routes and {order} in the eviction queue; the limit is \
+                 {ROUTES_MAX}"
+            ));
         }
         Ok(())
     }
 
-    fn keep(&mut self, place: (TopicName, u32), route: Route) {
-        if self.routes.insert(place.clone(), route).is_some() {
+    fn insert(&mut self, cache_key: (TopicName, u32), route: Route) {
+        if self.routes.insert(cache_key.clone(), route).is_some() {
             return;
         }
-        self.order.push_back(place);
+        self.order.push_back(cache_key);
         if self.routes.len() > ROUTES_MAX {
             let oldest = self.order.pop_front().expect("the cache is not empty");
             self.routes.remove(&oldest);
@@ -147,9 +149,9 @@ impl Dht {
 /// that epoch or does not know the partition.
 #[must_use]
 pub fn redirect(view: &View, me: DiskId, partition: PartitionId, epoch: Epoch) -> Option<Route> {
-    let agreed = view.partitions.get(&partition)?;
-    let is_mine = agreed.leader == me && agreed.epoch == epoch;
-    (!is_mine).then(|| Route::of(agreed))
+    let committed = view.partitions.get(&partition)?;
+    let is_mine = committed.leader == me && committed.epoch == epoch;
+    (!is_mine).then(|| Route::of(committed))
 }
 
 /// Lists the routing table for display: each topic with its key and its routes in partition order.
@@ -165,8 +167,7 @@ pub fn topic_map(view: &View) -> impl Iterator<Item = (Key, &Topic, Vec<Route>)>
 mod tests {
     use super::*;
     use crate::cluster::metadata::Change;
-    use crate::cluster::topic::TopicConfig;
-    use crate::cluster::topic::key;
+    use crate::cluster::topic::{TopicConfig, key};
     use crate::ids::ChangeIndex;
 
     fn name(text: &str) -> TopicName {
@@ -175,7 +176,7 @@ mod tests {
 
     /// A single-node view with one topic of two partitions.
     fn view() -> View {
-        let mut view = crate::cluster::metadata::founded();
+        let mut view = crate::cluster::metadata::single_node_view();
         let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
         let change = Change::CreateTopic { name: name("t"), config };
         view.apply(ChangeIndex(view.version.0 + 5), &change);
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_the_sha_256() {
+    fn key_is_the_sha_256_of_the_name() {
         let abc = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(topic_key(&name("abc")).to_string(), abc);
         assert_eq!(topic_key(&name("abc")).slot(), 0xba78_16bf_8f01_cfea);
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_later_epoch_is_right() {
+    fn route_with_the_higher_epoch_wins() {
         let (view, mut dht, topic) = (view(), Dht::default(), name("t"));
         let first = dht.find(&view, &topic, 1).expect("the partition has a route");
         assert_eq!(dht.find(&view, &topic, 1), Some(first.clone()));
@@ -204,23 +205,26 @@ mod tests {
         assert_eq!(dht.lookups(), Lookups { hits: 2, misses: 1, redirects: 1 });
 
         // The view overtakes the redirect.
-        let mut past = view.clone();
+        let mut newer_view = view.clone();
         for boot in 2..5 {
-            let index = past.version.next();
-            past.apply(index, &crate::cluster::metadata::restarted(boot));
+            let index = newer_view.version.next();
+            newer_view.apply(index, &crate::cluster::metadata::restarted(boot));
         }
-        let found = dht.find(&past, &topic, 1).expect("the partition has a route");
+        let found = dht.find(&newer_view, &topic, 1).expect("the partition has a route");
         assert_eq!(found.epoch.0, first.epoch.0 + 3);
         assert_eq!(dht.lookups().misses, 2);
-        assert_eq!(dht.find(&past, &name("u"), 0), None);
-        assert_eq!(redirect(&past, DiskId(1), found.partition, found.epoch), None);
-        assert_eq!(redirect(&past, DiskId(1), found.partition, first.epoch), Some(found.clone()));
-        assert_eq!(redirect(&past, DiskId(2), found.partition, found.epoch), Some(found));
-        assert_eq!(topic_map(&past).map(|(_, _, routes)| routes.len()).sum::<usize>(), 2);
+        assert_eq!(dht.find(&newer_view, &name("u"), 0), None);
+        assert_eq!(redirect(&newer_view, DiskId(1), found.partition, found.epoch), None);
+        assert_eq!(
+            redirect(&newer_view, DiskId(1), found.partition, first.epoch),
+            Some(found.clone())
+        );
+        assert_eq!(redirect(&newer_view, DiskId(2), found.partition, found.epoch), Some(found));
+        assert_eq!(topic_map(&newer_view).map(|(_, _, routes)| routes.len()).sum::<usize>(), 2);
     }
 
     #[test]
-    fn the_oldest_routes_make_room() {
+    fn full_cache_evicts_the_oldest_routes() {
         let (mut dht, topic) = (Dht::default(), name("t"));
         for number in 0..=ROUTES_MAX as u32 {
             let partition = PartitionId(u64::from(number));

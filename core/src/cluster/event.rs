@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::liveness::LivenessMap;
+use super::remote::{Origin, StoreMark};
 use crate::cluster::ClusterClock;
 use crate::cluster::consensus::{RaftChange, RaftStatus};
 use crate::cluster::message::{
-    AskLogEnds, Complaint, ControlMessage, JoinRefused, Joined, LogEnds,
+    ControlMessage, JoinError, Joined, LogEnds, LogEndsQuery, ReplicaReport,
 };
-use crate::cluster::metadata::{Adjustment, Change, Leaving, RestoredTopic, SettingUpdate, View};
-use crate::cluster::origin::{Origin, StoreMark};
+use crate::cluster::metadata::{Change, IsrChange, Leaving, RestoredTopic, SettingUpdate, View};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{DeliveryAsked, StartFrom};
+use crate::cluster::subscription::{DeliveryPatch, StartFrom};
 use crate::cluster::topic::ConfigPatch;
-use crate::cluster::verdicts::Verdicts;
 use crate::error::Refused;
 use crate::ids::{
     Boot, ChangeIndex, DiskId, PartitionId, RequestId, ShardId, SubscriptionId, TopicName,
@@ -55,7 +55,7 @@ pub enum ControlInput {
         message: ControlMessage,
     },
     /// Gossip's view of node liveness changed.
-    Judged(Arc<Verdicts>),
+    Judged(Arc<LivenessMap>),
     /// A shard sent a report.
     Reported {
         /// The reporting shard.
@@ -93,7 +93,7 @@ pub enum ControlEffect {
         /// The requesting node.
         asker: DiskId,
         /// The request.
-        ask: AskLogEnds,
+        ask: LogEndsQuery,
     },
     /// Reconfigure the Raft group, which this node leads.
     Reconfigure(RaftChange),
@@ -122,10 +122,11 @@ pub enum ControlEffect {
 pub enum Halt {
     /// The node's registration was rejected.
     #[error("{0}")]
-    Refused(JoinRefused),
+    Refused(JoinError),
     /// A later boot with the same disk id has registered.
     #[error(
-        "this data directory was copied or rolled back: the cluster has registered boot {known}, but this is boot {mine}; start with an empty directory"
+        "this data directory was copied or rolled back: the cluster has registered boot {known}, \
+         but this is boot {mine}; start with an empty directory"
     )]
     Outdated {
         /// This boot.
@@ -135,7 +136,8 @@ pub enum Halt {
     },
     /// An unsafe recovery discarded metadata that this data directory has committed.
     #[error(
-        "the cluster was recovered from a node that had no record of this node's registration; start with an empty directory"
+        "the cluster was recovered from a node that had no record of this node's registration; \
+         start with an empty directory"
     )]
     Forgotten,
     /// The node was decommissioned or replaced.
@@ -148,7 +150,7 @@ impl Halt {
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
-            Self::Refused(why) => why.is_final(),
+            Self::Refused(reason) => reason.is_final(),
             Self::Outdated { .. } | Self::Forgotten | Self::Retired => true,
         }
     }
@@ -166,7 +168,7 @@ pub enum ControlRequest {
         /// The start position in partitions that already exist.
         from: StartFrom,
         /// The delivery settings.
-        delivery: DeliveryAsked,
+        delivery: DeliveryPatch,
     },
     /// Delete a subscription.
     Unsubscribe {
@@ -224,7 +226,7 @@ pub enum ControlRequest {
         /// The subscription's id.
         id: SubscriptionId,
         /// The settings to change.
-        patch: DeliveryAsked,
+        patch: DeliveryPatch,
     },
 }
 
@@ -265,9 +267,9 @@ pub enum Report {
     /// A consumer is using the subscription. Sent periodically.
     Used(SubscriptionId),
     /// A partition's leader proposes an ISR change.
-    Adjust(Adjustment),
+    Adjust(IsrChange),
     /// A slow or corrupt replica, to be reported to the controller.
-    Complaint(Complaint),
+    Complaint(ReplicaReport),
     /// The log ends of this shard's partitions.
     LogEnds {
         /// The requesting node.

@@ -5,6 +5,9 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::metadata::Registration;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::message::*;
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, PartitionId, SubscriptionId,
 };
@@ -18,7 +21,7 @@ pub enum ControlMessage {
     /// A heartbeat, from a node to every voter.
     Heartbeat(Heartbeat),
     /// A voter's response to a heartbeat.
-    HeartbeatAnswer(HeartbeatAnswer),
+    HeartbeatAnswer(HeartbeatResponse),
     /// A registration request from an unregistered boot. Any node accepts it and forwards it to the
     /// leader.
     Join {
@@ -30,11 +33,11 @@ pub enum ControlMessage {
         via: Option<DiskId>,
     },
     /// The controller's request for a node's log ends.
-    AskLogEnds(AskLogEnds),
+    AskLogEnds(LogEndsQuery),
     /// The response to `AskLogEnds`.
     LogEnds(LogEnds),
     /// A replica's report of a problem to the controller.
-    Complaint(Complaint),
+    Complaint(ReplicaReport),
     /// The response to `Join`, sent to the joining node or to the node that forwarded the request.
     JoinAnswer {
         /// The joining node.
@@ -42,13 +45,13 @@ pub enum ControlMessage {
         /// The joining node's boot.
         boot: Boot,
         /// The result.
-        answer: JoinAnswer,
+        answer: JoinResponse,
     },
     /// Asks the leader of some partitions whether a subscription's start offsets are committed.
     /// Sent by the node that received the subscribe request.
-    AskBegun(Begun),
+    AskBegun(SubscriptionPartitions),
     /// The response to `AskBegun`: the requested partitions whose start offset is committed.
-    Begun(Begun),
+    Begun(SubscriptionPartitions),
     /// Announces a controlled shutdown to every voter, so that other nodes take over.
     Farewell,
     /// Asks the controller to rebalance replicas and leadership now.
@@ -76,7 +79,7 @@ impl Versioned for ControlMessage {
 /// A list of at most [`START_QUERY_PARTITIONS_MAX`] partitions of a subscription, in a start offset
 /// request or response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Begun {
+pub struct SubscriptionPartitions {
     /// The subscription.
     pub subscription: SubscriptionId,
     /// The change that created the subscription.
@@ -86,7 +89,7 @@ pub struct Begun {
 }
 
 /// The maximum number of partitions in a [`SubscriptionPartitions`].
-pub const BEGUN_MAX: usize = 1_000;
+pub const START_QUERY_PARTITIONS_MAX: usize = 1_000;
 
 /// A node's periodic liveness message to the voters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -103,7 +106,7 @@ pub struct Heartbeat {
 
 /// A problem that a replica reports to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Complaint {
+pub enum ReplicaReport {
     /// From the leader: an ISR member delays commits and cannot be removed.
     Slow {
         /// The partition.
@@ -124,7 +127,7 @@ pub enum Complaint {
 
 /// A voter's response to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct HeartbeatAnswer {
+pub struct HeartbeatResponse {
     /// The echo of [`Heartbeat::sent`].
     pub sent: u64,
     /// The voter's wall clock.
@@ -134,7 +137,7 @@ pub struct HeartbeatAnswer {
     /// A lower bound on cluster time, in microseconds, from the times stored on disk.
     pub reached: u64,
     /// The sender's registration according to the voter's metadata.
-    pub known: Known,
+    pub known: RegistrationStatus,
     /// Whether the voter is the active controller: the Raft leader, recently acknowledged by a
     /// quorum.
     pub acts: bool,
@@ -142,7 +145,7 @@ pub struct HeartbeatAnswer {
 
 /// A node's registration according to a voter's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Known {
+pub enum RegistrationStatus {
     /// The node is not registered.
     Unknown,
     /// This boot of the node is registered.
@@ -153,14 +156,14 @@ pub enum Known {
 
 /// The controller's request for the log ends of some partitions on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct AskLogEnds {
+pub struct LogEndsQuery {
     /// The request id, echoed in the response.
     pub number: u64,
     /// The partitions.
     pub partitions: Vec<PartitionId>,
 }
 
-impl AskLogEnds {
+impl LogEndsQuery {
     /// The request id that a node uses during shutdown to have its own shards commit their delivery
     /// state. The controller's ids start at 1.
     pub const DRAIN: u64 = 0;
@@ -191,11 +194,11 @@ pub struct LogEnd {
 
 /// The result of a `Join` request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum JoinAnswer {
+pub enum JoinResponse {
     /// The boot is registered.
     Joined(Joined),
     /// The registration was rejected.
-    Refused(JoinRefused),
+    Refused(JoinError),
     /// The receiver is not the leader and does not know the leader, or cannot decide yet. The
     /// joining node retries.
     Elsewhere,
@@ -229,16 +232,21 @@ pub struct MemberAddress {
 
 /// The reason why a registration was rejected. The metadata is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum JoinRefused {
+pub enum JoinError {
     /// The data directory belongs to another cluster.
-    #[error("this data directory belongs to cluster {0}, but the contacted nodes belong to cluster {1}")]
+    #[error(
+        "this data directory belongs to cluster {0}, but the contacted nodes belong to cluster {1}"
+    )]
     OtherCluster(ClusterId, ClusterId),
     /// The disk id was retired: the node was replaced or decommissioned.
-    #[error("this data directory's identity was retired from the cluster; start with an empty directory")]
+    #[error(
+        "this data directory's identity was retired from the cluster; start with an empty directory"
+    )]
     Retired,
     /// The same or a later boot of this disk id is already registered.
     #[error(
-        "this data directory is a copy or was rolled back: its boot {asked} is not newer than the registered boot {known}; start with an empty directory"
+        "this data directory is a copy or was rolled back: its boot {asked} is not newer than \
+         the registered boot {known}; start with an empty directory"
     )]
     OldBoot {
         /// The boot that tried to register.
@@ -248,7 +256,8 @@ pub enum JoinRefused {
     },
     /// Another process with the same disk id is running at this address.
     #[error(
-        "a node with this data directory's identity is running at {0}: if this directory is a copy, start with an empty one; if it was moved, stop that node first"
+        "a node with this data directory's identity is running at {0}: if this directory is a \
+         copy, start with an empty one; if it was moved, stop that node first"
     )]
     Copied(SocketAddr),
     /// Another running node has the same name.
@@ -258,7 +267,9 @@ pub enum JoinRefused {
     #[error("the cluster already has the maximum number of nodes")]
     Full,
     /// The node does not support the cluster's feature level.
-    #[error("the cluster uses feature level {0}, which this version does not support; upgrade this node")]
+    #[error(
+        "the cluster uses feature level {0}, which this version does not support; upgrade this node"
+    )]
     Level(u32),
     /// The name, zone or capacity is out of range.
     #[error("the node's name, zone or capacity is out of range")]
@@ -266,18 +277,22 @@ pub enum JoinRefused {
     /// The name belongs to a different disk, which has the only complete replica of some
     /// partitions.
     #[error(
-        "only the disk of '{0}' has a complete replica of {1} of its partitions, and this is a different data directory: start the node with its original directory (--data-dir); if that is permanently lost, run `sprawlctl cluster decommission --at-once {0}` and start this node again"
+        "only the disk of '{0}' has a complete replica of {1} of its partitions, and this is a \
+         different data directory: start the node with its original directory (--data-dir); if \
+         that is permanently lost, run `sprawlctl cluster decommission --at-once {0}` and start \
+         this node again"
     )]
     HoldsAlone(String, usize),
     /// A registered node started under the name of another node that is down and cannot be retired
     /// safely.
     #[error(
-        "the name '{0}' belongs to another node, which is down and has partitions that no running node has: start this node under its own name"
+        "the name '{0}' belongs to another node, which is down and has partitions that no \
+         running node has: start this node under its own name"
     )]
     NameNeeded(String),
 }
 
-impl JoinRefused {
+impl JoinError {
     /// Returns whether a retry may succeed, because the conflicting node may have just failed.
     #[must_use]
     pub fn may_pass(&self) -> bool {

@@ -111,28 +111,28 @@ impl fmt::Display for TopicPattern {
 mod tests {
     use super::*;
 
-    fn means(pattern: &str, topic: &str) -> bool {
+    fn matches(pattern: &str, topic: &str) -> bool {
         let pattern: TopicPattern = pattern.parse().expect("valid pattern");
         pattern.matches(&topic.parse().expect("valid topic name"))
     }
 
     #[test]
-    fn a_star_is_one_level_and_an_arrow_the_rest() {
-        assert!(means("orders", "orders") && !means("orders", "orders.eu"));
-        assert!(means("orders.*", "orders.eu") && !means("orders.*", "orders"));
-        assert!(means("*.paid", "orders.paid") && !means("orders.*", "orders.eu.paid"));
-        assert!(means("orders.>", "orders.eu.paid") && !means("orders.>", "orders"));
-        assert!(means(">", "a") && means("*.b.>", "a.b.c"));
+    fn star_matches_one_level_and_arrow_matches_the_rest() {
+        assert!(matches("orders", "orders") && !matches("orders", "orders.eu"));
+        assert!(matches("orders.*", "orders.eu") && !matches("orders.*", "orders"));
+        assert!(matches("*.paid", "orders.paid") && !matches("orders.*", "orders.eu.paid"));
+        assert!(matches("orders.>", "orders.eu.paid") && !matches("orders.>", "orders"));
+        assert!(matches(">", "a") && matches("*.b.>", "a.b.c"));
     }
 
     #[test]
-    fn the_systems_topics_are_meant_by_their_first_level() {
-        assert!(!means(">", "_dead.orders") && !means("*.orders", "_dead.orders"));
-        assert!(means("_dead.>", "_dead.orders"));
+    fn leading_wildcard_does_not_match_system_topics() {
+        assert!(!matches(">", "_dead.orders") && !matches("*.orders", "_dead.orders"));
+        assert!(matches("_dead.>", "_dead.orders"));
     }
 
     #[test]
-    fn a_pattern_is_a_name_with_whole_levels_left_open() {
+    fn wildcards_must_be_whole_levels() {
         for (bad, why) in [
             ("a*", BadPattern::Wildcard),
             (">.a", BadPattern::Wildcard),

@@ -6,6 +6,9 @@ use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
 use super::pattern::TopicPattern;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::subscription::*;
 use crate::ids::{ChangeIndex, Offset, SubscriptionId, TopicName};
 use crate::time::WallTime;
 
@@ -81,7 +84,7 @@ impl Delivery {
 ///
 /// This is a stored form: it cannot gain fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct DeliveryAsked {
+pub struct DeliveryPatch {
     /// See [`Delivery::ack_wait`].
     pub ack_wait: Option<Duration>,
     /// See [`Delivery::max_deliver`].
@@ -94,7 +97,7 @@ pub struct DeliveryAsked {
     pub expires: Option<Duration>,
 }
 
-impl DeliveryAsked {
+impl DeliveryPatch {
     /// Returns `base` with this patch applied.
     #[must_use]
     pub fn over(&self, base: &Delivery) -> Delivery {
@@ -112,16 +115,16 @@ impl DeliveryAsked {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Filter {
     /// The condition on the message key.
-    pub key: Option<Test>,
+    pub key: Option<Condition>,
     /// Conditions on headers, by name. Each reads the first header with exactly that name, or else
     /// the first one whose name differs only in ASCII case: HTTP does not preserve the case of
     /// names.
-    pub headers: Vec<(String, Test)>,
+    pub headers: Vec<(String, Condition)>,
 }
 
 /// A condition on a message key or header value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Test {
+pub enum Condition {
     /// The value equals one of these strings.
     OneOf(Vec<String>),
     /// The value starts with this string.
@@ -130,7 +133,7 @@ pub enum Test {
     Exists(bool),
 }
 
-impl Test {
+impl Condition {
     /// Returns whether a value, which may be absent, meets the condition.
     #[must_use]
     pub fn passes(&self, text: Option<&str>) -> bool {
@@ -161,15 +164,16 @@ impl Filter {
     /// Returns the header names and all strings that the filter compares with.
     pub fn texts(&self) -> impl Iterator<Item = &String> {
         let tests = self.headers.iter().map(|(_, test)| test).chain(&self.key);
-        self.headers.iter().map(|(name, _)| name).chain(tests.flat_map(Test::texts))
+        self.headers.iter().map(|(name, _)| name).chain(tests.flat_map(Condition::texts))
     }
 
     /// Returns whether a message with this key and these headers passes the filter.
     #[must_use]
     pub fn passes(&self, key: Option<&str>, headers: &[(String, String)]) -> bool {
         let header = |name: &str| {
-            let exact = headers.iter().find(|(held, _)| held == name);
-            let any_case = || headers.iter().find(|(held, _)| held.eq_ignore_ascii_case(name));
+            let exact = headers.iter().find(|(header_name, _)| header_name == name);
+            let any_case =
+                || headers.iter().find(|(header_name, _)| header_name.eq_ignore_ascii_case(name));
             exact.or_else(any_case).map(|(_, value)| value.as_str())
         };
         self.key.as_ref().is_none_or(|test| test.passes(key))
@@ -202,24 +206,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_passes_what_matches_each_part() {
+    fn filter_requires_every_condition_to_match() {
         let headers = vec![("kind".to_owned(), "paid".to_owned())];
         let filter = |key, kind| Filter { key, headers: vec![("kind".to_owned(), kind)] };
-        let one_of = |text: &str| Test::OneOf(vec![text.to_owned()]);
+        let one_of = |text: &str| Condition::OneOf(vec![text.to_owned()]);
         assert!(filter(None, one_of("paid")).passes(None, &headers));
         assert!(!filter(None, one_of("open")).passes(None, &headers));
         assert!(
-            !filter(Some(Test::Prefix("eu-".to_owned())), one_of("paid")).passes(None, &headers)
+            !filter(Some(Condition::Prefix("eu-".to_owned())), one_of("paid"))
+                .passes(None, &headers)
         );
-        let prefix = Some(Test::Prefix("eu-".to_owned()));
-        assert!(filter(prefix, Test::Exists(true)).passes(Some("eu-1"), &headers));
-        assert!(!filter(None, Test::Exists(false)).passes(None, &headers));
+        let prefix = Some(Condition::Prefix("eu-".to_owned()));
+        assert!(filter(prefix, Condition::Exists(true)).passes(Some("eu-1"), &headers));
+        assert!(!filter(None, Condition::Exists(false)).passes(None, &headers));
         assert!(Filter::default().is_open() && Filter::default().passes(None, &[]));
     }
 
     #[test]
     fn header_names_match_in_any_case_and_the_exact_name_wins() {
-        let test = Test::OneOf(vec!["eu".to_owned()]);
+        let test = Condition::OneOf(vec!["eu".to_owned()]);
         let filter = Filter { key: None, headers: vec![("Region".to_owned(), test)] };
         let passes = |headers: &[(&str, &str)]| {
             let owned = headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
@@ -232,9 +237,9 @@ mod tests {
     }
 
     #[test]
-    fn the_last_pause_stays() {
-        let pauses = [1, 5].map(Duration::from_secs).to_vec();
-        let delivery = Delivery { backoff: pauses, ..Delivery::default() };
+    fn last_backoff_step_repeats() {
+        let steps = [1, 5].map(Duration::from_secs).to_vec();
+        let delivery = Delivery { backoff: steps, ..Delivery::default() };
         let seconds = |attempt| delivery.pause(attempt).as_secs();
         assert_eq!([seconds(2), seconds(3), seconds(4), seconds(99)], [1, 5, 5, 5]);
         assert_eq!(Delivery::default().pause(2), Duration::ZERO);

@@ -82,20 +82,20 @@ impl ClusterClock {
     /// `at` is earlier.
     #[must_use]
     pub fn when(&self, at: WallTime) -> Time {
-        let span = at.0.saturating_mul(1_000).saturating_sub(self.micros);
-        let whole = self.correction.unsigned_abs();
+        let delta = at.0.saturating_mul(1_000).saturating_sub(self.micros);
+        let correction = self.correction.unsigned_abs();
         // While slewing, every 2 000 microseconds gain or lose one.
-        let under_way = if self.correction < 0 {
-            span.saturating_add(span.div_ceil(SLEW_DIVISOR - 1))
+        let while_slewing = if self.correction < 0 {
+            delta.saturating_add(delta.div_ceil(SLEW_DIVISOR - 1))
         } else {
-            span - span / (SLEW_DIVISOR + 1)
+            delta - delta / (SLEW_DIVISOR + 1)
         };
-        let wait = if under_way / SLEW_DIVISOR < whole {
-            under_way
+        let wait = if while_slewing / SLEW_DIVISOR < correction {
+            while_slewing
         } else if self.correction < 0 {
-            span.saturating_add(whole)
+            delta.saturating_add(correction)
         } else {
-            span.saturating_sub(whole)
+            delta.saturating_sub(correction)
         };
         self.anchor + Duration::from_micros(wait)
     }
@@ -107,10 +107,10 @@ impl ClusterClock {
 
     /// Starts adjusting the clock gradually towards `micros`.
     pub fn slew(&mut self, now: Time, micros: u64) {
-        let here = self.micros_at(now);
-        let correction = (i128::from(micros) - i128::from(here))
+        let local = self.micros_at(now);
+        let correction = (i128::from(micros) - i128::from(local))
             .clamp(i128::from(i64::MIN) + 1, i128::from(i64::MAX));
-        *self = Self { anchor: now, micros: here, correction: correction as i64 };
+        *self = Self { anchor: now, micros: local, correction: correction as i64 };
     }
 
     /// Returns the difference between the wall clock and cluster time if it exceeds
@@ -124,18 +124,18 @@ impl ClusterClock {
 
 /// A reading of a voter's clock.
 #[derive(Clone, Copy, Debug, Default)]
-struct Reading {
+struct ClockReading {
     at: Time,
     micros: u64,
 }
 
-impl Reading {
+impl ClockReading {
     fn is_fresh(&self, now: Time) -> bool {
         now.since(self.at) <= READING_AGE_MAX
     }
 
     /// Extrapolates the reading to `now`.
-    fn advanced(&self, now: Time) -> u64 {
+    fn extrapolate(&self, now: Time) -> u64 {
         self.micros.saturating_add(now.since(self.at).as_micros() as u64)
     }
 }
@@ -146,11 +146,11 @@ impl Reading {
 /// computed.
 #[derive(Clone, Debug, Default)]
 pub struct VoterClocks {
-    walls: BTreeMap<DiskId, Reading>,
+    walls: BTreeMap<DiskId, ClockReading>,
     /// Each voter's estimate of cluster time.
-    times: BTreeMap<DiskId, Reading>,
+    times: BTreeMap<DiskId, ClockReading>,
     /// A lower bound on cluster time.
-    reached: Reading,
+    lower_bound: ClockReading,
 }
 
 impl VoterClocks {
@@ -158,20 +158,20 @@ impl VoterClocks {
     /// cluster time at startup.
     #[must_use]
     pub fn after(newest: WallTime) -> Self {
-        let reached = Reading { at: Time(0), micros: newest.0.saturating_mul(1_000) };
-        Self { reached, ..Self::default() }
+        let reached = ClockReading { at: Time(0), micros: newest.0.saturating_mul(1_000) };
+        Self { lower_bound: reached, ..Self::default() }
     }
 
     /// Returns the lower bound on cluster time, in microseconds.
     #[must_use]
     pub fn reached(&self, now: Time) -> u64 {
-        self.reached.advanced(now)
+        self.lower_bound.extrapolate(now)
     }
 
     /// Raises the lower bound on cluster time to the one that a voter reported, in microseconds.
     pub fn reaches(&mut self, now: Time, micros: u64) {
         if micros > self.reached(now) {
-            self.reached = Reading { at: now, micros };
+            self.lower_bound = ClockReading { at: now, micros };
         }
     }
 
@@ -187,27 +187,28 @@ impl VoterClocks {
         let half = now.since(sent) / 2;
         let later = half.as_micros() as u64;
         let wall = wall.0.saturating_mul(1_000).saturating_add(later);
-        self.walls.insert(voter, Reading { at: now, micros: wall });
+        self.walls.insert(voter, ClockReading { at: now, micros: wall });
         if let Some(micros) = micros {
-            self.times.insert(voter, Reading { at: now, micros: micros.saturating_add(later) });
+            self.times
+                .insert(voter, ClockReading { at: now, micros: micros.saturating_add(later) });
         }
     }
 
     /// Returns the cluster time to slew towards, in microseconds; `None` if it is unknown or this
     /// node is the only voter. `local` is this node's estimate, which breaks the tie among an even
     /// number of clocks.
-    pub fn target(&mut self, now: Now, me: DiskId, voters: &[DiskId], here: u64) -> Option<u64> {
-        let mut clocks = self.shown(now, me, voters);
+    pub fn target(&mut self, now: Now, me: DiskId, voters: &[DiskId], local: u64) -> Option<u64> {
+        let mut clocks = self.wall_clocks(now, me, voters);
         if voters.len() < VOTERS_TRUSTED_MIN {
             // The voter with the lowest id runs freely, and the other nodes follow it.
             let first = voters.iter().min().filter(|first| **first != me)?;
-            return self.times.get(first).map(|reading| reading.advanced(now.since_start));
+            return self.times.get(first).map(|reading| reading.extrapolate(now.since_start));
         }
         if clocks.len() * 2 <= voters.len() {
             return None;
         }
         if clocks.len().is_multiple_of(2) {
-            clocks.push(here);
+            clocks.push(local);
             clocks.sort_unstable();
         }
         Some(clocks[clocks.len() / 2])
@@ -225,31 +226,32 @@ impl VoterClocks {
     /// any number of clocks may be behind at startup. The exception is a stored time that is far
     /// ahead of a time which the clocks confirm.
     pub fn beginning(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Option<u64> {
-        let clocks = self.shown(now, me, voters);
+        let clocks = self.wall_clocks(now, me, voters);
         let majority = voters.len() / 2 + 1;
-        let shown = || clocks.get(clocks.len().checked_sub(majority)?).copied();
-        let told = self.told(now.since_start);
-        let begins = told.or_else(|| shown().filter(|_| voters.len() >= VOTERS_TRUSTED_MIN))?;
-        let agrees = |clock: u64| Duration::from_micros(clock.abs_diff(begins)) <= CLOCK_OFF_MAX;
+        let from_clocks = || clocks.get(clocks.len().checked_sub(majority)?).copied();
+        let reported = self.told(now.since_start);
+        let initial =
+            reported.or_else(|| from_clocks().filter(|_| voters.len() >= VOTERS_TRUSTED_MIN))?;
+        let agrees = |clock: u64| Duration::from_micros(clock.abs_diff(initial)) <= CLOCK_OFF_MAX;
         let agreeing = clocks.iter().filter(|clock| agrees(**clock)).count();
-        let is_confirmed = match told {
+        let is_confirmed = match reported {
             Some(_) => agreeing >= majority || agrees(now.wall.0.saturating_mul(1_000)),
             None => agreeing == voters.len(),
         };
         let reached = self.reached(now.since_start);
-        let is_wrong = is_far_ahead(WallTime(reached / 1_000), WallTime(begins / 1_000));
-        Some(if is_confirmed && is_wrong { begins } else { begins.max(reached) })
+        let is_wrong = is_far_ahead(WallTime(reached / 1_000), WallTime(initial / 1_000));
+        Some(if is_confirmed && is_wrong { initial } else { initial.max(reached) })
     }
 
     /// Returns the voters' current wall clocks in microseconds, sorted. Drops stale readings and
     /// those of non-voters.
-    fn shown(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Vec<u64> {
-        let fresh = |reading: &Reading| reading.is_fresh(now.since_start);
+    fn wall_clocks(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Vec<u64> {
+        let fresh = |reading: &ClockReading| reading.is_fresh(now.since_start);
         self.walls.retain(|voter, reading| voters.contains(voter) && fresh(reading));
         self.times.retain(|voter, reading| voters.contains(voter) && fresh(reading));
         let others = self.walls.iter().filter(|(voter, _)| **voter != me);
         let mut clocks: Vec<u64> =
-            others.map(|(_, reading)| reading.advanced(now.since_start)).collect();
+            others.map(|(_, reading)| reading.extrapolate(now.since_start)).collect();
         if voters.contains(&me) {
             clocks.push(now.wall.0.saturating_mul(1_000));
         }
@@ -262,19 +264,20 @@ impl VoterClocks {
     #[must_use]
     pub fn told(&self, now: Time) -> Option<u64> {
         let fresh = self.times.values().filter(|reading| reading.is_fresh(now));
-        let mut told: Vec<u64> = fresh.map(|reading| reading.advanced(now)).collect();
-        told.sort_unstable();
-        told.get(told.len().checked_sub(1)? / 2).copied()
+        let mut reported: Vec<u64> = fresh.map(|reading| reading.extrapolate(now)).collect();
+        reported.sort_unstable();
+        reported.get(reported.len().checked_sub(1)? / 2).copied()
     }
 
     /// Returns whether there is no other clock to wait for: all voters have reported theirs, or
     /// there are fewer than three and this node is the one that the others follow.
     #[must_use]
     pub fn suffice(&self, me: DiskId, voters: &[DiskId]) -> bool {
-        let shown = voters.iter().filter(|voter| **voter == me || self.walls.contains_key(*voter));
+        let from_clocks =
+            voters.iter().filter(|voter| **voter == me || self.walls.contains_key(*voter));
         match voters.len() < VOTERS_TRUSTED_MIN {
             true => voters.iter().min().is_none_or(|first| *first == me),
-            false => shown.count() == voters.len(),
+            false => from_clocks.count() == voters.len(),
         }
     }
 }
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_that_jumps_moves_nothing() {
+    fn wall_clock_jump_does_not_move_cluster_time() {
         let clock = ClusterClock::new(now(2_000_000, 50_000));
         assert_eq!(clock.at(now(5_500_000, 9)), WallTime(53_500));
         assert_eq!(clock.when(WallTime(53_500)), Time(5_500_000));
@@ -298,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_correction_is_worked_off_and_never_goes_back() {
+    fn correction_is_slewed_and_never_goes_backwards() {
         for target in [1_000_000_000_u64, 1_001_000_000, 999_000_000] {
             let mut clock = ClusterClock::new(now(0, 1_000_000));
             clock.slew(Time(0), target);
@@ -309,18 +312,18 @@ mod tests {
                 assert!(micros >= last + 999_000 || second == 0, "{last} then {micros}");
                 assert!(micros <= last + 1_001_000 || second == 0, "{last} then {micros}");
                 last = micros;
-                let shown = WallTime(micros / 1_000);
-                let when = clock.when(shown);
+                let from_clocks = WallTime(micros / 1_000);
+                let when = clock.when(from_clocks);
                 let (early, late) = (when.0 / 1_000, at.0 / 1_000);
                 assert!(early.abs_diff(late) <= 1, "expected {late}, got {early}");
-                assert!(clock.at(now(when.0 + 1, 0)) >= shown);
+                assert!(clock.at(now(when.0 + 1, 0)) >= from_clocks);
             }
             assert_eq!(last, target + 2_999 * 1_000_000);
         }
     }
 
     #[test]
-    fn one_wrong_clock_of_three_changes_nothing() {
+    fn one_wrong_clock_of_three_has_no_effect() {
         let [me, b, c] = [1, 2, 3].map(DiskId);
         for wrong in 0..3_usize {
             let mut walls = [1_000_000_u64; 3];
@@ -329,21 +332,21 @@ mod tests {
             for (voter, wall) in [(b, walls[1]), (c, walls[2])] {
                 clocks.answered(voter, (Time(0), Time(0)), WallTime(wall), None);
             }
-            let here = 1_000_000_000;
-            let target = clocks.target(now(0, walls[0]), me, &[me, b, c], here);
-            assert_eq!(target, Some(here), "clock {wrong} is wrong");
+            let local = 1_000_000_000;
+            let target = clocks.target(now(0, walls[0]), me, &[me, b, c], local);
+            assert_eq!(target, Some(local), "clock {wrong} is wrong");
             // With only one response, this node's own estimate is the third clock.
             let mut two = VoterClocks::default();
             two.answered(b, (Time(0), Time(0)), WallTime(walls[1]), None);
-            assert_eq!(two.target(now(0, walls[0]), me, &[me, b, c], here), Some(here));
+            assert_eq!(two.target(now(0, walls[0]), me, &[me, b, c], local), Some(local));
             assert!(clocks.suffice(me, &[me, b, c]) && !two.suffice(me, &[me, b, c]));
-            assert_eq!(VoterClocks::default().target(now(0, 5), me, &[me, b, c], here), None);
+            assert_eq!(VoterClocks::default().target(now(0, 5), me, &[me, b, c], local), None);
             // At startup a node trusts two of three clocks, or else the earlier of two.
-            let (right, now) = (Some(here), now(0, walls[0]));
+            let (right, now) = (Some(local), now(0, walls[0]));
             assert_eq!(clocks.beginning(now, me, &[me, b, c]), right);
             assert_eq!(two.beginning(now, me, &[me, b, c]), right);
-            let nobody = VoterClocks::default().beginning(now, me, &[me, b, c]);
-            assert_eq!(nobody, None, "one clock of three is not a majority");
+            let without_readings = VoterClocks::default().beginning(now, me, &[me, b, c]);
+            assert_eq!(without_readings, None, "one clock of three is not a majority");
             let five = [me, b, c, DiskId(4), DiskId(5)];
             assert_eq!(clocks.beginning(now, me, &five), right, "the earliest of three clocks");
             assert_eq!(two.beginning(now, me, &five), None);
@@ -351,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cluster_time_has_reached_is_not_undone_by_clocks_that_are_behind() {
+    fn slow_clocks_do_not_move_time_below_the_stored_bound() {
         let [me, b, c] = [1, 2, 3].map(DiskId);
         let mut clocks = VoterClocks::after(WallTime(5_000));
         for voter in [b, c] {
@@ -382,25 +385,25 @@ mod tests {
     #[test]
     fn voters_drop_a_stored_time_that_is_far_ahead_only_if_their_clocks_agree() {
         let [me, b, c] = [1, 2, 3].map(DiskId);
-        let begins = |own, others: &[(DiskId, u64)], told: Option<u64>| {
+        let initial = |own, others: &[(DiskId, u64)], reported: Option<u64>| {
             let mut clocks = VoterClocks::after(WallTime(TOMORROW));
             for &(voter, wall) in others {
-                let told = told.map(|told| told * 1_000);
-                clocks.answered(voter, (Time(0), Time(0)), WallTime(wall), told);
+                let reported = reported.map(|reported| reported * 1_000);
+                clocks.answered(voter, (Time(0), Time(0)), WallTime(wall), reported);
             }
             clocks.beginning(now(0, own), me, &[me, b, c]).map(|micros| micros / 1_000)
         };
-        assert_eq!(begins(TODAY, &[(b, TODAY), (c, TODAY)], None), Some(TODAY));
-        assert_eq!(begins(TODAY, &[(b, TODAY), (c, TOMORROW)], None), Some(TOMORROW));
-        assert_eq!(begins(TODAY, &[(b, TODAY)], None), Some(TOMORROW));
+        assert_eq!(initial(TODAY, &[(b, TODAY), (c, TODAY)], None), Some(TODAY));
+        assert_eq!(initial(TODAY, &[(b, TODAY), (c, TOMORROW)], None), Some(TOMORROW));
+        assert_eq!(initial(TODAY, &[(b, TODAY)], None), Some(TOMORROW));
         // A later restart of one node does not bring the stored time back.
-        assert_eq!(begins(TODAY, &[(b, TODAY)], Some(TODAY)), Some(TODAY));
-        assert_eq!(begins(TOMORROW, &[(b, TODAY), (c, TODAY)], Some(TODAY)), Some(TODAY));
-        assert_eq!(begins(TOMORROW, &[(b, TODAY)], Some(TODAY)), Some(TOMORROW));
+        assert_eq!(initial(TODAY, &[(b, TODAY)], Some(TODAY)), Some(TODAY));
+        assert_eq!(initial(TOMORROW, &[(b, TODAY), (c, TODAY)], Some(TODAY)), Some(TODAY));
+        assert_eq!(initial(TOMORROW, &[(b, TODAY)], Some(TODAY)), Some(TOMORROW));
     }
 
     #[test]
-    fn a_lone_voter_goes_on_as_it_began_and_is_followed() {
+    fn single_voter_runs_freely_and_other_nodes_follow_it() {
         let [me, other] = [1, 2].map(DiskId);
         let mut clocks = VoterClocks::default();
         assert_eq!(clocks.target(now(0, 99), me, &[me], 5), None);

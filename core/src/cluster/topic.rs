@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 use sha2::Sha256;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::topic::*;
 use crate::ids::{NAME_BYTES_MAX, PartitionId, TopicName};
 
 /// The maximum number of partitions of a topic.
@@ -171,13 +174,13 @@ pub struct Topic {
     /// The topic's configuration.
     pub config: TopicConfig,
     /// The partitions in order of their numbers, each with the start of its key-hash range.
-    pub partitions: Vec<Range>,
+    pub partitions: Vec<KeyRange>,
 }
 
 /// A partition's range of the key-hash space: from `slot` up to, but excluding, the next
 /// partition's `slot`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Range {
+pub struct KeyRange {
     /// The first slot of the range.
     pub slot: u64,
     /// The partition.

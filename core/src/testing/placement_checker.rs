@@ -7,7 +7,7 @@ use crate::cluster::metadata::View;
 use crate::cluster::placement::{Candidate, Candidates, OWNERS_MAX};
 use crate::digest::Digest;
 use crate::ids::{ChangeIndex, DiskId};
-use crate::state_machine::Broken;
+use crate::state_machine::InvariantViolation;
 
 /// The number of metadata versions kept for comparison with slower nodes.
 const VERSIONS_MAX: usize = 10_000;
@@ -16,13 +16,13 @@ const KEYS: u64 = 4;
 
 /// Checks that all nodes compute the same valid placement from the same metadata.
 #[derive(Clone, Debug, Default)]
-pub struct PlacementWatch {
+pub struct PlacementChecker {
     seen: BTreeMap<ChangeIndex, u64>,
     /// The number of views checked.
     pub compared: u64,
 }
 
-impl PlacementWatch {
+impl PlacementChecker {
     /// Checks a view that a node has published: its existing placements, and those of some sample
     /// keys.
     ///
@@ -31,7 +31,7 @@ impl PlacementWatch {
     /// - PlacementAgrees: another node computed a different result from the same metadata.
     /// - ReplicasSpread: replicas share a zone while another zone has an unused node.
     /// - BoundedLoad: a node above its load bound was chosen over one below it.
-    pub fn shown(&mut self, view: &View) -> Result<(), Broken> {
+    pub fn shown(&mut self, view: &View) -> Result<(), InvariantViolation> {
         let mut hash = Digest::default();
         for partition in view.partitions.values() {
             (partition.id, &partition.replicas, partition.leader).hash(&mut hash);
@@ -53,17 +53,20 @@ impl PlacementWatch {
         if known == found {
             return Ok(());
         }
-        let detail = format!("two nodes computed different placements at metadata version {}", view.version);
-        Err(Broken { invariant: "PlacementAgrees", detail })
+        let detail =
+            format!("two nodes computed different placements at metadata version {}", view.version);
+        Err(InvariantViolation { invariant: "PlacementAgrees", detail })
     }
 }
 
 /// Checks that no zone has two more replicas than a zone with an unused node.
-fn check_spread(nodes: &Candidates, owners: &[DiskId]) -> Result<(), Broken> {
+fn check_spread(nodes: &Candidates, owners: &[DiskId]) -> Result<(), InvariantViolation> {
     match nodes.neglected(owners) {
         Some((zone, used, most)) => {
-            let detail = format!("zone '{zone}' has {used} of the replicas {owners:?}, and another zone has {most}");
-            Err(Broken { invariant: "ReplicasSpread", detail })
+            let detail = format!(
+                "zone '{zone}' has {used} of the replicas {owners:?}, and another zone has {most}"
+            );
+            Err(InvariantViolation { invariant: "ReplicasSpread", detail })
         }
         None => Ok(()),
     }
@@ -71,19 +74,22 @@ fn check_spread(nodes: &Candidates, owners: &[DiskId]) -> Result<(), Broken> {
 
 /// Checks that a node above its load bound is chosen only if its zone has no unused node below the
 /// bound.
-fn check_load(before: &Candidates, owners: &[DiskId]) -> Result<(), Broken> {
+fn check_load(before: &Candidates, owners: &[DiskId]) -> Result<(), InvariantViolation> {
     let held: u64 = before.nodes().iter().map(|node| node.held).sum();
     let total = held + owners.len() as u64;
     let is_over = |node: &&Candidate| node.held + 1 > before.load_max(node.weight, total);
     let chosen = |node: &&Candidate| owners.contains(&node.disk);
     for over in before.nodes().iter().filter(chosen).filter(is_over) {
-        let room = before
+        let alternative = before
             .nodes()
             .iter()
             .find(|node| node.zone == over.zone && !chosen(node) && !is_over(node));
-        if let Some(room) = room {
-            let detail = format!("{} is above its load bound but was chosen over {}", over.disk, room.disk);
-            return Err(Broken { invariant: "BoundedLoad", detail });
+        if let Some(alternative) = alternative {
+            let detail = format!(
+                "{} is above its load bound but was chosen over {}",
+                over.disk, alternative.disk
+            );
+            return Err(InvariantViolation { invariant: "BoundedLoad", detail });
         }
     }
     Ok(())
@@ -98,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_that_share_a_zone_without_need_are_noticed() {
+    fn detects_replicas_that_needlessly_share_a_zone() {
         let nodes = Candidates::new(vec![node(1, "a", 0), node(2, "a", 0), node(3, "b", 0)]);
         let check = |owners: &[u128]| {
             let owners: Vec<DiskId> = owners.iter().copied().map(DiskId).collect();
@@ -109,11 +115,11 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_above_its_bound_is_noticed() {
+    fn detects_a_replica_above_the_load_bound() {
         let full = Candidates::new(vec![node(1, "a", 30), node(2, "a", 10), node(3, "b", 10)]);
         assert!(check_load(&full, &[DiskId(2)]).is_ok());
         let found = check_load(&full, &[DiskId(1)]);
-        assert_eq!(found.map_err(|broken| broken.invariant), Err("BoundedLoad"));
+        assert_eq!(found.map_err(|violation| violation.invariant), Err("BoundedLoad"));
         let alone = Candidates::new(vec![node(1, "a", 30), node(3, "b", 10)]);
         assert!(check_load(&alone, &[DiskId(1), DiskId(3)]).is_ok());
     }

@@ -5,25 +5,27 @@ use std::time::Duration;
 use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::delivery::{READY_MAX, WINDOW_MESSAGES_MAX};
 use sprawl_core::broker::event::ShardEffect;
-use sprawl_core::broker::log::{Submission, Terms};
-use sprawl_core::broker::request::{AckToken, Request, Response, Routed, Verdict};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest};
+use sprawl_core::broker::request::{AckToken, Request, Response, Routed, Settlement};
 use sprawl_core::broker::status::Counters;
-use sprawl_core::cluster::subscription::{DeliveryAsked, Filter, StartFrom, Test};
+use sprawl_core::cluster::subscription::{Condition, DeliveryPatch, Filter, StartFrom};
 use sprawl_core::ids::*;
 
 use crate::delivery::{offsets, settle, subscribed};
-use crate::world::{Disk, Node, draft, subscription, topic};
+use crate::harness::{Disk, Node, draft, subscription, topic};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Publishes `count` messages whose ids start with `key`.
 fn publish(node: &mut Node, key: &str, count: usize, priority: u8) {
-    let terms =
-        Terms { priority: Priority::new(priority).expect("valid priority"), ..Terms::default() };
+    let terms = PublishOptions {
+        priority: Priority::new(priority).expect("valid priority"),
+        ..PublishOptions::default()
+    };
     let one = |number| {
         let mut draft = draft(&format!("{key}-{number}"));
         draft.envelope.key = Some(key.to_owned());
-        Submission { source: Source(1), topic: topic(), draft, terms }
+        PublishRequest { source: Source(1), topic: topic(), draft, terms }
     };
     for first in (0..count).step_by(1_000) {
         let batch = (first..count.min(first + 1_000)).map(one).collect();
@@ -38,7 +40,7 @@ fn start_pull(node: &mut Node, count_max: usize, wait: Duration) -> RequestId {
 
 fn pull(node: &mut Node, count_max: usize) -> Vec<AckToken> {
     let id = start_pull(node, count_max, Duration::ZERO);
-    match node.answers.remove(&id) {
+    match node.responses.remove(&id) {
         Some(Response::Pulled(messages)) => messages.iter().map(|one| one.token).collect(),
         other => panic!("expected messages: {other:?}"),
     }
@@ -49,33 +51,33 @@ fn count(node: &Node, counter: fn(&Counters) -> u64) -> u64 {
 }
 
 /// Starts a node without a cache, whose subscription filters on the key prefix "rare".
-fn filtered() -> Node {
+fn filtered_node() -> Node {
     let options = ShardOptions { cache_bytes: 0, ..ShardOptions::default() };
     let mut node = Node::start_with(Disk::default(), options);
-    let filter = Filter { key: Some(Test::Prefix("rare".to_owned())), headers: Vec::new() };
-    let delivery = DeliveryAsked { filter: Some(filter), ..DeliveryAsked::default() };
+    let filter = Filter { key: Some(Condition::Prefix("rare".to_owned())), headers: Vec::new() };
+    let delivery = DeliveryPatch { filter: Some(filter), ..DeliveryPatch::default() };
     node.subscribe_to(topic().into(), StartFrom::Earliest, delivery);
     node.sync();
     node
 }
 
 fn hold_reads(node: &mut Node) {
-    node.holds = Some(|effect| matches!(effect, ShardEffect::Read { .. }));
+    node.defer_if = Some(|effect| matches!(effect, ShardEffect::Read { .. }));
 }
 
 #[test]
 fn delayed_retries_leave_the_window_free() {
-    let mut node = subscribed(DeliveryAsked::default());
+    let mut node = subscribed(DeliveryPatch::default());
     publish(&mut node, "failing", WINDOW_MESSAGES_MAX + 1, 4);
-    let held = pull(&mut node, WINDOW_MESSAGES_MAX);
+    let leased = pull(&mut node, WINDOW_MESSAGES_MAX);
     assert_eq!(pull(&mut node, 1), [], "the window is full");
     assert_eq!(count(&node, |counters| counters.pulls_throttled), 1);
-    settle(&mut node, held, Verdict::Nack { delay: Some(HOUR), dead_letter: false });
+    settle(&mut node, leased, Settlement::Nack { delay: Some(HOUR), dead_letter: false });
     node.sync();
     assert_eq!(offsets(&mut node), [WINDOW_MESSAGES_MAX as u64]);
     let mut node = node.crash();
     assert_eq!(offsets(&mut node), [WINDOW_MESSAGES_MAX as u64]);
-    node.pass(HOUR);
+    node.advance(HOUR);
     node.sync();
     assert_eq!(pull(&mut node, 2 * WINDOW_MESSAGES_MAX).len(), WINDOW_MESSAGES_MAX);
 }
@@ -83,7 +85,7 @@ fn delayed_retries_leave_the_window_free() {
 #[test]
 fn priority_holds_behind_a_large_backlog() {
     let bulk = READY_MAX as u64 + 500;
-    let mut node = subscribed(DeliveryAsked::default());
+    let mut node = subscribed(DeliveryPatch::default());
     publish(&mut node, "bulk", bulk as usize, 1);
     for (key, priority) in [("low", 2), ("normal", 4), ("high", 7), ("urgent", 9)] {
         publish(&mut node, key, 1, priority);
@@ -94,8 +96,8 @@ fn priority_holds_behind_a_large_backlog() {
 }
 
 #[test]
-fn sparse_filter_reads_ahead_and_keeps_the_order() {
-    let mut node = filtered();
+fn sparse_filter_reads_ahead_and_preserves_order() {
+    let mut node = filtered_node();
     publish(&mut node, "common", 3_000, 4);
     publish(&mut node, "rare", 3, 4);
     for offset in 3_000..3_003 {
@@ -108,22 +110,22 @@ fn sparse_filter_reads_ahead_and_keeps_the_order() {
 }
 
 #[test]
-fn scan_ends_with_the_wait_and_a_slow_read_costs_no_attempt() {
-    let mut node = filtered();
+fn filter_scan_ends_at_pull_deadline_and_slow_read_costs_no_attempt() {
+    let mut node = filtered_node();
     publish(&mut node, "common", 10, 4);
     publish(&mut node, "rare", 1, 4);
     hold_reads(&mut node);
     let id = start_pull(&mut node, 1, Duration::from_secs(1));
-    node.pass(Duration::from_secs(2));
-    node.perform_held();
-    assert!(matches!(&node.answers[&id], Response::Pulled(none) if none.is_empty()));
+    node.advance(Duration::from_secs(2));
+    node.perform_deferred();
+    assert!(matches!(&node.responses[&id], Response::Pulled(none) if none.is_empty()));
 
     hold_reads(&mut node);
     let id = start_pull(&mut node, 100, Duration::from_secs(20));
-    node.pass(Duration::from_secs(10));
+    node.advance(Duration::from_secs(10));
     node.sync();
-    node.perform_held();
-    let Response::Pulled(messages) = &node.answers[&id] else { panic!("{:?}", node.answers) };
+    node.perform_deferred();
+    let Response::Pulled(messages) = &node.responses[&id] else { panic!("{:?}", node.responses) };
     let pulled: Vec<_> =
         messages.iter().map(|one| (one.token.offset.0, one.token.attempt)).collect();
     assert_eq!(pulled, [(10, 1)]);

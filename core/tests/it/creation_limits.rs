@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::log::{Submission, Terms};
-use sprawl_core::broker::request::{Request, Response, Routed, Verdict};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest};
+use sprawl_core::broker::request::{Request, Response, Routed, Settlement};
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
-use sprawl_core::cluster::metadata::{RestoredTopic, Subscriber};
-use sprawl_core::cluster::subscription::{Delivery, DeliveryAsked, StartFrom};
+use sprawl_core::cluster::metadata::{RestoredSubscription, RestoredTopic};
+use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 
 use crate::delivery::{settle, tokens};
-use crate::world::{Disk, Node, draft, published, topic};
+use crate::harness::{Disk, Node, draft, published, topic};
 
 fn start(creation: CreationPolicy) -> Node {
     Node::start_with(Disk::default(), ShardOptions { creation, ..ShardOptions::default() })
@@ -32,12 +32,12 @@ fn subscribe(id: &str, topics: &[&str]) -> ControlRequest {
         id,
         topics,
         from: StartFrom::Latest,
-        delivery: DeliveryAsked::default(),
+        delivery: DeliveryPatch::default(),
     }
 }
 
 fn restore(name: &str, subscribers: &[&str]) -> ControlRequest {
-    let subscriber = |id: &&str| Subscriber {
+    let subscriber = |id: &&str| RestoredSubscription {
         id: id.parse().expect("valid name"),
         topics: vec![name.parse().expect("valid pattern")],
         from: StartFrom::Latest,
@@ -52,7 +52,7 @@ fn restore(name: &str, subscribers: &[&str]) -> ControlRequest {
     })
 }
 
-fn refusal(response: &Response) -> Option<Refused> {
+fn error_of(response: &Response) -> Option<Refused> {
     if let Response::Refused(refused) = response { Some(refused.clone()) } else { None }
 }
 
@@ -61,9 +61,9 @@ pub(crate) fn errors<const N: usize>(
     node: &mut Node,
     requests: [ControlRequest; N],
 ) -> [Option<Refused>; N] {
-    let ids = requests.map(|request| node.ask_control(request));
+    let ids = requests.map(|request| node.request_control(request));
     node.sync();
-    ids.map(|id| match node.subscribed.remove(&id) {
+    ids.map(|id| match node.control_responses.remove(&id) {
         Some(ControlResponse::Refused(refused)) => Some(refused),
         Some(ControlResponse::Done | ControlResponse::Subscribed { .. }) => None,
         other => panic!("unexpected response: {other:?}"),
@@ -81,34 +81,41 @@ fn concurrent_requests_do_not_exceed_the_topic_limit() {
 
     let publish = node.publish("m");
     node.sync();
-    node.pass(Duration::from_secs(1));
-    assert_eq!(refusal(&node.answers[&publish]), full());
+    node.advance(Duration::from_secs(1));
+    assert_eq!(error_of(&node.responses[&publish]), full());
     assert_eq!(node.view.topics.len(), 2);
 
     errors(&mut node, [ControlRequest::DeleteTopic { name: "a".parse().expect("valid name") }]);
     let publish = node.publish("m");
     node.sync();
-    assert_eq!(published(node.answers.get(&publish)), Some((0, false)));
+    assert_eq!(published(node.responses.get(&publish)), Some((0, false)));
 }
 
 #[test]
-fn a_batch_creates_topics_up_to_the_limit_and_names_it_for_the_rest() {
+fn batch_creates_topics_up_to_limit_and_rejects_the_rest() {
     let mut node = start(CreationPolicy { topics_max: 2, ..CreationPolicy::default() });
     let message = |name: &str| {
         let topic = name.parse().expect("valid name");
-        Submission { source: Source(1), topic, draft: draft(name), terms: Terms::default() }
+        PublishRequest {
+            source: Source(1),
+            topic,
+            draft: draft(name),
+            terms: PublishOptions::default(),
+        }
     };
     let items = ["a", "b", "c"].map(message).to_vec();
     let batch = node.request(Request::PublishBatch(items, Routed::default()));
     node.sync();
-    node.pass(Duration::from_secs(5));
-    let Some(Response::Batch(outcomes)) = node.answers.remove(&batch) else { panic!("not a batch") };
+    node.advance(Duration::from_secs(5));
+    let Some(Response::Batch(outcomes)) = node.responses.remove(&batch) else {
+        panic!("not a batch")
+    };
     assert!(outcomes[..2].iter().all(|one| published(Some(one)).is_some()), "{outcomes:?}");
-    assert_eq!(refusal(&outcomes[2]), Some(Refused::TooManyTopics(2)));
+    assert_eq!(error_of(&outcomes[2]), Some(Refused::TooManyTopics(2)));
 }
 
 #[test]
-fn the_subscription_limit_spares_existing_subscriptions() {
+fn subscription_limit_does_not_affect_existing_subscriptions() {
     let mut node = start(CreationPolicy { subscriptions_max: 1, ..CreationPolicy::default() });
     let full = || Some(Refused::TooManySubscriptions(1));
     let requests = [subscribe("s", &["a"]), subscribe("s", &["a"]), subscribe("t", &["b"])];
@@ -123,8 +130,8 @@ fn without_auto_creation_only_an_explicit_request_creates_a_topic() {
     let missing = || Some(Refused::AutoCreateDisabled(topic()));
     let publish = node.publish("m");
     node.sync();
-    node.pass(Duration::from_secs(1));
-    assert_eq!(refusal(&node.answers[&publish]), missing());
+    node.advance(Duration::from_secs(1));
+    assert_eq!(error_of(&node.responses[&publish]), missing());
     let requests = [subscribe("s", &["orders"]), subscribe("t", &["orders.*"])];
     assert_eq!(errors(&mut node, requests), [missing(), None]);
     assert!(node.view.topics.is_empty());
@@ -132,11 +139,11 @@ fn without_auto_creation_only_an_explicit_request_creates_a_topic() {
     // The publish arrives before this node's view has the topic.
     let publish = node.publish("m");
     assert_eq!(errors(&mut node, [put("orders")]), [None]);
-    assert_eq!(published(node.answers.get(&publish)), Some((0, false)));
+    assert_eq!(published(node.responses.get(&publish)), Some((0, false)));
 }
 
 #[test]
-fn a_dead_letter_topic_is_created_whatever_the_policy() {
+fn dead_letter_topic_is_created_regardless_of_policy() {
     let policy = CreationPolicy { topics_max: 1, subscriptions_max: 1, auto_create_topics: false };
     let mut node = start(policy);
     let failed: TopicName = "failed".parse().expect("valid name");
@@ -145,8 +152,8 @@ fn a_dead_letter_topic_is_created_whatever_the_policy() {
     node.subscribe();
     node.publish("m");
     node.sync();
-    let held = tokens(&mut node);
-    assert_eq!(settle(&mut node, held, Verdict::Nack { delay: None, dead_letter: true }), 1);
+    let leased = tokens(&mut node);
+    assert_eq!(settle(&mut node, leased, Settlement::Nack { delay: None, dead_letter: true }), 1);
     node.sync();
     let partition = node.view.partition_number(&failed, 0).expect("the topic exists").id;
     assert_eq!(node.disk.messages(partition, EntryIndex(100)).count(), 1);

@@ -7,53 +7,58 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sprawl_core::cluster::controller::{
-    ASKED_MAX, Failover, LOG_ENDS_WAIT, LOG_ENDS_WAIT_MAX, REPLACE_AFTER, Remedy,
-    SLOW_ELECTION_INTERVAL,
+    Failover, FailoverAction, LOG_ENDS_PARTITIONS_MAX, LOG_ENDS_WAIT, LOG_ENDS_WAIT_MAX,
+    REPLACE_AFTER, SLOW_ELECTION_INTERVAL,
 };
-use sprawl_core::cluster::message::{AskLogEnds, LogEnd, LogEnds};
+use sprawl_core::cluster::message::{LogEnd, LogEnds, LogEndsQuery};
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::{ConfigPatch, Durability, TopicConfig};
 use sprawl_core::ids::*;
 use sprawl_core::time::{Time, WallTime};
 
-use crate::world::registration;
+use crate::harness::registration;
 
-const ONE: PartitionId = PartitionId(1);
+const PARTITION: PartitionId = PartitionId(1);
 
-struct World {
+struct Harness {
     view: View,
     failover: Failover,
     now: Time,
     /// The log end that each node reports for every partition. Nodes without an entry do not
     /// respond.
-    ends: BTreeMap<DiskId, LogEnd>,
+    log_ends: BTreeMap<DiskId, LogEnd>,
     /// The delay of log end responses.
-    late: Duration,
-    answers: Vec<(Time, DiskId, LogEnds)>,
-    asked: Vec<(DiskId, AskLogEnds)>,
-    decided: Vec<Change>,
+    latency: Duration,
+    responses: Vec<(Time, DiskId, LogEnds)>,
+    queries: Vec<(DiskId, LogEndsQuery)>,
+    committed: Vec<Change>,
 }
 
-impl World {
+impl Harness {
     /// Creates nodes 1 to `nodes` and a topic with replication factor 3.
     fn new(nodes: usize, partitions: u32) -> Self {
-        Self::zoned(&vec![""; nodes], partitions)
+        Self::with_zones(&vec![""; nodes], partitions)
     }
 
     /// Creates a cluster with one node per entry of `zones`.
-    fn zoned(zones: &[&str], partitions: u32) -> Self {
-        let (ends, asked, decided) = (BTreeMap::new(), vec![], vec![]);
+    fn with_zones(zones: &[&str], partitions: u32) -> Self {
+        let (ends, queries, committed) = (BTreeMap::new(), vec![], vec![]);
         let (view, failover, now) = (View::default(), Failover::default(), Time(0));
-        let (late, answers) = (Duration::ZERO, vec![]);
-        let mut world = Self { view, failover, now, ends, late, answers, asked, decided };
-        world.agree(&Change::Found { cluster: ClusterId(7) });
-        (1..).zip(zones).for_each(|(disk, zone)| world.register_in(DiskId(disk), 1, zone));
-        world.agree(&Change::Raise { level: REPLICATION_LEVEL });
+        let (latency, responses) = (Duration::ZERO, vec![]);
+        let mut harness =
+            Self { view, failover, now, log_ends: ends, latency, responses, queries, committed };
+        harness.commit(&Change::Found { cluster: ClusterId(7) });
+        (1..).zip(zones).for_each(|(disk, zone)| harness.register_in(DiskId(disk), 1, zone));
+        harness.commit(&Change::Raise { level: REPLICATION_LEVEL });
         let config = TopicConfig { partitions, ..TopicConfig::default() };
-        world.agree(&Change::CreateTopic { name: "t".parse().expect("valid name"), config });
-        world.look(Duration::ZERO);
-        assert_eq!((world.asked.len(), world.decided.len()), (0, 0), "a healthy cluster needs no action");
-        world
+        harness.commit(&Change::CreateTopic { name: "t".parse().expect("valid name"), config });
+        harness.tick(Duration::ZERO);
+        assert_eq!(
+            (harness.queries.len(), harness.committed.len()),
+            (0, 0),
+            "a healthy cluster needs no action"
+        );
+        harness
     }
 
     fn register(&mut self, disk: DiskId, boot: u64) {
@@ -62,134 +67,149 @@ impl World {
 
     fn register_in(&mut self, disk: DiskId, boot: u64, zone: &str) {
         let (level, zone) = (REPLICATION_LEVEL, zone.to_owned());
-        let said = Registration { level, zone, ..registration(disk, Boot(boot)) };
-        self.agree(&Change::Register(said));
+        let info = Registration { level, zone, ..registration(disk, Boot(boot)) };
+        self.commit(&Change::Register(info));
     }
 
-    fn agree(&mut self, change: &Change) {
+    fn commit(&mut self, change: &Change) {
         self.view.apply(self.view.version.next(), change);
         assert_eq!(self.view.check(), Ok(()), "after {change:?}");
     }
 
-    fn one(&self) -> Partition {
-        Partition::clone(&self.view.partitions[&ONE])
+    fn partition(&self) -> Partition {
+        Partition::clone(&self.view.partitions[&PARTITION])
     }
 
-    fn members(&self) -> Vec<DiskId> {
-        self.one().members().collect()
+    fn isr(&self) -> Vec<DiskId> {
+        self.partition().members().collect()
     }
 
     /// Advances time, delivers the responses that are due, runs failover and performs its actions.
-    fn look(&mut self, span: Duration) {
-        self.now = self.now + span;
-        for (_, from, ends) in self.answers.extract_if(.., |(at, ..)| *at <= self.now) {
+    fn tick(&mut self, duration: Duration) {
+        self.now = self.now + duration;
+        for (_, from, ends) in self.responses.extract_if(.., |(at, ..)| *at <= self.now) {
             self.failover.heard(from, ends);
         }
-        let mut remedies = Vec::new();
+        let mut actions = Vec::new();
         let time = WallTime(self.now.0 / 1_000);
-        self.failover.decide(&self.view, self.now, time, &mut remedies);
+        self.failover.decide(&self.view, self.now, time, &mut actions);
         assert_eq!(self.failover.check(), Ok(()));
-        for remedy in remedies {
-            match remedy {
-                Remedy::Ask { to, ask } => {
-                    if let Some(end) = self.ends.get(&to) {
+        for action in actions {
+            match action {
+                FailoverAction::Ask { to, ask } => {
+                    if let Some(end) = self.log_ends.get(&to) {
                         let ends = ask.partitions.iter().map(|id| (*id, *end)).collect();
                         let ends = LogEnds { number: ask.number, ends };
-                        self.answers.push((self.now + self.late, to, ends));
+                        self.responses.push((self.now + self.latency, to, ends));
                     }
-                    self.asked.push((to, ask));
+                    self.queries.push((to, ask));
                 }
-                Remedy::Decide(change) => {
-                    self.agree(&change);
-                    self.decided.push(change);
+                FailoverAction::Decide(change) => {
+                    self.commit(&change);
+                    self.committed.push(change);
                 }
             }
         }
     }
 
     fn fail(&mut self, nodes: &[DiskId]) {
-        let runs = nodes.iter().map(|disk| (*disk, self.view.nodes[disk].boot));
-        self.failover.fail(runs.collect::<Vec<_>>());
+        let boots = nodes.iter().map(|disk| (*disk, self.view.nodes[disk].boot));
+        self.failover.fail(boots.collect::<Vec<_>>());
     }
 
-    fn ends(&mut self, disk: DiskId, epoch: u64, last: u64, commit: u64) {
+    fn set_log_end(&mut self, disk: DiskId, epoch: u64, last: u64, commit: u64) {
         let (epoch, last, commit) = (Epoch(epoch), EntryIndex(last), EntryIndex(commit));
-        self.ends.insert(disk, LogEnd { epoch, last, commit, damaged: false });
+        self.log_ends.insert(disk, LogEnd { epoch, last, commit, damaged: false });
     }
 }
 
 #[test]
-fn the_greatest_end_leads_and_the_dead_are_out_in_one_change() {
-    let mut world = World::new(3, 1);
-    let [first, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
-    world.ends(second, 1, 9, 4);
-    world.ends(third, 2, 5, 4);
-    world.fail(&[first]);
-    world.look(Duration::ZERO);
-    assert_eq!((world.asked.len(), world.decided.len()), (2, 0), "both followers are queried first");
-    world.look(Duration::from_millis(1));
-    assert_eq!(world.decided.len(), 1);
-    assert_eq!((world.one().led_by(), world.members()), (Some(third), vec![second, third]));
-    assert_eq!(world.view.nodes[&first].down, Some(WallTime(1)));
-    world.look(Duration::from_secs(9));
-    assert_eq!(world.decided.len(), 1, "no further changes");
+fn greatest_log_end_is_elected_and_failed_node_removed_in_one_change() {
+    let mut harness = Harness::new(3, 1);
+    let [first, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
+    harness.set_log_end(second, 1, 9, 4);
+    harness.set_log_end(third, 2, 5, 4);
+    harness.fail(&[first]);
+    harness.tick(Duration::ZERO);
+    assert_eq!(
+        (harness.queries.len(), harness.committed.len()),
+        (2, 0),
+        "both followers are queried first"
+    );
+    harness.tick(Duration::from_millis(1));
+    assert_eq!(harness.committed.len(), 1);
+    assert_eq!((harness.partition().led_by(), harness.isr()), (Some(third), vec![second, third]));
+    assert_eq!(harness.view.nodes[&first].down, Some(WallTime(1)));
+    harness.tick(Duration::from_secs(9));
+    assert_eq!(harness.committed.len(), 1, "no further changes");
 }
 
 #[test]
-fn who_does_not_answer_is_waited_for_a_little_and_comes_last() {
-    let mut world = World::new(3, 1);
-    let [first, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
-    world.ends(third, 1, 0, 0);
-    world.fail(&[first]);
-    world.look(Duration::ZERO);
-    world.look(LOG_ENDS_WAIT / 2);
-    assert_eq!(world.decided.len(), 0);
-    world.look(LOG_ENDS_WAIT);
-    assert_eq!(world.one().led_by(), Some(third), "{second} may have more, but did not respond");
+fn unresponsive_candidate_is_awaited_briefly_and_ranked_last() {
+    let mut harness = Harness::new(3, 1);
+    let [first, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
+    harness.set_log_end(third, 1, 0, 0);
+    harness.fail(&[first]);
+    harness.tick(Duration::ZERO);
+    harness.tick(LOG_ENDS_WAIT / 2);
+    assert_eq!(harness.committed.len(), 0);
+    harness.tick(LOG_ENDS_WAIT);
+    assert_eq!(
+        harness.partition().led_by(),
+        Some(third),
+        "{second} may have more, but did not respond"
+    );
 }
 
 #[test]
-fn what_fails_while_others_are_asked_about_is_asked_about_next() {
-    let mut world = World::new(6, 12);
-    let led_by = |world: &World, disk: u128| {
-        world.view.partitions.values().filter(|one| one.leader == DiskId(disk)).count()
+fn failure_during_a_query_round_is_handled_in_the_next() {
+    let mut harness = Harness::new(6, 12);
+    let led_by = |harness: &Harness, disk: u128| {
+        harness.view.partitions.values().filter(|one| one.leader == DiskId(disk)).count()
     };
-    assert!(led_by(&world, 1) > 0 && led_by(&world, 2) > 0);
-    (3..=6).for_each(|disk| world.ends(DiskId(disk), 1, 0, 0));
-    world.late = LOG_ENDS_WAIT / 2;
+    assert!(led_by(&harness, 1) > 0 && led_by(&harness, 2) > 0);
+    (3..=6).for_each(|disk| harness.set_log_end(DiskId(disk), 1, 0, 0));
+    harness.latency = LOG_ENDS_WAIT / 2;
     for disk in [1, 2] {
         let (nodes, at) = (vec![(DiskId(disk), Boot(1))], WallTime(1));
-        world.agree(&Change::Fail { nodes, at, rulings: vec![] });
-        world.look(Duration::ZERO);
+        harness.commit(&Change::Fail { nodes, at, rulings: vec![] });
+        harness.tick(Duration::ZERO);
     }
     for _ in 0..8 {
-        world.look(LOG_ENDS_WAIT / 2);
+        harness.tick(LOG_ENDS_WAIT / 2);
     }
-    assert_eq!((led_by(&world, 1), led_by(&world, 2)), (0, 0), "all partitions fail over within 500 ms");
+    assert_eq!(
+        (led_by(&harness, 1), led_by(&harness, 2)),
+        (0, 0),
+        "all partitions fail over within 500 ms"
+    );
 }
 
 #[test]
-fn who_ends_below_what_is_committed_is_asked_again_before_it_is_damaged() {
+fn replica_behind_commit_is_queried_again_before_being_marked_lost() {
     for catches_up in [true, false] {
-        let mut world = World::new(3, 1);
-        let [first, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
-        world.ends(second, 1, 8, 7);
-        world.ends(third, 1, 5, 5);
-        world.fail(&[first]);
-        world.look(Duration::ZERO);
+        let mut harness = Harness::new(3, 1);
+        let [first, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
+        harness.set_log_end(second, 1, 8, 7);
+        harness.set_log_end(third, 1, 5, 5);
+        harness.fail(&[first]);
+        harness.tick(Duration::ZERO);
         if catches_up {
-            world.ends(third, 1, 9, 5);
+            harness.set_log_end(third, 1, 9, 5);
         }
-        world.look(Duration::ZERO);
-        assert_eq!((world.asked.last().map(|(to, _)| *to), world.decided.len()), (Some(third), 0));
-        world.look(Duration::ZERO);
-        let partition = world.one();
-        let standing = partition.member(third).map(|member| member.standing);
+        harness.tick(Duration::ZERO);
+        assert_eq!(
+            (harness.queries.last().map(|(to, _)| *to), harness.committed.len()),
+            (Some(third), 0)
+        );
+        harness.tick(Duration::ZERO);
+        let partition = harness.partition();
+        let state = partition.member(third).map(|member| member.standing);
         if catches_up {
-            assert_eq!((partition.led_by(), standing), (Some(third), Some(Standing::Whole)));
+            assert_eq!((partition.led_by(), state), (Some(third), Some(IsrState::Whole)));
         } else {
             // The minimum ISR is 2, so the corrupt replica is marked lost and no member is removed.
-            assert_eq!((partition.led_by(), standing), (Some(second), Some(Standing::Lost)));
+            assert_eq!((partition.led_by(), state), (Some(second), Some(IsrState::Lost)));
             assert!(partition.frozen && partition.member(first).is_some());
         }
         assert_eq!(partition.replicas.len(), 3, "no spare node for a replacement");
@@ -197,173 +217,187 @@ fn who_ends_below_what_is_committed_is_asked_again_before_it_is_damaged() {
 }
 
 #[test]
-fn a_set_that_is_too_small_freezes_and_gets_a_copy_elsewhere_at_once() {
-    let mut world = World::new(5, 1);
-    let [first, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
-    world.ends(second, 1, 8, 7);
-    world.ends(third, 1, 8, 7);
-    world.fail(&[first]);
-    world.look(Duration::ZERO);
-    world.look(Duration::ZERO);
-    assert_eq!(world.one().replicas.len(), 3, "two are in sync and the third may return");
-    let leader = world.one().leader;
+fn partition_below_min_isr_freezes_and_gets_new_replicas_immediately() {
+    let mut harness = Harness::new(5, 1);
+    let [first, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
+    harness.set_log_end(second, 1, 8, 7);
+    harness.set_log_end(third, 1, 8, 7);
+    harness.fail(&[first]);
+    harness.tick(Duration::ZERO);
+    harness.tick(Duration::ZERO);
+    assert_eq!(harness.partition().replicas.len(), 3, "two are in sync and the third may return");
+    let leader = harness.partition().leader;
     let other = if leader == second { third } else { second };
-    world.fail(&[other]);
-    world.look(Duration::ZERO);
-    let frozen = world.one();
+    harness.fail(&[other]);
+    harness.tick(Duration::ZERO);
+    let frozen = harness.partition();
     assert!(frozen.frozen && frozen.led_by() == Some(leader) && frozen.in_sync.len() == 2);
     assert_eq!(frozen.replicas.len(), 5, "both spare nodes get a replica");
     // Without a leader, there is no source to copy a replica from.
-    world.fail(&[leader]);
-    world.look(Duration::ZERO);
-    world.look(Duration::ZERO);
-    assert_eq!(world.one().led_by(), Some(leader), "the last leader stays assigned");
-    world.register(other, 2);
-    world.ends(other, 1, 8, 7);
-    (0..9).for_each(|_| world.look(Duration::from_millis(500)));
-    assert_eq!((world.one().led_by(), world.one().in_sync.len()), (Some(other), 2));
+    harness.fail(&[leader]);
+    harness.tick(Duration::ZERO);
+    harness.tick(Duration::ZERO);
+    assert_eq!(harness.partition().led_by(), Some(leader), "the last leader stays assigned");
+    harness.register(other, 2);
+    harness.set_log_end(other, 1, 8, 7);
+    (0..9).for_each(|_| harness.tick(Duration::from_millis(500)));
+    assert_eq!((harness.partition().led_by(), harness.partition().in_sync.len()), (Some(other), 2));
 }
 
 #[test]
-fn a_copy_of_a_node_that_stays_away_is_made_elsewhere_and_then_not_wanted_any_more() {
-    let mut world = World::new(4, 1);
-    let [leader, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
-    world.ends(leader, 1, 0, 0);
-    world.fail(&[third]);
-    world.look(Duration::ZERO);
-    (0..9).for_each(|_| world.look(Duration::from_secs(1)));
-    assert_eq!((world.members(), world.one().replicas.len()), (vec![leader, second], 3));
-    world.look(REPLACE_AFTER);
-    let fourth = *world.one().replicas.last().expect("partition has replicas");
-    assert_eq!(world.one().replicas.len(), 4);
-    let Partition { epoch, version, .. } = world.one();
-    let (boot, standing) = (Boot(1), Standing::Whole);
-    let added = vec![Addition { disk: fourth, boot, standing }];
-    let adjustment = Adjustment { partition: ONE, epoch, version, added, removed: vec![] };
-    world.agree(&Change::Adjust { by: (leader, boot), adjustments: vec![adjustment] });
-    (0..3).for_each(|_| world.look(Duration::from_secs(1)));
-    assert_eq!(world.one().replicas, [leader, second, fourth]);
+fn replica_on_long_failed_node_is_replaced_and_then_dropped() {
+    let mut harness = Harness::new(4, 1);
+    let [leader, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
+    harness.set_log_end(leader, 1, 0, 0);
+    harness.fail(&[third]);
+    harness.tick(Duration::ZERO);
+    (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!((harness.isr(), harness.partition().replicas.len()), (vec![leader, second], 3));
+    harness.tick(REPLACE_AFTER);
+    let fourth = *harness.partition().replicas.last().expect("partition has replicas");
+    assert_eq!(harness.partition().replicas.len(), 4);
+    let Partition { epoch, version, .. } = harness.partition();
+    let (boot, state) = (Boot(1), IsrState::Whole);
+    let added = vec![IsrAddition { disk: fourth, boot, standing: state }];
+    let adjustment = IsrChange { partition: PARTITION, epoch, version, added, removed: vec![] };
+    harness.commit(&Change::Adjust { by: (leader, boot), adjustments: vec![adjustment] });
+    (0..3).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!(harness.partition().replicas, [leader, second, fourth]);
 }
 
 #[test]
-fn nobody_leaves_a_set_before_its_leader_is_heard_however_far_that_is() {
-    let mut world = World::new(3, 1);
-    let [leader, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
-    world.fail(&[third]);
-    world.look(Duration::ZERO);
-    (0..9).for_each(|_| world.look(LOG_ENDS_WAIT_MAX));
-    assert_eq!(world.members(), [leader, second, third], "the leader may have failed too");
-    assert!(world.one().frozen && world.view.nodes[&third].down.is_some());
+fn isr_does_not_shrink_until_leader_responds_even_with_high_latency() {
+    let mut harness = Harness::new(3, 1);
+    let [leader, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
+    harness.fail(&[third]);
+    harness.tick(Duration::ZERO);
+    (0..9).for_each(|_| harness.tick(LOG_ENDS_WAIT_MAX));
+    assert_eq!(harness.isr(), [leader, second, third], "the leader may have failed too");
+    assert!(harness.partition().frozen && harness.view.nodes[&third].down.is_some());
     // The leader's responses take longer than the initial query timeout.
-    world.late = LOG_ENDS_WAIT * 3;
-    world.ends(leader, 1, 0, 0);
-    (0..99).for_each(|_| world.look(LOG_ENDS_WAIT / 2));
-    assert_eq!((world.members(), world.one().frozen), (vec![leader, second], false));
+    harness.latency = LOG_ENDS_WAIT * 3;
+    harness.set_log_end(leader, 1, 0, 0);
+    (0..99).for_each(|_| harness.tick(LOG_ENDS_WAIT / 2));
+    assert_eq!((harness.isr(), harness.partition().frozen), (vec![leader, second], false));
 }
 
 #[test]
-fn nobody_is_trusted_where_no_disk_of_the_set_is_whole() {
-    let mut world = World::new(3, 1);
+fn no_unclean_election_without_an_intact_isr_log() {
+    let mut harness = Harness::new(3, 1);
     let patch = ConfigPatch { durability: Some(Durability::Replicated), ..ConfigPatch::default() };
     let name = "t".parse().expect("valid name");
-    world.agree(&Change::ConfigureTopic { name, patch, reset: false });
-    let [leader, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
-    world.ends(leader, 1, 8, 7);
-    world.fail(&[third]);
-    (0..3).for_each(|_| world.look(Duration::ZERO));
-    assert_eq!(world.members(), [leader, second]);
+    harness.commit(&Change::ConfigureTopic { name, patch, reset: false });
+    let [leader, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
+    harness.set_log_end(leader, 1, 8, 7);
+    harness.fail(&[third]);
+    (0..3).for_each(|_| harness.tick(Duration::ZERO));
+    assert_eq!(harness.isr(), [leader, second]);
     // The third replica misses everything that the other two commit from here on.
-    world.register(third, 2);
-    world.ends(third, 1, 8, 7);
-    let said = registration(DiskId(7), Boot(1));
-    let name = world.view.nodes[&second].name.clone();
-    let by = Registration { level: REPLICATION_LEVEL, name, ..said };
-    world.agree(&Change::Replace { disk: second, boot: Boot(1), by });
-    let said = registration(leader, Boot(2));
-    let run = Registration { level: REPLICATION_LEVEL, clean: false, ..said };
-    world.agree(&Change::Register(run));
-    assert!(world.view.is_forsaken(&world.one()), "an unclean election is still possible");
-    world.ends.get_mut(&leader).expect("log end is set").damaged = true;
-    (0..9).for_each(|_| world.look(Duration::from_secs(1)));
-    assert_eq!((world.one().led_by(), world.one().trusted), (None, 0));
-    let standing = world.one().member(leader).map(|member| member.standing);
-    assert_eq!(standing, Some(Standing::Lost), "the last candidate is marked lost");
+    harness.register(third, 2);
+    harness.set_log_end(third, 1, 8, 7);
+    let info = registration(DiskId(7), Boot(1));
+    let name = harness.view.nodes[&second].name.clone();
+    let by = Registration { level: REPLICATION_LEVEL, name, ..info };
+    harness.commit(&Change::Replace { disk: second, boot: Boot(1), by });
+    let info = registration(leader, Boot(2));
+    let restarted = Registration { level: REPLICATION_LEVEL, clean: false, ..info };
+    harness.commit(&Change::Register(restarted));
+    assert!(
+        harness.view.is_forsaken(&harness.partition()),
+        "an unclean election is still possible"
+    );
+    harness.log_ends.get_mut(&leader).expect("log end is set").damaged = true;
+    (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!((harness.partition().led_by(), harness.partition().trusted), (None, 0));
+    let state = harness.partition().member(leader).map(|member| member.standing);
+    assert_eq!(state, Some(IsrState::Lost), "the last candidate is marked lost");
 }
 
 #[test]
-fn a_leader_that_cannot_do_without_a_slow_member_gives_way_once_in_a_while() {
-    let mut world = World::new(3, 1);
-    let [leader, second, third] = world.members()[..] else { panic!("expected 3 ISR members") };
+fn leader_blocked_by_slow_member_is_replaced_at_a_limited_rate() {
+    let mut harness = Harness::new(3, 1);
+    let [leader, second, third] = harness.isr()[..] else { panic!("expected 3 ISR members") };
     let disks = [leader, second, third];
-    disks.iter().for_each(|disk| world.ends(*disk, 1, 5, 5));
-    world.ends(leader, 1, 9, 5);
-    world.failover.complain(leader, ONE, Epoch(1));
-    world.look(Duration::ZERO);
-    world.look(Duration::ZERO);
-    let next = world.one().led_by().expect("has a leader");
-    assert!(next != leader && world.one().in_sync.len() == 3, "the reporting leader is ranked last");
-    world.failover.complain(next, ONE, world.one().epoch);
-    (0..4).for_each(|_| world.look(SLOW_ELECTION_INTERVAL / 5));
-    assert_eq!(world.one().led_by(), Some(next), "elections are rate limited");
-    (0..9).for_each(|_| world.look(SLOW_ELECTION_INTERVAL / 5));
-    assert_ne!(world.one().led_by(), Some(next));
-    let changes = world.decided.len();
-    world.failover.complain(next, ONE, Epoch(2));
-    (0..9).for_each(|_| world.look(SLOW_ELECTION_INTERVAL));
-    assert_eq!(world.decided.len(), changes, "reports from a former leader are ignored");
+    disks.iter().for_each(|disk| harness.set_log_end(*disk, 1, 5, 5));
+    harness.set_log_end(leader, 1, 9, 5);
+    harness.failover.complain(leader, PARTITION, Epoch(1));
+    harness.tick(Duration::ZERO);
+    harness.tick(Duration::ZERO);
+    let next = harness.partition().led_by().expect("has a leader");
+    assert!(
+        next != leader && harness.partition().in_sync.len() == 3,
+        "the reporting leader is ranked last"
+    );
+    harness.failover.complain(next, PARTITION, harness.partition().epoch);
+    (0..4).for_each(|_| harness.tick(SLOW_ELECTION_INTERVAL / 5));
+    assert_eq!(harness.partition().led_by(), Some(next), "elections are rate limited");
+    (0..9).for_each(|_| harness.tick(SLOW_ELECTION_INTERVAL / 5));
+    assert_ne!(harness.partition().led_by(), Some(next));
+    let changes = harness.committed.len();
+    harness.failover.complain(next, PARTITION, Epoch(2));
+    (0..9).for_each(|_| harness.tick(SLOW_ELECTION_INTERVAL));
+    assert_eq!(harness.committed.len(), changes, "reports from a former leader are ignored");
 }
 
 #[test]
-fn many_partitions_are_one_question_a_node_and_as_few_changes_as_may_be() {
-    let mut world = World::new(3, 1_024);
+fn queries_and_changes_are_batched_across_partitions() {
+    let mut harness = Harness::new(3, 1_024);
     let second_topic = TopicConfig { partitions: 1_024, ..TopicConfig::default() };
-    world.agree(&Change::CreateTopic { name: "u".parse().expect("valid name"), config: second_topic });
-    (1..=3).for_each(|disk| world.ends(DiskId(disk), 1, 5, 5));
-    let led = world.view.partitions.values().filter(|one| one.leader == DiskId(1)).count();
-    world.fail(&[DiskId(1)]);
-    world.look(Duration::ZERO);
-    assert!(world.asked.iter().all(|(_, ask)| ask.partitions.len() <= ASKED_MAX));
-    let asked: usize = world.asked.iter().map(|(_, ask)| ask.partitions.len()).sum();
-    let others = world.view.partitions.len() - led;
-    assert_eq!((world.asked.len(), asked), (4, 2 * led + others), "only the leader is queried for the others");
-    world.look(Duration::ZERO);
-    assert_eq!(world.decided.len(), 2_048_usize.div_ceil(RULINGS_MAX));
+    harness.commit(&Change::CreateTopic {
+        name: "u".parse().expect("valid name"),
+        config: second_topic,
+    });
+    (1..=3).for_each(|disk| harness.set_log_end(DiskId(disk), 1, 5, 5));
+    let led = harness.view.partitions.values().filter(|one| one.leader == DiskId(1)).count();
+    harness.fail(&[DiskId(1)]);
+    harness.tick(Duration::ZERO);
+    assert!(harness.queries.iter().all(|(_, ask)| ask.partitions.len() <= LOG_ENDS_PARTITIONS_MAX));
+    let queries: usize = harness.queries.iter().map(|(_, ask)| ask.partitions.len()).sum();
+    let others = harness.view.partitions.len() - led;
+    assert_eq!(
+        (harness.queries.len(), queries),
+        (4, 2 * led + others),
+        "only the leader is queried for the others"
+    );
+    harness.tick(Duration::ZERO);
+    assert_eq!(harness.committed.len(), 2_048_usize.div_ceil(PARTITION_CHANGES_MAX));
     let gone = |one: &Partition| one.member(DiskId(1)).is_none() && one.leader != DiskId(1);
-    assert!(world.view.partitions.values().all(|one| gone(one)));
+    assert!(harness.view.partitions.values().all(|one| gone(one)));
 }
 
 #[test]
-fn a_topic_that_is_made_while_a_node_is_down_goes_on_with_those_who_live() {
-    let mut world = World::new(3, 1);
-    [1, 2].into_iter().for_each(|disk| world.ends(DiskId(disk), 1, 0, 0));
-    world.fail(&[DiskId(3)]);
-    (0..3).for_each(|_| world.look(Duration::from_millis(10)));
-    assert!(!world.view.is_up(DiskId(3)));
+fn topic_created_while_a_node_is_down_continues_on_live_nodes() {
+    let mut harness = Harness::new(3, 1);
+    [1, 2].into_iter().for_each(|disk| harness.set_log_end(DiskId(disk), 1, 0, 0));
+    harness.fail(&[DiskId(3)]);
+    (0..3).for_each(|_| harness.tick(Duration::from_millis(10)));
+    assert!(!harness.view.is_up(DiskId(3)));
     let name = "later".parse().expect("valid name");
-    world.agree(&Change::CreateTopic { name, config: TopicConfig::default() });
-    let later = |world: &World| {
-        let later = world.view.partitions.values().next_back().expect("topic exists");
+    harness.commit(&Change::CreateTopic { name, config: TopicConfig::default() });
+    let later = |harness: &Harness| {
+        let later = harness.view.partitions.values().next_back().expect("topic exists");
         (later.members().collect::<Vec<_>>(), later.frozen)
     };
-    assert_eq!(later(&world).0.len(), 3, "the failed node is in the initial ISR");
-    (0..2).for_each(|_| world.look(Duration::from_millis(10)));
-    let (members, frozen) = later(&world);
+    assert_eq!(later(&harness).0.len(), 3, "the failed node is in the initial ISR");
+    (0..2).for_each(|_| harness.tick(Duration::from_millis(10)));
+    let (members, frozen) = later(&harness);
     assert!(!members.contains(&DiskId(3)) && !frozen, "{members:?}, frozen {frozen}");
 }
 
 #[test]
-fn when_all_understand_replication_what_was_made_before_is_copied() {
-    let (ends, asked, decided) = (BTreeMap::new(), vec![], vec![]);
+fn existing_topics_are_replicated_once_feature_level_allows() {
+    let (ends, queries, committed) = (BTreeMap::new(), vec![], vec![]);
     let (view, failover, now) = (View::default(), Failover::default(), Time(0));
-    let (late, answers) = (Duration::ZERO, vec![]);
-    let mut world = World { view, failover, now, ends, late, answers, asked, decided };
-    world.agree(&Change::Found { cluster: ClusterId(7) });
-    (1..=3).for_each(|disk| world.register(DiskId(disk), 1));
+    let (latency, responses) = (Duration::ZERO, vec![]);
+    let mut harness =
+        Harness { view, failover, now, log_ends: ends, latency, responses, queries, committed };
+    harness.commit(&Change::Found { cluster: ClusterId(7) });
+    (1..=3).for_each(|disk| harness.register(DiskId(disk), 1));
     let (name, config) = ("t".parse().expect("valid name"), TopicConfig::default());
-    world.agree(&Change::CreateTopic { name, config });
-    (0..5).for_each(|_| world.look(Duration::from_secs(1)));
-    assert_eq!((world.one().replicas.len(), world.decided.len()), (1, 0));
-    world.agree(&Change::Raise { level: REPLICATION_LEVEL });
-    (0..5).for_each(|_| world.look(Duration::from_secs(1)));
-    assert_eq!(world.one().replicas.len(), 3);
+    harness.commit(&Change::CreateTopic { name, config });
+    (0..5).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!((harness.partition().replicas.len(), harness.committed.len()), (1, 0));
+    harness.commit(&Change::Raise { level: REPLICATION_LEVEL });
+    (0..5).for_each(|_| harness.tick(Duration::from_secs(1)));
+    assert_eq!(harness.partition().replicas.len(), 3);
 }

@@ -9,16 +9,18 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::broker::log::{
-    Attempt, BadEntry, Body, CarriedMessage, Draft, Envelope, Header, LeaseChange, LeaseState,
-    Note, Record, Segment, Timing,
+    Attempt, BadEntry, Body, CarriedMessage, ControlRecord, Draft, Envelope, Header, LeaseChange,
+    LeaseState, Record, Segment, Timing,
 };
-use sprawl_core::broker::replication::message::{Image, Matched, Place, ReplicaMessage};
+use sprawl_core::broker::replication::message::{
+    EntryId, MatchOutcome, ReplicaMessage, SnapshotMeta,
+};
 use sprawl_core::cluster::metadata::{
-    Addition, Adjustment, Change, Leaving, Registration, RestoredTopic, Ruling, SettingKey,
-    SettingScope, SettingValue, Standing, Subscriber, View,
+    Change, IsrAddition, IsrChange, IsrState, Leaving, PartitionChange, Registration,
+    RestoredSubscription, RestoredTopic, SettingKey, SettingScope, SettingValue, View,
 };
-use sprawl_core::cluster::origin::{Home, Origin, StoreMark};
-use sprawl_core::cluster::subscription::{Delivery, DeliveryAsked, Filter, StartFrom, Test};
+use sprawl_core::cluster::remote::{Origin, RemotePartition, StoreMark};
+use sprawl_core::cluster::subscription::{Condition, Delivery, DeliveryPatch, Filter, StartFrom};
 use sprawl_core::cluster::topic::{ConfigPatch, Durability, Tier, TopicConfig};
 use sprawl_core::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId,
@@ -42,9 +44,9 @@ fn hex(bytes: &[u8]) -> String {
 
 /// The text of a snapshot: one line per value, with its name and its bytes in hex.
 #[derive(Default)]
-struct Forms(String);
+struct Encodings(String);
 
-impl Forms {
+impl Encodings {
     fn add(&mut self, name: &str, bytes: &[u8]) {
         self.0.push_str(&format!("{name} {}\n", hex(bytes)));
     }
@@ -57,23 +59,23 @@ impl Forms {
 
     fn nodes(&mut self) {
         let (disk, boot) = (DiskId(1 << 64), Boot(3));
-        let said = registration();
-        self.change("register", Change::Register(said.clone()));
-        self.change("replace", Change::Replace { disk: DiskId(2), boot, by: said });
+        let info = registration();
+        self.change("register", Change::Register(info.clone()));
+        self.change("replace", Change::Replace { disk: DiskId(2), boot, by: info });
         self.change("retire", Change::Retire { disk, boot });
         self.change("decommission", Change::Decommission { disk, how: Leaving::Empty });
         self.change("decommission-at-once", Change::Decommission { disk, how: Leaving::AtOnce });
         self.change("give-up", Change::Decommission { disk, how: Leaving::GivenUp });
         let nodes = vec![(disk, boot), (DiskId(2), Boot(1))];
-        let (at, rulings) = (WallTime(9), vec![ruling()]);
+        let (at, rulings) = (WallTime(9), vec![partition_change()]);
         let fail = Change::Fail { nodes: nodes.clone(), at, rulings: rulings.clone() };
         self.change("fail", fail);
         self.change("rule", Change::Rule { rulings });
-        let added = [Standing::Whole, Standing::Tail, Standing::Lost];
-        let added = added.map(|standing| Addition { disk, boot, standing }).to_vec();
+        let added = [IsrState::Whole, IsrState::Tail, IsrState::Lost];
+        let added = added.map(|standing| IsrAddition { disk, boot, standing }).to_vec();
         let (partition, epoch, version) = (PartitionId(300), Epoch(4), 5);
         let removed = vec![DiskId(9)];
-        let adjustments = vec![Adjustment { partition, epoch, version, added, removed }];
+        let adjustments = vec![IsrChange { partition, epoch, version, added, removed }];
         self.change("adjust", Change::Adjust { by: (disk, boot), adjustments });
         self.change("fill", Change::Fill { nodes: nodes.clone(), is_full: true });
         self.change("revive", Change::Revive { nodes });
@@ -105,8 +107,8 @@ fn registration() -> Registration {
     }
 }
 
-fn ruling() -> Ruling {
-    Ruling {
+fn partition_change() -> PartitionChange {
+    PartitionChange {
         partition: PartitionId(300),
         epoch: Epoch(4),
         version: 5,
@@ -125,16 +127,17 @@ fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
 
 #[test]
 fn each_change_has_its_bytes() {
-    let mut forms = Forms::default();
+    let mut forms = Encodings::default();
     forms.change("found", Change::Found { cluster: ClusterId(7) });
     forms.nodes();
     let config = TopicConfig::default();
     forms.change("create-topic", Change::CreateTopic { name: name("t"), config });
-    let home = Home { cluster: ClusterId(7), partition: PartitionId(300) };
+    let home = RemotePartition { cluster: ClusterId(7), partition: PartitionId(300) };
     let origins = vec![Some(Origin { home, epoch: Epoch(4), index: EntryIndex(301) }), None];
     let config = TopicConfig { pinned: Some(Tier::Disk), ..TopicConfig::default() };
     let (id, topics, from, at) = (name("s"), vec![name("t.*")], StartFrom::Earliest, WallTime(9));
-    let subscribers = vec![Subscriber { id, topics, from, delivery: Delivery::default() }];
+    let subscribers =
+        vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }];
     let (named, beyond) = (name("t"), PartitionId(301));
     let topic = RestoredTopic { name: named, config, origins, beyond, subscribers };
     forms.change("restore-topic", Change::RestoreTopic { topic, at });
@@ -146,10 +149,10 @@ fn each_change_has_its_bytes() {
     ] {
         let (id, topics, at) = (name("s"), vec![name("t.*"), name("u.>")], WallTime(9));
         let filter = Filter {
-            key: Some(Test::Prefix("k".to_owned())),
+            key: Some(Condition::Prefix("k".to_owned())),
             headers: vec![
-                ("h".to_owned(), Test::OneOf(vec!["v".to_owned()])),
-                ("i".to_owned(), Test::Exists(true)),
+                ("h".to_owned(), Condition::OneOf(vec!["v".to_owned()])),
+                ("i".to_owned(), Condition::Exists(true)),
             ],
         };
         let backoff = vec![Duration::from_millis(30_250)];
@@ -172,7 +175,7 @@ fn each_change_has_its_bytes() {
     let (subscriptions, at) = (vec![name("s")], WallTime(5));
     forms.change("used", Change::Used { subscriptions, at });
     forms.change("succeed", Change::Succeed { lost: vec![DiskId(2)] });
-    let home = Home { cluster: ClusterId(1), partition: PartitionId(2) };
+    let home = RemotePartition { cluster: ClusterId(1), partition: PartitionId(2) };
     let origin = Origin { home, epoch: Epoch(3), index: EntryIndex(4) };
     let partitions = vec![(PartitionId(2), Some(origin)), (PartitionId(3), None)];
     forms.change("regain", Change::Regain { topic: name("t"), partitions });
@@ -198,7 +201,7 @@ fn setting_changes() -> [Change; 2] {
 
 #[test]
 fn settings_and_snapshots_have_their_bytes() {
-    let mut forms = Forms::default();
+    let mut forms = Encodings::default();
     let mut view = View::default();
     let mut snapshot_after = |changes: &[Change]| {
         changes.iter().for_each(|change| view.apply(view.version.next(), change));
@@ -220,11 +223,11 @@ fn settings_and_snapshots_have_their_bytes() {
     forms.change("create-topic-with-settings", create);
     forms.change("set", set);
     let (id, created) = (name("s"), ChangeIndex(4));
-    let patch = DeliveryAsked {
+    let patch = DeliveryPatch {
         max_deliver: Some(7),
         filter: Some(Filter::default()),
         expires: Some(Duration::from_secs(60)),
-        ..DeliveryAsked::default()
+        ..DeliveryPatch::default()
     };
     forms.change("update-subscription", Change::UpdateSubscription { id, created, patch, at });
     insta::assert_snapshot!(forms.0);
@@ -275,34 +278,41 @@ fn segment() -> Segment {
 
 #[test]
 fn each_entry_has_its_bytes() {
-    let mut forms = Forms::default();
+    let mut forms = Encodings::default();
     forms.entry("message", Body::Message(draft(b"payload")));
     let leases = [LeaseState::Held(WallTime(8)), LeaseState::Released, LeaseState::Rejected]
         .map(|state| LeaseChange { offset: Offset(2), attempt: 3, state });
     let notes = [
-        ("start", Note::Start { leader: DiskId(9), boot: Boot(1) }),
+        ("start", ControlRecord::Start { leader: DiskId(9), boot: Boot(1) }),
         (
             "cursor-fixed",
-            Note::CursorFixed { subscription: name("s"), created: ChangeIndex(3), at: Offset(5) },
+            ControlRecord::CursorFixed {
+                subscription: name("s"),
+                created: ChangeIndex(3),
+                at: Offset(5),
+            },
         ),
-        ("cursor-dropped", Note::CursorDropped { subscription: name("s") }),
+        ("cursor-dropped", ControlRecord::CursorDropped { subscription: name("s") }),
         (
             "progress",
-            Note::Progress { subscription: name("s"), acked: vec![(Offset(3), Offset(5))] },
+            ControlRecord::Progress {
+                subscription: name("s"),
+                acked: vec![(Offset(3), Offset(5))],
+            },
         ),
         (
             "attempts",
-            Note::Attempts {
+            ControlRecord::Attempts {
                 subscription: name("s"),
                 attempts: vec![Attempt { offset: Offset(2), number: 2, due: WallTime(8) }],
             },
         ),
-        ("trim", Note::Trim { below: Offset(3) }),
-        ("archived", Note::Archived { segment: Box::new(segment()) }),
-        ("released", Note::Released { below: EntryIndex(5) }),
-        ("compacted", Note::Compacted { segments: vec![segment()] }),
-        ("forgotten", Note::Forgotten { until: WallTime(7) }),
-        ("leases", Note::Leases { subscription: name("s"), changes: leases.to_vec() }),
+        ("trim", ControlRecord::Trim { below: Offset(3) }),
+        ("archived", ControlRecord::Archived { segment: Box::new(segment()) }),
+        ("released", ControlRecord::Released { below: EntryIndex(5) }),
+        ("compacted", ControlRecord::Compacted { segments: vec![segment()] }),
+        ("forgotten", ControlRecord::Forgotten { until: WallTime(7) }),
+        ("leases", ControlRecord::Leases { subscription: name("s"), changes: leases.to_vec() }),
     ];
     for (name, note) in notes {
         forms.entry(name, Body::Note(note));
@@ -311,16 +321,16 @@ fn each_entry_has_its_bytes() {
     let timing = Timing { due: WallTime(5), expires: Some(WallTime(6)), priority: Priority::MAX };
     let header = Header { epoch, index, offset, time, is_message: true, timing };
     let carried = vec![CarriedMessage::new(&header, draft(b"payload"))];
-    let note = Note::TrimCarrying { below: Offset(7), carried, dropped: vec![Offset(1)] };
+    let note = ControlRecord::TrimCarrying { below: Offset(7), carried, dropped: vec![Offset(1)] };
     forms.entry("trim-carrying", Body::Note(note));
     insta::assert_snapshot!(forms.0);
 }
 
 #[test]
 fn each_message_between_replicas_has_its_bytes() {
-    let mut forms = Forms::default();
+    let mut forms = Encodings::default();
     let (epoch, commit) = (Epoch(300), EntryIndex(5));
-    let previous = Place { epoch: Epoch(299), index: EntryIndex(6) };
+    let previous = EntryId { epoch: Epoch(299), index: EntryIndex(6) };
     let records = vec![Bytes::from_static(b"record")];
     let given = records.clone();
     let starts = vec![(Epoch(1), EntryIndex(1)), (epoch, EntryIndex(7))];
@@ -328,12 +338,13 @@ fn each_message_between_replicas_has_its_bytes() {
     let lacks = None;
     let held = ReplicaMessage::AppendAnswer { epoch, round, durable, last, commit, gap, lacks };
     let answer = |matched| ReplicaMessage::MatchAnswer { epoch, round, matched, lacks };
-    let (image, piece) = (Image { applied: EntryIndex(6), bytes: 9 }, Bytes::from_static(b"piece"));
+    let (image, piece) =
+        (SnapshotMeta { applied: EntryIndex(6), bytes: 9 }, Bytes::from_static(b"piece"));
     for (name, message) in [
         ("match", ReplicaMessage::Match { epoch, version: 7, round, starts }),
-        ("match-at", answer(Matched::At(durable))),
-        ("match-forgotten", answer(Matched::Forgotten)),
-        ("match-ahead", answer(Matched::Ahead { commit })),
+        ("match-at", answer(MatchOutcome::At(durable))),
+        ("match-forgotten", answer(MatchOutcome::Forgotten)),
+        ("match-ahead", answer(MatchOutcome::Ahead { commit })),
         ("append", ReplicaMessage::Append { epoch, round, previous, records: given, commit }),
         ("append-answer", held),
         ("install", ReplicaMessage::Install { epoch, round, image, at: 4, piece }),
@@ -358,7 +369,10 @@ fn an_entry_is_good_in_one_place_only() {
     for at in 0..record.len() {
         let mut bytes = record.bytes().to_vec();
         bytes[at] ^= 0x10;
-        assert!(Record::open(PartitionId(1), bytes.into()).is_err(), "bit flip at byte {at} was not detected");
+        assert!(
+            Record::open(PartitionId(1), bytes.into()).is_err(),
+            "bit flip at byte {at} was not detected"
+        );
     }
 }
 
@@ -381,7 +395,7 @@ proptest! {
     #[test]
     fn no_bytes_make_the_decoders_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = wire::decode::<Change>(&bytes);
-        let _ = wire::decode::<Note>(&bytes);
+        let _ = wire::decode::<ControlRecord>(&bytes);
         let _ = wire::decode::<ReplicaMessage>(&bytes);
         if let Ok(record) = Record::open(PartitionId(1), bytes.into()) {
             let _ = record.body();

@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::cluster::Gossip;
 use sprawl_core::cluster::gossip::{
-    Description, Drop, GossipEffect, GossipInput, GossipSeed, Load, MEMBERS_MAX, MemberEventKind,
-    MemberState, Thresholds, read_contacts,
+    Description, DropReason, GossipEffect, GossipInit, GossipInput, Load, MEMBERS_MAX,
+    MemberEventKind, MemberState, Thresholds, read_contacts,
 };
 use sprawl_core::ids::{Boot, ClusterId, DiskId, RequestId};
 use sprawl_core::state_machine::Machine;
@@ -24,7 +24,7 @@ fn address(node: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 7_946 + node))
 }
 
-fn seed(node: u16, boot: u64) -> GossipSeed {
+fn gossip_init(node: u16, boot: u64) -> GossipInit {
     let about = Description {
         name: format!("node-{node}"),
         address: address(node),
@@ -33,7 +33,7 @@ fn seed(node: u16, boot: u64) -> GossipSeed {
         capacity: 100,
         version: 1,
     };
-    GossipSeed {
+    GossipInit {
         disk: DiskId(u128::from(node) + 1),
         boot: Boot(boot),
         about,
@@ -46,33 +46,33 @@ fn seed(node: u16, boot: u64) -> GossipSeed {
 }
 
 /// Gossip nodes on a network without latency. Time passes only in `advance`.
-struct Town {
+struct Network {
     nodes: Vec<Option<Gossip>>,
     now: u64,
     events: Vec<(usize, DiskId, MemberEventKind)>,
     departed: Vec<usize>,
 }
 
-enum Parcel {
+enum Packet {
     Datagram(usize, SocketAddr, Bytes),
-    Asked(usize, usize, sprawl_core::ids::ExchangeId, Bytes),
-    Answered(usize, sprawl_core::ids::ExchangeId, Option<Bytes>),
+    Request(usize, usize, sprawl_core::ids::ExchangeId, Bytes),
+    Response(usize, sprawl_core::ids::ExchangeId, Option<Bytes>),
 }
 
-impl Town {
-    fn of(seeds: Vec<GossipSeed>) -> Self {
-        let nodes = seeds.into_iter().map(|seed| Some(Gossip::new(seed, Now::default()))).collect();
-        let mut town = Self { nodes, now: 0, events: Vec::new(), departed: Vec::new() };
-        town.pass(3_000);
-        town
+impl Network {
+    fn new(inits: Vec<GossipInit>) -> Self {
+        let nodes = inits.into_iter().map(|seed| Some(Gossip::new(seed, Now::default()))).collect();
+        let mut network = Self { nodes, now: 0, events: Vec::new(), departed: Vec::new() };
+        network.advance(3_000);
+        network
     }
 
-    fn wild(count: u16) -> Self {
-        Self::of((0..count).map(|node| seed(node, 1)).collect())
+    fn with_nodes(count: u16) -> Self {
+        Self::new((0..count).map(|node| gossip_init(node, 1)).collect())
     }
 
     /// Advances time in steps of one millisecond.
-    fn pass(&mut self, millis: u64) {
+    fn advance(&mut self, millis: u64) {
         for _ in 0..millis {
             self.now += 1_000;
             for node in 0..self.nodes.len() {
@@ -85,35 +85,35 @@ impl Town {
     }
 
     fn input(&mut self, node: usize, input: GossipInput) {
-        let mut parcels = VecDeque::from(self.hand(node, input, None));
-        while let Some(parcel) = parcels.pop_front() {
-            parcels.extend(match parcel {
-                Parcel::Datagram(from, to, datagram) => {
+        let mut packets = VecDeque::from(self.step(node, input, None));
+        while let Some(packet) = packets.pop_front() {
+            packets.extend(match packet {
+                Packet::Datagram(from, to, datagram) => {
                     let to = usize::from(to.port() - 7_946);
                     let from = address(from as u16);
-                    self.hand(to, GossipInput::Received { from, datagram }, None)
+                    self.step(to, GossipInput::Received { from, datagram }, None)
                 }
-                Parcel::Asked(from, to, exchange, request) => {
+                Packet::Request(from, to, exchange, request) => {
                     let input = GossipInput::Asked { id: RequestId(exchange.0), request };
-                    let mut sent = self.hand(to, input, Some((from, exchange)));
+                    let mut sent = self.step(to, input, Some((from, exchange)));
                     if self.nodes[to].is_none() {
-                        sent.push(Parcel::Answered(from, exchange, None));
+                        sent.push(Packet::Response(from, exchange, None));
                     }
                     sent
                 }
-                Parcel::Answered(to, exchange, answer) => {
-                    self.hand(to, GossipInput::Answered { exchange, answer }, None)
+                Packet::Response(to, exchange, answer) => {
+                    self.step(to, GossipInput::Answered { exchange, answer }, None)
                 }
             });
         }
     }
 
-    fn hand(
+    fn step(
         &mut self,
         node: usize,
         input: GossipInput,
-        asker: Option<(usize, sprawl_core::ids::ExchangeId)>,
-    ) -> Vec<Parcel> {
+        requester: Option<(usize, sprawl_core::ids::ExchangeId)>,
+    ) -> Vec<Packet> {
         let now = Now { since_start: Time(self.now), wall: WallTime(self.now / 1_000) };
         let Some(machine) = &mut self.nodes[node] else { return Vec::new() };
         let mut effects = Vec::new();
@@ -123,15 +123,15 @@ impl Town {
         for effect in effects {
             match effect {
                 GossipEffect::Send { to, datagram } => {
-                    sent.push(Parcel::Datagram(node, to, datagram));
+                    sent.push(Packet::Datagram(node, to, datagram));
                 }
                 GossipEffect::Exchange { exchange, to, request } => {
                     let to = usize::from(to.port() - 7_946);
-                    sent.push(Parcel::Asked(node, to, exchange, request));
+                    sent.push(Packet::Request(node, to, exchange, request));
                 }
                 GossipEffect::Answer { answer, .. } => {
-                    let (asker, exchange) = asker.expect("response follows a request");
-                    sent.push(Parcel::Answered(asker, exchange, Some(answer)));
+                    let (requester, exchange) = requester.expect("response follows a request");
+                    sent.push(Packet::Response(requester, exchange, Some(answer)));
                 }
                 GossipEffect::Show(members) => assert!(members.find(members.own).is_some()),
                 GossipEffect::Event(event) => self.events.push((node, event.member, event.kind)),
@@ -152,98 +152,99 @@ impl Town {
 }
 
 #[test]
-fn nodes_that_name_one_seed_find_each_other() {
-    let town = Town::wild(5);
+fn nodes_with_a_common_seed_discover_each_other() {
+    let network = Network::with_nodes(5);
     for observer in 0..5 {
-        let states: Vec<_> = (0..5).map(|node| town.state(observer, node)).collect();
+        let states: Vec<_> = (0..5).map(|node| network.state(observer, node)).collect();
         assert_eq!(states, [Some(MemberState::Healthy); 5], "in the view of node {observer}");
     }
-    let responses = town.machine(1).members().filter(|member| member.response.is_some());
+    let responses = network.machine(1).members().filter(|member| member.response.is_some());
     assert!(responses.count() >= 3, "response times are measured");
 }
 
 #[test]
-fn a_dead_node_is_suspected_then_failed_and_a_restart_brings_it_back() {
-    let mut town = Town::wild(4);
-    town.nodes[3] = None;
-    town.events.clear();
-    town.pass(3_000);
-    assert_eq!([0, 1, 2].map(|o| town.state(o, 3)), [Some(MemberState::Failed); 3]);
-    let kinds: Vec<_> = town.events.iter().filter(|event| event.0 == 0).map(|e| e.2).collect();
+fn dead_node_is_suspected_then_failed_and_rejoins_after_restart() {
+    let mut network = Network::with_nodes(4);
+    network.nodes[3] = None;
+    network.events.clear();
+    network.advance(3_000);
+    assert_eq!([0, 1, 2].map(|o| network.state(o, 3)), [Some(MemberState::Failed); 3]);
+    let kinds: Vec<_> = network.events.iter().filter(|event| event.0 == 0).map(|e| e.2).collect();
     assert_eq!(kinds, [MemberEventKind::Suspected, MemberEventKind::Failed]);
-    let now = Now { since_start: Time(town.now), ..Now::default() };
-    town.nodes[3] = Some(Gossip::new(seed(3, 2), now));
-    town.pass(2_000);
-    assert_eq!([0, 1, 2].map(|o| town.state(o, 3)), [Some(MemberState::Healthy); 3]);
-    assert!(town.events.contains(&(0, DiskId(4), MemberEventKind::Restarted)));
-    let member = town.machine(0).member(DiskId(4)).expect("known member");
+    let now = Now { since_start: Time(network.now), ..Now::default() };
+    network.nodes[3] = Some(Gossip::new(gossip_init(3, 2), now));
+    network.advance(2_000);
+    assert_eq!([0, 1, 2].map(|o| network.state(o, 3)), [Some(MemberState::Healthy); 3]);
+    assert!(network.events.contains(&(0, DiskId(4), MemberEventKind::Restarted)));
+    let member = network.machine(0).member(DiskId(4)).expect("known member");
     assert_eq!(member.incarnation().boot, Boot(2));
     assert_eq!(member.history.len(), 3, "healthy, suspect, failed: {:?}", member.history);
 }
 
 #[test]
-fn who_leaves_is_not_suspected() {
-    let mut town = Town::wild(4);
-    town.events.clear();
-    town.input(2, GossipInput::Leave);
-    town.pass(300);
-    assert_eq!(town.departed, [2]);
-    town.nodes[2] = None;
-    town.pass(3_000);
-    assert_eq!([0, 1, 3].map(|o| town.state(o, 2)), [Some(MemberState::Left); 3]);
-    assert!(town.events.iter().all(|event| event.2 == MemberEventKind::Left));
+fn leaving_node_is_not_suspected() {
+    let mut network = Network::with_nodes(4);
+    network.events.clear();
+    network.input(2, GossipInput::Leave);
+    network.advance(300);
+    assert_eq!(network.departed, [2]);
+    network.nodes[2] = None;
+    network.advance(3_000);
+    assert_eq!([0, 1, 3].map(|o| network.state(o, 2)), [Some(MemberState::Left); 3]);
+    assert!(network.events.iter().all(|event| event.2 == MemberEventKind::Left));
 }
 
 #[test]
-fn a_retired_identity_is_not_heard() {
-    let mut town = Town::wild(3);
-    town.input(0, GossipInput::Retired(vec![DiskId(3)]));
-    town.pass(2_000);
-    assert_eq!(town.state(0, 2), None);
-    assert!(town.machine(0).counters().dropped(Drop::Retired) > 0);
+fn retired_node_is_ignored() {
+    let mut network = Network::with_nodes(3);
+    network.input(0, GossipInput::Retired(vec![DiskId(3)]));
+    network.advance(2_000);
+    assert_eq!(network.state(0, 2), None);
+    assert!(network.machine(0).counters().dropped(DropReason::Retired) > 0);
 }
 
 #[test]
-fn load_rides_along_with_probes() {
-    let mut town = Town::wild(3);
+fn load_is_piggybacked_on_probes() {
+    let mut network = Network::with_nodes(3);
     let load = Load { busy_permille: 640, waiting_bytes: 12 };
-    town.input(2, GossipInput::Loaded(load));
-    town.pass(2_000);
+    network.input(2, GossipInput::Loaded(load));
+    network.advance(2_000);
     for at in [0, 2] {
-        assert_eq!(town.machine(at).member(DiskId(3)).map(|member| member.load), Some(load));
+        assert_eq!(network.machine(at).member(DiskId(3)).map(|member| member.load), Some(load));
     }
 }
 
 #[test]
-fn another_cluster_and_another_key_are_not_heard() {
-    let with = |node, cluster, key: Option<&'static [u8]>| GossipSeed {
+fn nodes_with_another_cluster_id_or_key_are_ignored() {
+    let with = |node, cluster, key: Option<&'static [u8]>| GossipInit {
         cluster,
         key: key.map(Bytes::from_static),
-        ..seed(node, 1)
+        ..gossip_init(node, 1)
     };
     let (ours, theirs) = (Some(ClusterId(1)), Some(ClusterId(2)));
-    let town = Town::of(vec![with(0, ours, None), with(1, theirs, None), with(2, None, None)]);
-    assert_eq!([1, 2].map(|node| town.state(0, node)), [None, Some(MemberState::Healthy)]);
-    assert!(town.machine(0).counters().dropped(Drop::Foreign) > 0);
+    let network =
+        Network::new(vec![with(0, ours, None), with(1, theirs, None), with(2, None, None)]);
+    assert_eq!([1, 2].map(|node| network.state(0, node)), [None, Some(MemberState::Healthy)]);
+    assert!(network.machine(0).counters().dropped(DropReason::Foreign) > 0);
     let key = Some(&b"a secret"[..]);
-    let town = Town::of(vec![with(0, ours, key), with(1, ours, None), with(2, ours, key)]);
-    assert_eq!([1, 2].map(|node| town.state(0, node)), [None, Some(MemberState::Healthy)]);
-    assert!(town.machine(0).counters().dropped(Drop::Unsealed) > 0);
+    let network = Network::new(vec![with(0, ours, key), with(1, ours, None), with(2, ours, key)]);
+    assert_eq!([1, 2].map(|node| network.state(0, node)), [None, Some(MemberState::Healthy)]);
+    assert!(network.machine(0).counters().dropped(DropReason::Unsealed) > 0);
 }
 
 #[test]
-fn known_members_are_kept_for_the_next_start() {
-    let town = Town::wild(4);
-    let mut machine = Gossip::new(seed(9, 1), Now::default());
+fn known_members_are_saved_as_contacts_for_restart() {
+    let network = Network::with_nodes(4);
+    let mut machine = Gossip::new(gossip_init(9, 1), Now::default());
     let mut effects = Vec::new();
     machine.handle(Now::default(), GossipInput::Woke, &mut effects);
-    let shown = effects.iter().find_map(|effect| match effect {
+    let published = effects.iter().find_map(|effect| match effect {
         GossipEffect::Show(members) => Some(members.clone()),
         _ => None,
     });
-    let mut members = (*shown.expect("member list is published")).clone();
+    let mut members = (*published.expect("member list is published")).clone();
     assert_eq!(read_contacts(&members.contacts()), Ok(vec![]));
-    members.all = town.machine(2).members().cloned().collect();
+    members.all = network.machine(2).members().cloned().collect();
     members.own = DiskId(3);
     assert_eq!(read_contacts(&members.contacts()), Ok([0, 1, 3].map(address).to_vec()));
     assert!(read_contacts(b"\x07").is_err());
@@ -251,10 +252,10 @@ fn known_members_are_kept_for_the_next_start() {
 
 /// Returns valid messages of every kind, as input for mutation.
 fn samples() -> Vec<Bytes> {
-    let mut machine = Gossip::new(seed(1, 1), Now::default());
+    let mut machine = Gossip::new(gossip_init(1, 1), Now::default());
     let mut effects = Vec::new();
     let mut all: Vec<Bytes> = Vec::new();
-    let mut other = Gossip::new(seed(0, 1), Now::default());
+    let mut other = Gossip::new(gossip_init(0, 1), Now::default());
     for step in 0..400_u64 {
         let now = Now { since_start: Time(step * 10_000), ..Now::default() };
         machine.handle(now, GossipInput::Woke, &mut effects);
@@ -262,9 +263,9 @@ fn samples() -> Vec<Bytes> {
             if let GossipEffect::Exchange { exchange, request, .. } = effect {
                 all.push(request.clone());
                 let id = RequestId(exchange.0);
-                let mut answers = Vec::new();
-                other.handle(now, GossipInput::Asked { id, request }, &mut answers);
-                for answer in answers {
+                let mut outputs = Vec::new();
+                other.handle(now, GossipInput::Asked { id, request }, &mut outputs);
+                for answer in outputs {
                     if let GossipEffect::Answer { answer, .. } = answer {
                         all.push(answer.clone());
                         let answer = Some(answer);
@@ -289,7 +290,7 @@ proptest! {
     })]
 
     #[test]
-    fn no_bytes_do_harm(
+    fn malformed_input_does_not_break_invariants(
         noise in prop::collection::vec(any::<u8>(), 0..200),
         which in any::<prop::sample::Index>(),
         flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
@@ -301,7 +302,7 @@ proptest! {
             let at = at.index(changed.len());
             changed[at] = value;
         }
-        let mut machine = Gossip::new(seed(0, 1), Now::default());
+        let mut machine = Gossip::new(gossip_init(0, 1), Now::default());
         let mut effects = Vec::new();
         for (step, bytes) in [noise, changed].into_iter().enumerate() {
             let now = Now { since_start: Time(step as u64 * 1_000), ..Now::default() };

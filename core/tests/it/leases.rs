@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::request::{AckToken, Request, Verdict};
+use sprawl_core::broker::request::{AckToken, Request, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
-use sprawl_core::cluster::subscription::DeliveryAsked;
+use sprawl_core::cluster::subscription::DeliveryPatch;
 use sprawl_core::ids::Offset;
 use sprawl_core::level::SETTINGS_LEVEL;
 
 use crate::delivery::{NACK, offsets, settle, subscribed, tokens};
-use crate::world::{Node, subscription};
+use crate::harness::{Node, subscription};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn with_messages(delivery: DeliveryAsked, count: usize) -> Node {
+fn with_messages(delivery: DeliveryPatch, count: usize) -> Node {
     let mut node = subscribed(delivery);
     assert!(survives(&mut node, 2));
     assert!(node.view.level >= SETTINGS_LEVEL, "the controller has raised the feature level");
@@ -27,7 +27,7 @@ fn with_messages(delivery: DeliveryAsked, count: usize) -> Node {
 /// Advances time in steps, and returns whether the subscription still exists.
 fn survives(node: &mut Node, seconds: u32) -> bool {
     for _ in 0..seconds {
-        node.pass(SECOND);
+        node.advance(SECOND);
         node.sync();
     }
     node.view.subscriptions.contains_key(&subscription())
@@ -35,71 +35,71 @@ fn survives(node: &mut Node, seconds: u32) -> bool {
 
 #[test]
 fn undelivered_message_cannot_be_settled() {
-    let mut node = with_messages(DeliveryAsked::default(), 1);
+    let mut node = with_messages(DeliveryPatch::default(), 1);
     let old = tokens(&mut node);
     node.publish("next");
     node.sync();
     let guessed = AckToken { offset: Offset(1), ..old[0] };
-    assert_eq!(settle(&mut node, vec![guessed], Verdict::Ack), 0);
+    assert_eq!(settle(&mut node, vec![guessed], Settlement::Ack), 0);
 
-    node.ask_control(ControlRequest::Unsubscribe { id: subscription() });
+    node.request_control(ControlRequest::Unsubscribe { id: subscription() });
     node.sync();
     node.subscribe();
     node.sync();
-    for verdict in [Verdict::Ack, NACK, Verdict::Extend { by: None }] {
+    for verdict in [Settlement::Ack, NACK, Settlement::Extend { by: None }] {
         assert_eq!(settle(&mut node, old.clone(), verdict), 0, "{verdict:?}");
     }
     assert_eq!(offsets(&mut node), [0, 1]);
 }
 
 #[test]
-fn late_ack_is_taken_after_a_timeout_and_after_a_crash() {
-    let mut node = with_messages(DeliveryAsked::default(), 1);
+fn late_ack_is_accepted_after_timeout_and_after_crash() {
+    let mut node = with_messages(DeliveryPatch::default(), 1);
     let timed_out = tokens(&mut node);
     assert!(survives(&mut node, 6));
-    assert_eq!(settle(&mut node, timed_out, Verdict::Ack), 1);
+    assert_eq!(settle(&mut node, timed_out, Settlement::Ack), 1);
     node.publish("next");
     assert!(survives(&mut node, 1));
     let forgotten = tokens(&mut node);
     let mut node = node.crash();
-    assert_eq!(settle(&mut node, forgotten, Verdict::Ack), 1);
+    assert_eq!(settle(&mut node, forgotten, Settlement::Ack), 1);
     assert_eq!(offsets(&mut node), [0; 0]);
 }
 
 #[test]
 fn shutdown_keeps_acks_leases_and_retry_delays() {
-    let mut node = with_messages(DeliveryAsked::default(), 4);
-    let held = tokens(&mut node);
-    settle(&mut node, vec![held[0]], Verdict::Ack);
+    let mut node = with_messages(DeliveryPatch::default(), 4);
+    let leased = tokens(&mut node);
+    settle(&mut node, vec![leased[0]], Settlement::Ack);
     settle(
         &mut node,
-        vec![held[1]],
-        Verdict::Nack { delay: Some(20 * SECOND), dead_letter: false },
+        vec![leased[1]],
+        Settlement::Nack { delay: Some(20 * SECOND), dead_letter: false },
     );
-    let stop = node.ask_control(ControlRequest::Farewell);
-    assert!(!node.subscribed.contains_key(&stop), "the delivery state is not durable yet");
+    let stop = node.request_control(ControlRequest::Farewell);
+    assert!(!node.control_responses.contains_key(&stop), "the delivery state is not durable yet");
     node.sync();
-    node.pass(SECOND / 10);
-    assert_eq!(node.subscribed.get(&stop), Some(&ControlResponse::Done));
+    node.advance(SECOND / 10);
+    assert_eq!(node.control_responses.get(&stop), Some(&ControlResponse::Done));
 
     let mut node = node.crash();
     let attempts = |node: &mut Node, seconds| {
         assert!(survives(node, seconds));
         let pulled = node.pull();
-        settle(node, pulled.iter().map(|one| one.2).collect(), Verdict::Ack);
+        settle(node, pulled.iter().map(|one| one.2).collect(), Settlement::Ack);
         pulled.iter().map(|one| (one.0, one.1)).collect::<Vec<_>>()
     };
     assert_eq!(attempts(&mut node, 0), []);
-    assert_eq!(settle(&mut node, vec![held[3]], Verdict::Extend { by: Some(60 * SECOND) }), 1);
+    assert_eq!(settle(&mut node, vec![leased[3]], Settlement::Extend { by: Some(60 * SECOND) }), 1);
     assert_eq!(attempts(&mut node, 5), [(2, 2)]);
     assert_eq!(attempts(&mut node, 15), [(1, 2)]);
 }
 
 #[test]
 fn rejection_survives_a_restart_before_the_dead_letter_is_stored() {
-    let mut node = with_messages(DeliveryAsked::default(), 1);
-    let held = tokens(&mut node);
-    settle(&mut node, held, Verdict::Nack { delay: None, dead_letter: true });
+    let mut node = with_messages(DeliveryPatch::default(), 1);
+    let leased = tokens(&mut node);
+    settle(&mut node, leased, Settlement::Nack { delay: None, dead_letter: true });
     node.sync_one();
     let mut node = node.crash();
     assert!(survives(&mut node, 1));
@@ -111,17 +111,17 @@ fn rejection_survives_a_restart_before_the_dead_letter_is_stored() {
 fn live_lease_keeps_the_subscription() {
     let (expires, ack_wait) = (Some(60 * SECOND), Some(200 * SECOND));
     let mut node =
-        with_messages(DeliveryAsked { expires, ack_wait, ..DeliveryAsked::default() }, 1);
-    let held = tokens(&mut node);
+        with_messages(DeliveryPatch { expires, ack_wait, ..DeliveryPatch::default() }, 1);
+    let leased = tokens(&mut node);
     assert!(survives(&mut node, 190));
-    assert_eq!(settle(&mut node, held, Verdict::Ack), 1);
+    assert_eq!(settle(&mut node, leased, Settlement::Ack), 1);
     assert!(!survives(&mut node, 100));
 }
 
 #[test]
 fn waiting_pull_keeps_the_subscription() {
     let expires = Some(60 * SECOND);
-    let mut node = with_messages(DeliveryAsked { expires, ..DeliveryAsked::default() }, 0);
+    let mut node = with_messages(DeliveryPatch { expires, ..DeliveryPatch::default() }, 0);
     node.request(Request::Pull { subscription: subscription(), count_max: 1, wait: 200 * SECOND });
     assert!(survives(&mut node, 200));
     assert!(!survives(&mut node, 100));

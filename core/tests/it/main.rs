@@ -1,7 +1,8 @@
 //! Integration tests of the core crate, built as one binary.
 
+mod admission;
 mod backlogs;
-mod controllers;
+mod control_plane;
 mod creation_limits;
 mod dead_letters;
 mod delivery;
@@ -9,8 +10,8 @@ mod failover;
 mod forwarding;
 mod golden;
 mod gossip;
+mod harness;
 mod leases;
-mod lone_node;
 mod many_topics;
 mod metadata;
 mod overload;
@@ -20,9 +21,7 @@ mod raft_model;
 mod replication;
 mod retention;
 mod settings_changes;
+mod single_node;
 mod subscriptions;
-mod tidy;
 mod tiering;
-mod waiting;
-mod world;
 mod wrong_clock;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::delivery::DELIVERY_BYTES_MAX;
 use sprawl_core::broker::event::{Message, ShardEffect};
-use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{Delivered, Request, Response, Routed};
-use sprawl_core::cluster::subscription::{DeliveryAsked, StartFrom};
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::ids::*;
 
-use crate::world::{Disk, Node, draft, subscription};
+use crate::harness::{Disk, Node, draft, subscription};
 
 /// Publishes one message to each of `topics` topics, without syncing.
 fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
@@ -18,7 +18,7 @@ fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
         let mut draft = draft("m");
         draft.payload = Bytes::from(vec![0; bytes]);
         let topic = format!("many.{number}").parse().expect("valid name");
-        Submission { source: Source(1), topic, draft, terms: Terms::default() }
+        PublishRequest { source: Source(1), topic, draft, terms: PublishOptions::default() }
     };
     node.request(Request::PublishBatch((0..topics).map(one).collect(), Routed::default()))
 }
@@ -27,7 +27,7 @@ fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
 fn ten_topics(bytes: usize) -> Node {
     let mut node = Node::start(Disk::default());
     let pattern = "many.*".parse().expect("valid pattern");
-    node.subscribe_to(pattern, StartFrom::Earliest, DeliveryAsked::default());
+    node.subscribe_to(pattern, StartFrom::Earliest, DeliveryPatch::default());
     node.sync();
     publish_to_each(&mut node, 10, bytes);
     node.sync();
@@ -39,7 +39,7 @@ fn pull(node: &mut Node, count_max: usize, wait: Duration) -> RequestId {
 }
 
 fn pulled(node: &mut Node, id: RequestId) -> Vec<Delivered> {
-    match node.answers.remove(&id) {
+    match node.responses.remove(&id) {
         Some(Response::Pulled(messages)) => messages,
         other => panic!("expected messages: {other:?}"),
     }
@@ -51,31 +51,31 @@ fn pull_now(node: &mut Node, count_max: usize) -> Vec<Delivered> {
 }
 
 #[test]
-fn a_pull_is_filled_from_all_partitions() {
+fn pull_is_filled_from_all_partitions() {
     assert_eq!(pull_now(&mut ten_topics(1), 1_000).len(), 10);
     let mut node = ten_topics(1);
     assert_eq!([(); 4].map(|()| pull_now(&mut node, 4).len()), [4, 4, 2, 0]);
 }
 
 #[test]
-fn a_pull_stops_filling_at_the_byte_limit() {
+fn pull_stops_filling_at_the_byte_limit() {
     assert_eq!(pull_now(&mut ten_topics(DELIVERY_BYTES_MAX / 4), 1_000).len(), 4);
 }
 
 #[test]
-fn a_pull_awaits_a_slow_shard_so_that_the_next_cannot_overtake_its_messages() {
+fn pull_waits_for_slow_shard_so_next_pull_cannot_overtake_it() {
     // Successive pulls begin at different shards.
     for earlier in 0..2 {
         let mut node = ten_topics(1);
         let mut got: Vec<Delivered> = (0..earlier).flat_map(|_| pull_now(&mut node, 1)).collect();
-        node.holds = Some(|effect| {
+        node.defer_if = Some(|effect| {
             matches!(effect, ShardEffect::Send { message: Message::Answer { .. }, .. })
         });
         let id = pull(&mut node, 1_000, Duration::ZERO);
-        node.pass(Duration::from_millis(500));
-        assert!(!node.answers.contains_key(&id), "the other shard holds leased messages");
-        node.holds = None;
-        node.perform_held();
+        node.advance(Duration::from_millis(500));
+        assert!(!node.responses.contains_key(&id), "the other shard holds leased messages");
+        node.defer_if = None;
+        node.perform_deferred();
         got.extend(pulled(&mut node, id));
         got.extend(pull_now(&mut node, 1_000));
         assert_eq!(got.len(), 10);
@@ -88,30 +88,30 @@ fn thousands_of_pulls_can_wait_on_one_subscription() {
     let mut node = ten_topics(1);
     pull_now(&mut node, 10);
     let ids: Vec<_> = (0..2_000).map(|_| pull(&mut node, 1, Duration::from_secs(1))).collect();
-    assert!(ids.iter().all(|id| !node.answers.contains_key(id)));
-    node.pass(Duration::from_secs(1));
+    assert!(ids.iter().all(|id| !node.responses.contains_key(id)));
+    node.advance(Duration::from_secs(1));
     assert!(ids.into_iter().all(|id| pulled(&mut node, id).is_empty()));
 }
 
 #[test]
-fn a_batch_waits_longer_for_many_new_topics() {
+fn batch_waits_longer_for_many_new_topics() {
     let mut node = Node::start(Disk::default());
     node.sync();
     let id = publish_to_each(&mut node, 200, 1);
     (0..100).for_each(|_| node.sync_one());
-    node.pass(Duration::from_secs(5));
+    node.advance(Duration::from_secs(5));
     node.sync();
-    let Response::Batch(outcomes) = &node.answers[&id] else { panic!("not a batch") };
+    let Response::Batch(outcomes) = &node.responses[&id] else { panic!("not a batch") };
     assert!(matches!(outcomes[199], Response::Published { .. }), "{:?}", outcomes[199]);
 }
 
 #[test]
-fn a_timeout_behind_many_new_topics_names_the_cause() {
+fn timeout_behind_many_new_topics_reports_the_cause() {
     let mut node = Node::start(Disk::default());
     node.sync();
     let id = publish_to_each(&mut node, 5_000, 1);
-    node.pass(Duration::from_secs(10));
-    let Response::Batch(outcomes) = &node.answers[&id] else { panic!("not a batch") };
+    node.advance(Duration::from_secs(10));
+    let Response::Batch(outcomes) = &node.responses[&id] else { panic!("not a batch") };
     let Response::Refused(refused) = &outcomes[4_999] else { panic!("no topic was created") };
     assert!(refused.to_string().contains("100 new topics at a time"), "{refused}");
 }

@@ -5,17 +5,18 @@ use std::net::SocketAddr;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::cluster::metadata::{
-    Change, FEATURE_LEVEL, Fingerprint, Leaving, Partition, Registration, Standing, Unfit, View,
+    Change, FEATURE_LEVEL, Fingerprint, IsrState, Leaving, Partition, Registration,
+    RegistrationError, View,
 };
-use sprawl_core::cluster::origin::{Home, Origin};
 use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::subscription::{Delivery, StartFrom};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
-use sprawl_core::testing::placement_checker::PlacementWatch;
+use sprawl_core::testing::placement_checker::PlacementChecker;
 use sprawl_core::time::WallTime;
 
-use crate::world::{giving_up, registration};
+use crate::harness::{force_retire, registration};
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/metadata.txt");
@@ -47,7 +48,7 @@ fn create(view: &mut View, topic: &str, partitions: u32) {
 }
 
 #[test]
-fn the_founder_is_zero_and_others_are_named_by_their_change() {
+fn first_node_has_id_zero_and_others_their_change_index() {
     let view = cluster(3);
     let ids: Vec<u64> = (1..=3).map(|disk| view.nodes[&DiskId(disk)].id.0).collect();
     assert_eq!(ids, [0, 9, 12]);
@@ -58,7 +59,7 @@ fn the_founder_is_zero_and_others_are_named_by_their_change() {
 }
 
 #[test]
-fn what_was_made_anew_is_not_removed_by_what_came_late() {
+fn stale_deletion_does_not_remove_recreated_topic_or_subscription() {
     let mut view = cluster(1);
     let id: SubscriptionId = "s".parse().expect("valid name");
     let subscribe = || {
@@ -78,7 +79,7 @@ fn what_was_made_anew_is_not_removed_by_what_came_late() {
 }
 
 #[test]
-fn whoever_goes_on_alone_counts_beyond_what_others_may_have() {
+fn unsafe_recovery_skips_epochs_and_ids_that_lost_nodes_may_have_used() {
     let mut view = cluster(3);
     create(&mut view, "t", 2);
     let (last, before) = (view.last_partition(), view.partitions.clone());
@@ -86,19 +87,19 @@ fn whoever_goes_on_alone_counts_beyond_what_others_may_have() {
     assert!(view.retired.contains_key(&DiskId(3)), "retired regardless of its replicas");
     for (id, partition) in &view.partitions {
         // Partitions led by the lost node advance one epoch past the start of the new epoch range.
-        let line = partition.epoch.line();
-        assert!(line > before[id].epoch);
-        assert_eq!(partition.epoch.0 - line.0, u64::from(before[id].leader == DiskId(3)));
+        let base_epoch = partition.epoch.line();
+        assert!(base_epoch > before[id].epoch);
+        assert_eq!(partition.epoch.0 - base_epoch.0, u64::from(before[id].leader == DiskId(3)));
     }
     create(&mut view, "later", 1);
-    let made = view.last_partition();
-    assert!(made.0 > last.0 + 1_000_000 && view.partitions.contains_key(&made));
-    assert!(view.spares(last.next()) && !view.spares(last) && !view.spares(made));
+    let created = view.last_partition();
+    assert!(created.0 > last.0 + 1_000_000 && view.partitions.contains_key(&created));
+    assert!(view.spares(last.next()) && !view.spares(last) && !view.spares(created));
     assert_eq!(View::restore(&view.snapshot()).map(|view| view.successions()), Ok(1));
 }
 
 #[test]
-fn only_a_partition_that_is_lost_begins_anew() {
+fn only_lost_partitions_are_recreated_from_the_archive() {
     let mut view = cluster(3);
     let config = TopicConfig { partitions: 2, replication: 1, ..TopicConfig::default() };
     let topic: TopicName = "t".parse().expect("valid name");
@@ -106,7 +107,7 @@ fn only_a_partition_that_is_lost_begins_anew() {
     let both: Vec<PartitionId> = view.partitions.keys().copied().collect();
     let lost = view.partitions[&both[0]].leader;
     assert_ne!(lost, view.partitions[&both[1]].leader);
-    let home = Home { cluster: ClusterId(7), partition: both[0] };
+    let home = RemotePartition { cluster: ClusterId(7), partition: both[0] };
     let origin = Origin { home, epoch: Epoch(9), index: EntryIndex(5) };
     let regain = || {
         let partitions = both.iter().map(|id| (*id, Some(origin))).collect();
@@ -114,20 +115,23 @@ fn only_a_partition_that_is_lost_begins_anew() {
     };
     apply(&mut view, regain());
     assert!(view.partitions.keys().copied().eq(both.iter().copied()), "no partition is lost");
-    let mut filling = Partition::clone(&view.partitions[&both[1]]);
-    filling.in_sync[0].standing = Standing::Tail;
-    assert!(view.is_lost(&filling), "the only replica is incomplete");
-    filling.replicas.push(lost);
-    assert!(!view.is_lost(&filling), "another replica exists");
-    giving_up(&view, lost).into_iter().for_each(|change| apply(&mut view, change));
-    assert!(view.is_lost(&filling), "the other replica is gone");
+    let mut backfilling = Partition::clone(&view.partitions[&both[1]]);
+    backfilling.in_sync[0].standing = IsrState::Tail;
+    assert!(view.is_lost(&backfilling), "the only replica is incomplete");
+    backfilling.replicas.push(lost);
+    assert!(!view.is_lost(&backfilling), "another replica exists");
+    force_retire(&view, lost).into_iter().for_each(|change| apply(&mut view, change));
+    assert!(view.is_lost(&backfilling), "the other replica is gone");
     apply(&mut view, regain());
     let now: Vec<PartitionId> =
         view.topics[&topic].partitions.iter().map(|range| range.partition).collect();
     assert!(now[0] > both[1] && now[1] == both[1] && !view.partitions.contains_key(&both[0]));
-    let anew = &view.partitions[&now[0]];
-    assert_eq!((anew.origin, anew.epoch, anew.number), (Some(origin), Epoch(10), 0));
-    assert!(view.spares(both[0]) && view.has_deleted(both[0]), "the old partition's objects are kept");
+    let recreated = &view.partitions[&now[0]];
+    assert_eq!((recreated.origin, recreated.epoch, recreated.number), (Some(origin), Epoch(10), 0));
+    assert!(
+        view.spares(both[0]) && view.has_deleted(both[0]),
+        "the old partition's objects are kept"
+    );
     assert_eq!((view.heir(both[0]), view.is_heir(now[0])), (Some(now[0]), true));
     let mut view = View::restore(&view.snapshot()).expect("snapshot restores");
     let removal = view.deletion(&topic, None).expect("topic exists");
@@ -136,35 +140,38 @@ fn only_a_partition_that_is_lost_begins_anew() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn invalid_registration_is_rejected() {
     let mut view = cluster(2);
     create(&mut view, "t", 4);
-    giving_up(&view, DiskId(1)).into_iter().for_each(|change| apply(&mut view, change));
+    force_retire(&view, DiskId(1)).into_iter().for_each(|change| apply(&mut view, change));
     let fresh = registration(DiskId(5), Boot(1));
-    let cases: [(Registration, Unfit); 6] = [
-        (registration(DiskId(1), Boot(9)), Unfit::Retired),
-        (registration(DiskId(2), Boot(1)), Unfit::Boot(Boot(1))),
-        (Registration { name: "node-2".to_owned(), ..fresh.clone() }, Unfit::Name(DiskId(2))),
-        (Registration { capacity: 0, ..fresh.clone() }, Unfit::Range),
-        (Registration { zone: "z".repeat(250), ..fresh.clone() }, Unfit::Range),
-        (Registration { name: String::new(), ..fresh.clone() }, Unfit::Range),
+    let cases: [(Registration, RegistrationError); 6] = [
+        (registration(DiskId(1), Boot(9)), RegistrationError::Retired),
+        (registration(DiskId(2), Boot(1)), RegistrationError::Boot(Boot(1))),
+        (
+            Registration { name: "node-2".to_owned(), ..fresh.clone() },
+            RegistrationError::Name(DiskId(2)),
+        ),
+        (Registration { capacity: 0, ..fresh.clone() }, RegistrationError::Range),
+        (Registration { zone: "z".repeat(250), ..fresh.clone() }, RegistrationError::Range),
+        (Registration { name: String::new(), ..fresh.clone() }, RegistrationError::Range),
     ];
-    for (said, why) in cases {
-        assert_eq!(view.unfit(&said), Some(why));
+    for (info, reason) in cases {
+        assert_eq!(view.unfit(&info), Some(reason));
         let before = view.clone();
-        apply(&mut view, Change::Register(said));
+        apply(&mut view, Change::Register(info));
         assert_eq!((&view.nodes, &view.partitions), (&before.nodes, &before.partitions));
     }
-    assert_eq!(View::default().unfit(&fresh), Some(Unfit::Unfounded));
+    assert_eq!(View::default().unfit(&fresh), Some(RegistrationError::Unfounded));
     apply(&mut view, Change::Raise { level: 1 });
     let old = Registration { level: 0, ..fresh.clone() };
-    assert_eq!(view.unfit(&old), Some(Unfit::Level(1)));
+    assert_eq!(view.unfit(&old), Some(RegistrationError::Level(1)));
     // The retired node's name is free.
     assert_eq!(view.unfit(&Registration { name: "node-1".to_owned(), ..fresh }), None);
 }
 
 #[test]
-fn a_failure_names_runs_and_a_restart_ends_it() {
+fn failure_applies_to_one_boot_and_a_restart_clears_it() {
     let mut view = cluster(3);
     let at = WallTime(5);
     let nodes = vec![(DiskId(1), Boot(1)), (DiskId(2), Boot(2)), (DiskId(9), Boot(1))];
@@ -176,14 +183,14 @@ fn a_failure_names_runs_and_a_restart_ends_it() {
     assert_eq!(down(&view), [DiskId(1)], "node 2 has another boot, and node 9 does not exist");
     create(&mut view, "t", 20);
     assert_eq!(view.partitions_held(DiskId(1)), 0, "nothing is placed on a node that is down");
-    let mut heard = view.clone();
-    apply(&mut heard, Change::Revive { nodes: vec![(DiskId(1), Boot(1))] });
+    let mut revived = view.clone();
+    apply(&mut revived, Change::Revive { nodes: vec![(DiskId(1), Boot(1))] });
     apply(&mut view, Change::Register(registration(DiskId(1), Boot(2))));
-    assert_eq!((down(&heard), down(&view)), (vec![], vec![]));
+    assert_eq!((down(&revived), down(&view)), (vec![], vec![]));
 }
 
 #[test]
-fn a_restart_ends_the_reigns_of_the_former_run_and_moves_nothing() {
+fn restart_bumps_leader_epochs_without_moving_leaders() {
     let mut view = cluster(3);
     create(&mut view, "t", 30);
     let before = view.clone();
@@ -198,7 +205,7 @@ fn a_restart_ends_the_reigns_of_the_former_run_and_moves_nothing() {
 }
 
 #[test]
-fn the_last_node_that_stays_is_not_sent_away() {
+fn last_remaining_node_cannot_be_decommissioned() {
     let mut view = cluster(2);
     let leave = |disk| Change::Decommission { disk: DiskId(disk), how: Leaving::Empty };
     apply(&mut view, leave(1));
@@ -213,16 +220,16 @@ fn the_last_node_that_stays_is_not_sent_away() {
 }
 
 #[test]
-fn a_level_is_raised_when_all_know_it() {
+fn feature_level_is_raised_only_when_all_nodes_support_it() {
     let mut view = cluster(2);
-    let said = Registration { level: FEATURE_LEVEL + 1, ..registration(DiskId(1), Boot(2)) };
-    apply(&mut view, Change::Register(said));
+    let info = Registration { level: FEATURE_LEVEL + 1, ..registration(DiskId(1), Boot(2)) };
+    apply(&mut view, Change::Register(info));
     let old = Registration { level: 1, ..registration(DiskId(2), Boot(2)) };
     apply(&mut view, Change::Register(old));
     apply(&mut view, Change::Raise { level: 2 });
     assert_eq!(view.level, 0);
-    let said = Registration { level: 2, ..registration(DiskId(2), Boot(3)) };
-    apply(&mut view, Change::Register(said));
+    let info = Registration { level: 2, ..registration(DiskId(2), Boot(3)) };
+    apply(&mut view, Change::Register(info));
     apply(&mut view, Change::Raise { level: 2 });
     assert_eq!(view.level, 2);
     apply(&mut view, Change::Raise { level: 1 });
@@ -240,10 +247,10 @@ fn change() -> impl Strategy<Value = Change> {
     let how = prop_oneof![Just(Leaving::Empty), Just(Leaving::AtOnce), Just(Leaving::GivenUp)];
     prop_oneof![
         3 => (run(), 1_u16..4, 0_u32..3, 0_u8..3).prop_map(|((disk, boot), name, level, zone)| {
-            let mut said = registration(disk, boot);
-            said.http = SocketAddr::from(([10, 0, 0, 1], name));
-            (said.name, said.level, said.zone) = (format!("n{name}"), level, format!("{zone}"));
-            Change::Register(said)
+            let mut info = registration(disk, boot);
+            info.http = SocketAddr::from(([10, 0, 0, 1], name));
+            (info.name, info.level, info.zone) = (format!("n{name}"), level, format!("{zone}"));
+            Change::Register(info)
         }),
         1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot }),
         1 => (disk(), how).prop_map(|(disk, how)| Change::Decommission { disk, how }),
@@ -270,7 +277,7 @@ fn change() -> impl Strategy<Value = Change> {
         }),
         1 => prop::collection::vec(disk(), 0..2).prop_map(|lost| Change::Succeed { lost }),
         1 => (topic(), 1_u64..9).prop_map(|(topic, first)| {
-            let home = Home { cluster: ClusterId(1), partition: PartitionId(first) };
+            let home = RemotePartition { cluster: ClusterId(1), partition: PartitionId(first) };
             let origin = Origin { home, epoch: Epoch(1 << 30), index: EntryIndex(5) };
             let partitions = [(PartitionId(first), Some(origin)), (PartitionId(first + 1), None)];
             Change::Regain { topic, partitions: partitions.to_vec() }
@@ -284,18 +291,18 @@ proptest! {
     #[test]
     fn every_change_applies_or_does_nothing(changes in prop::collection::vec(change(), 0..60)) {
         let (mut view, mut other) = (View::default(), View::default());
-        let (mut watch, mut fingerprint) = (PlacementWatch::default(), Fingerprint::default());
+        let (mut watch, mut fingerprint) = (PlacementChecker::default(), Fingerprint::default());
         apply(&mut view, Change::Found { cluster: ClusterId(1) });
         other.apply(view.version, &Change::Found { cluster: ClusterId(1) });
         for change in changes {
             let before = view.clone();
             // About half of the deletions target the current object. The rest are stale.
-            let meant = match &change {
+            let current = match &change {
                 Change::DeleteTopic { name, .. } => view.deletion(name, None),
                 Change::Unsubscribe { id, .. } => view.unsubscription(id, None, None),
                 _ => None,
             };
-            let change = meant.filter(|_| view.version.0 % 2 == 0).unwrap_or(change);
+            let change = current.filter(|_| view.version.0 % 2 == 0).unwrap_or(change);
             apply(&mut view, change.clone());
             other.apply(view.version, &change);
             prop_assert_eq!(fingerprint.of(&view), other.fingerprint());

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::time::Time;
 
-use crate::world::{Disk, Node, Unsynced, draft, topic};
+use crate::harness::{Disk, Node, Unsynced, draft, topic};
 
 const PAYLOAD_BYTES: usize = 1_024;
 /// The disk's throughput in messages per second. Each sync also takes `SYNC_LATENCY`.
 const CAPACITY: u64 = 4_000;
-const SYNC: Duration = Duration::from_millis(2);
+const SYNC_LATENCY: Duration = Duration::from_millis(2);
 const WAITING_BYTES: usize = 8 << 20;
 const TICK: Duration = Duration::from_millis(1);
 
@@ -46,13 +46,13 @@ impl SlowDisk {
                     break;
                 }
             }
-            let until = node.now.since_start + SYNC + per_second(messages);
+            let until = node.now.since_start + SYNC_LATENCY + write_time(messages);
             self.busy = Some((until, count));
         }
     }
 }
 
-fn per_second(messages: u64) -> Duration {
+fn write_time(messages: u64) -> Duration {
     Duration::from_micros(messages * 1_000_000 / CAPACITY)
 }
 
@@ -63,46 +63,46 @@ struct Client {
     rate: u64,
     sent: u64,
     stored: u64,
-    refused: u64,
-    waits: Vec<Duration>,
-    pauses: Vec<Duration>,
+    rejected: u64,
+    latencies: Vec<Duration>,
+    retry_afters: Vec<Duration>,
 }
 
 impl Client {
-    fn at(rate: u64) -> Self {
+    fn with_rate(rate: u64) -> Self {
         Self { rate, ..Self::default() }
     }
 }
 
 /// Clients that publish to one node, each with its own `Source`.
-struct Crowd {
+struct Workload {
     node: Node,
     disk: SlowDisk,
     clients: Vec<Client>,
-    open: BTreeMap<RequestId, (usize, Time)>,
-    most: u64,
+    pending: BTreeMap<RequestId, (usize, Time)>,
+    peak_bytes: u64,
     topics: fn(usize) -> TopicName,
 }
 
-impl Crowd {
+impl Workload {
     fn new(clients: Vec<Client>, topics: fn(usize) -> TopicName) -> Self {
         let options = ShardOptions { waiting_bytes: WAITING_BYTES, ..ShardOptions::default() };
         let mut node = Node::start_with(Disk::default(), options);
         node.publish("first");
         node.sync();
         let (disk, open) = (SlowDisk { busy: None }, BTreeMap::new());
-        Self { node, disk, clients, open, most: 0, topics }
+        Self { node, disk, clients, pending: open, peak_bytes: 0, topics }
     }
 
-    fn run(&mut self, span: Duration) {
-        let end = self.node.now.since_start + span;
+    fn run(&mut self, duration: Duration) {
+        let end = self.node.now.since_start + duration;
         let began = self.node.now.since_start;
         let before: Vec<u64> = self.clients.iter().map(|client| client.sent).collect();
         while self.node.now.since_start < end {
-            self.node.pass(TICK);
-            let passed = self.node.now.since_start.since(began).as_micros() as u64;
+            self.node.advance(TICK);
+            let elapsed = self.node.now.since_start.since(began).as_micros() as u64;
             for (at, before) in before.iter().enumerate() {
-                let due = before + self.clients[at].rate * passed / 1_000_000;
+                let due = before + self.clients[at].rate * elapsed / 1_000_000;
                 while self.clients[at].sent < due {
                     self.send(at);
                 }
@@ -113,7 +113,7 @@ impl Crowd {
                 let status = shard.status();
                 status.in_flight_bytes + status.admission.waiting_bytes
             });
-            self.most = self.most.max(held.max().unwrap_or_default());
+            self.peak_bytes = self.peak_bytes.max(held.max().unwrap_or_default());
         }
     }
 
@@ -122,27 +122,27 @@ impl Crowd {
         client.sent += 1;
         let mut draft = draft(&format!("{at}-{}", client.sent));
         draft.payload = Bytes::from(vec![0; PAYLOAD_BYTES]);
-        let (source, terms) = (Source(at as u64 + 1), Terms::default());
-        let submission = Submission { source, topic: (self.topics)(at), draft, terms };
+        let (source, terms) = (Source(at as u64 + 1), PublishOptions::default());
+        let submission = PublishRequest { source, topic: (self.topics)(at), draft, terms };
         let id = self.node.request(Request::Publish(submission));
-        self.open.insert(id, (at, self.node.now.since_start));
+        self.pending.insert(id, (at, self.node.now.since_start));
     }
 
     fn collect(&mut self) {
-        let answers = std::mem::take(&mut self.node.answers);
-        for (id, response) in answers {
-            let Some((at, sent)) = self.open.remove(&id) else { continue };
+        let responses = std::mem::take(&mut self.node.responses);
+        for (id, response) in responses {
+            let Some((at, sent)) = self.pending.remove(&id) else { continue };
             let client = &mut self.clients[at];
             match response {
                 Response::Published { .. } => {
                     client.stored += 1;
-                    client.waits.push(self.node.now.since_start.since(sent));
+                    client.latencies.push(self.node.now.since_start.since(sent));
                 }
                 Response::Refused(
                     Refused::OverShare { retry_after } | Refused::Busy { retry_after },
                 ) => {
-                    client.refused += 1;
-                    client.pauses.push(retry_after);
+                    client.rejected += 1;
+                    client.retry_afters.push(retry_after);
                 }
                 other => panic!("unexpected publish response: {other:?}"),
             }
@@ -150,116 +150,129 @@ impl Crowd {
     }
 
     /// Stops publishing, and runs until every publish has a response.
-    fn settle(&mut self) {
+    fn drain(&mut self) {
         self.clients.iter_mut().for_each(|client| client.rate = 0);
         self.run(Duration::from_secs(12));
-        assert_eq!(self.open.len(), 0, "every publish has a response");
+        assert_eq!(self.pending.len(), 0, "every publish has a response");
     }
 }
 
-fn percentile(waits: &mut [Duration], percent: usize) -> Duration {
-    waits.sort_unstable();
-    waits[(waits.len() - 1) * percent / 100]
+fn percentile(latencies: &mut [Duration], percent: usize) -> Duration {
+    latencies.sort_unstable();
+    latencies[(latencies.len() - 1) * percent / 100]
 }
 
 #[test]
-fn a_greedy_client_takes_nothing_from_polite_ones() {
-    let span = Duration::from_secs(20);
+fn greedy_client_does_not_starve_light_clients() {
+    let duration = Duration::from_secs(20);
     let share = CAPACITY / 5;
-    let mut clients = vec![Client::at(10 * CAPACITY)];
-    clients.extend((0..4).map(|_| Client::at(share)));
-    let mut crowd = Crowd::new(clients, |_| topic());
-    crowd.run(span);
-    crowd.settle();
-    let stored: u64 = crowd.clients.iter().map(|client| client.stored).sum();
-    let goodput = stored * 100 / (CAPACITY * span.as_secs());
-    println!("goodput {goodput} % of disk throughput, peak memory {} bytes", crowd.most);
+    let mut clients = vec![Client::with_rate(10 * CAPACITY)];
+    clients.extend((0..4).map(|_| Client::with_rate(share)));
+    let mut workload = Workload::new(clients, |_| topic());
+    workload.run(duration);
+    workload.drain();
+    let stored: u64 = workload.clients.iter().map(|client| client.stored).sum();
+    let goodput = stored * 100 / (CAPACITY * duration.as_secs());
+    println!("goodput {goodput} % of disk throughput, peak memory {} bytes", workload.peak_bytes);
     assert!(goodput >= 90, "{goodput} %");
-    for client in &mut crowd.clients[1..] {
+    for client in &mut workload.clients[1..] {
         let served = client.stored * 100 / client.sent;
-        let p99 = percentile(&mut client.waits, 99);
+        let p99 = percentile(&mut client.latencies, 99);
         println!("light client: {served} % stored, p99 {} ms", p99.as_millis());
         assert!(served >= 90, "{served} %");
         assert!(p99 < Duration::from_secs(1), "{p99:?}");
     }
-    let greedy = &mut crowd.clients[0];
-    assert!(greedy.refused > greedy.stored, "{} {}", greedy.refused, greedy.stored);
-    assert!(greedy.stored >= share * span.as_secs() * 9 / 10, "{}", greedy.stored);
-    let bound = (WAITING_BYTES + (4 << 20)) as u64;
-    assert!(crowd.most <= bound, "{} bytes exceed the limit of {bound}", crowd.most);
+    let greedy = &mut workload.clients[0];
+    assert!(greedy.rejected > greedy.stored, "{} {}", greedy.rejected, greedy.stored);
+    assert!(greedy.stored >= share * duration.as_secs() * 9 / 10, "{}", greedy.stored);
+    let limit = (WAITING_BYTES + (4 << 20)) as u64;
+    assert!(
+        workload.peak_bytes <= limit,
+        "{} bytes exceed the limit of {limit}",
+        workload.peak_bytes
+    );
 }
 
 #[test]
-fn a_refused_client_is_told_when_there_is_room() {
-    let mut crowd = Crowd::new(vec![Client::at(10 * CAPACITY)], |_| topic());
-    crowd.run(Duration::from_secs(10));
-    let backlog = crowd.node.shards.iter().map(|shard| shard.status().admission.waiting_bytes);
-    let drains = per_second(backlog.max().expect("node has shards") / PAYLOAD_BYTES as u64);
-    let told = *crowd.clients[0].pauses.last().expect("client was rejected");
-    println!("retry after {told:?}; the backlog drains in {drains:?}");
-    assert!(told > drains / 2 && told < drains * 2, "{told:?} for {drains:?}");
-    crowd.settle();
+fn retry_after_approximates_the_backlog_drain_time() {
+    let mut workload = Workload::new(vec![Client::with_rate(10 * CAPACITY)], |_| topic());
+    workload.run(Duration::from_secs(10));
+    let backlog = workload.node.shards.iter().map(|shard| shard.status().admission.waiting_bytes);
+    let drain_time = write_time(backlog.max().expect("node has shards") / PAYLOAD_BYTES as u64);
+    let reported = *workload.clients[0].retry_afters.last().expect("client was rejected");
+    println!("retry after {reported:?}; the backlog drains in {drain_time:?}");
+    assert!(
+        reported > drain_time / 2 && reported < drain_time * 2,
+        "{reported:?} for {drain_time:?}"
+    );
+    workload.drain();
 }
 
 #[test]
-fn a_light_load_is_never_refused_however_slow_the_disk() {
-    let light = (0..20).map(|_| Client::at(CAPACITY / 50)).collect();
-    let mut crowd = Crowd::new(light, |at| format!("light.{at}").parse().expect("valid name"));
-    crowd.run(Duration::from_secs(20));
-    crowd.settle();
-    let refused: u64 = crowd.clients.iter().map(|client| client.refused).sum();
-    assert_eq!(refused, 0);
+fn light_load_is_never_rejected() {
+    let light = (0..20).map(|_| Client::with_rate(CAPACITY / 50)).collect();
+    let mut workload =
+        Workload::new(light, |at| format!("light.{at}").parse().expect("valid name"));
+    workload.run(Duration::from_secs(20));
+    workload.drain();
+    let rejected: u64 = workload.clients.iter().map(|client| client.rejected).sum();
+    assert_eq!(rejected, 0);
 }
 
 #[test]
-fn a_light_client_is_not_refused_beside_greedy_ones() {
-    let mut clients: Vec<Client> = (0..5).map(|_| Client::at(2 * CAPACITY)).collect();
-    clients.push(Client::at(20));
-    let mut crowd = Crowd::new(clients, |at| format!("topic.{at}").parse().expect("valid name"));
-    crowd.run(Duration::from_secs(10));
-    crowd.settle();
-    let light = crowd.clients.last_mut().expect("client exists");
-    assert_eq!(light.refused, 0);
-    let p99 = percentile(&mut light.waits, 99);
+fn light_client_is_not_rejected_next_to_greedy_clients() {
+    let mut clients: Vec<Client> = (0..5).map(|_| Client::with_rate(2 * CAPACITY)).collect();
+    clients.push(Client::with_rate(20));
+    let mut workload =
+        Workload::new(clients, |at| format!("topic.{at}").parse().expect("valid name"));
+    workload.run(Duration::from_secs(10));
+    workload.drain();
+    let light = workload.clients.last_mut().expect("client exists");
+    assert_eq!(light.rejected, 0);
+    let p99 = percentile(&mut light.latencies, 99);
     println!("a light client among five greedy ones: p99 {} ms", p99.as_millis());
     assert!(p99 < Duration::from_secs(1), "{p99:?}");
 }
 
 #[test]
-fn a_burst_that_fits_is_not_refused_on_a_guess() {
+fn burst_within_the_queue_limit_is_not_rejected() {
     let mut node = Node::start_with(Disk::default(), ShardOptions::default());
     node.publish("first");
     node.sync();
-    let mut asked = Vec::new();
+    let mut ids = Vec::new();
     for number in 0..2_000 {
         let mut draft = draft(&format!("{number}"));
         draft.payload = Bytes::from(vec![0; 10 * PAYLOAD_BYTES]);
-        let submission =
-            Submission { source: Source(1), topic: topic(), draft, terms: Terms::default() };
-        asked.push(node.request(Request::Publish(submission)));
+        let submission = PublishRequest {
+            source: Source(1),
+            topic: topic(),
+            draft,
+            terms: PublishOptions::default(),
+        };
+        ids.push(node.request(Request::Publish(submission)));
     }
     node.sync();
-    for id in asked {
-        let answer = node.answers.remove(&id);
-        assert!(matches!(answer, Some(Response::Published { .. })), "{answer:?}");
+    for id in ids {
+        let response = node.responses.remove(&id);
+        assert!(matches!(response, Some(Response::Published { .. })), "{response:?}");
     }
 }
 
 #[test]
-fn the_load_is_told_on_the_topic_of_events() {
-    let mut crowd = Crowd::new(vec![Client::at(10 * CAPACITY)], |_| topic());
-    crowd.run(Duration::from_secs(5));
-    crowd.settle();
+fn load_level_is_published_to_the_events_topic() {
+    let mut workload = Workload::new(vec![Client::with_rate(10 * CAPACITY)], |_| topic());
+    workload.run(Duration::from_secs(5));
+    workload.drain();
     let events: TopicName = "_events".parse().expect("valid name");
-    let mut told = VecDeque::new();
-    for bytes in crowd.node.disk.logs.values().flatten() {
+    let mut reported = VecDeque::new();
+    for bytes in workload.node.disk.logs.values().flatten() {
         let text = String::from_utf8_lossy(bytes);
         if let Some(at) = text.find("{\"event\":\"load\"") {
-            told.push_back(text[at..].to_owned());
+            reported.push_back(text[at..].to_owned());
         }
     }
-    println!("{events}: {told:?}");
-    let high = told.iter().any(|event| event.contains("\"level\":\"high\""));
-    let calm = told.iter().any(|event| event.contains("\"level\":\"calm\""));
-    assert!(high && calm, "{told:?}");
+    println!("{events}: {reported:?}");
+    let high = reported.iter().any(|event| event.contains("\"level\":\"high\""));
+    let calm = reported.iter().any(|event| event.contains("\"level\":\"calm\""));
+    assert!(high && calm, "{reported:?}");
 }

@@ -29,27 +29,32 @@ fn nodes(count: u64, zones: usize) -> Vec<Candidate> {
     (0..count).map(|at| candidate(at, at as usize % zones, 100)).collect()
 }
 
-type Owners = Vec<(PartitionId, u64, Vec<DiskId>)>;
+type Assignments = Vec<(PartitionId, u64, Vec<DiskId>)>;
 
-fn place(nodes: &[Candidate], partitions: u64, factor: usize) -> Owners {
+fn place(nodes: &[Candidate], partitions: u64, factor: usize) -> Assignments {
     let mut candidates = Candidates::new(nodes.to_vec());
     let place = |at| (PartitionId(at), key(at), candidates.choose(key(at), factor));
     (0..partitions).map(place).collect()
 }
 
-fn loads(owners: &Owners) -> BTreeMap<DiskId, u64> {
+fn loads(assignments: &Assignments) -> BTreeMap<DiskId, u64> {
     let mut loads = BTreeMap::new();
-    let held = owners.iter().flat_map(|(_, _, disks)| disks);
+    let held = assignments.iter().flat_map(|(_, _, disks)| disks);
     held.for_each(|disk| *loads.entry(*disk).or_default() += 1);
     loads
 }
 
-fn carry(owners: &mut Owners, moves: &[Move]) {
+fn apply_moves(assignments: &mut Assignments, moves: &[Move]) {
     for Move { partition, from, to } in moves {
-        let at = owners.iter().position(|(id, _, _)| id == partition).expect("known partition");
-        let place = owners[at].2.iter().position(|disk| disk == from).expect("source node has the replica");
-        assert!(!owners[at].2.contains(to), "{to} holds {partition} already");
-        owners[at].2[place] = *to;
+        let at =
+            assignments.iter().position(|(id, _, _)| id == partition).expect("known partition");
+        let place = assignments[at]
+            .2
+            .iter()
+            .position(|disk| disk == from)
+            .expect("source node has the replica");
+        assert!(!assignments[at].2.contains(to), "{to} holds {partition} already");
+        assignments[at].2[place] = *to;
     }
 }
 
@@ -60,11 +65,11 @@ fn zones(nodes: &[Candidate], disks: &[DiskId]) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_hundred_nodes_share_evenly_and_by_weight() {
+fn hundred_nodes_are_loaded_in_proportion_to_weight() {
     let mut nodes = nodes(100, 1);
     nodes.iter_mut().take(20).for_each(|node| node.weight = 300);
-    let owners = place(&nodes, 14_000, 1);
-    let loads = loads(&owners);
+    let assignments = place(&nodes, 14_000, 1);
+    let loads = loads(&assignments);
     for node in &nodes {
         let share = u64::from(node.weight);
         let load = loads[&node.disk];
@@ -74,68 +79,68 @@ fn a_hundred_nodes_share_evenly_and_by_weight() {
 }
 
 #[test]
-fn a_node_that_comes_gets_its_share_and_nothing_else_moves() {
+fn new_node_gets_its_share_with_few_other_moves() {
     let before = nodes(9, 1);
-    let mut owners = place(&before, 900, 1);
+    let mut assignments = place(&before, 900, 1);
     let after = nodes(10, 1);
-    let moves = moves(&Candidates::new(after.clone()), &owners, &|_| true, 1_000);
+    let moves = moves(&Candidates::new(after.clone()), &assignments, &|_| true, 1_000);
     let new = after[9].disk;
     let to_new = moves.iter().filter(|step| step.to == new).count();
     assert_eq!(to_new, 90, "the new node gets its share");
     // Bounded-load placement leaves up to 5 % imbalance among the other nodes, which is also
     // corrected.
     assert!(moves.len() <= 90 + 45, "{} moves", moves.len());
-    carry(&mut owners, &moves);
-    assert!(loads(&owners).values().all(|load| *load == 90), "{:?}", loads(&owners));
+    apply_moves(&mut assignments, &moves);
+    assert!(loads(&assignments).values().all(|load| *load == 90), "{:?}", loads(&assignments));
 }
 
 #[test]
-fn a_node_that_goes_is_shared_among_the_others() {
+fn replicas_of_removed_node_are_spread_over_the_others() {
     let all = nodes(10, 1);
-    let mut owners = place(&all, 1_000, 1);
-    let lost = loads(&owners)[&all[9].disk] as usize;
-    let moves = moves(&Candidates::new(all[..9].to_vec()), &owners, &|_| true, 1_000);
+    let mut assignments = place(&all, 1_000, 1);
+    let lost = loads(&assignments)[&all[9].disk] as usize;
+    let moves = moves(&Candidates::new(all[..9].to_vec()), &assignments, &|_| true, 1_000);
     assert!((lost..lost + 50).contains(&moves.len()), "{} moves for {lost}", moves.len());
-    carry(&mut owners, &moves);
-    assert!(loads(&owners).values().all(|load| (111..=112).contains(load)));
-    let again = moves_again(&all[..9], &owners);
+    apply_moves(&mut assignments, &moves);
+    assert!(loads(&assignments).values().all(|load| (111..=112).contains(load)));
+    let again = plan_moves(&all[..9], &assignments);
     assert_eq!(again, [], "a balanced placement needs no moves");
 }
 
 #[test]
-fn copies_that_share_a_zone_part_where_another_zone_has_a_node() {
+fn replicas_sharing_a_zone_move_to_an_unused_zone() {
     // Start with two zones of three nodes, then add one node in a third zone. It gets a replica of
     // every partition, far more than its share.
     let mut all = nodes(7, 3);
     let zones = ["a", "a", "a", "b", "b", "b", "c"];
     all.iter_mut().zip(zones).for_each(|(node, zone)| node.zone = zone.to_owned());
-    let mut owners = place(&all[..6], 60, 3);
-    let crowded = |owners: &Owners| {
-        let places = Candidates::new(all.clone());
-        owners.iter().filter(|(_, _, disks)| places.neglected(disks).is_some()).count()
+    let mut assignments = place(&all[..6], 60, 3);
+    let crowded = |assignments: &Assignments| {
+        let candidates = Candidates::new(all.clone());
+        assignments.iter().filter(|(_, _, disks)| candidates.neglected(disks).is_some()).count()
     };
-    assert_eq!(crowded(&owners), 60);
-    let found = moves_again(&all, &owners);
+    assert_eq!(crowded(&assignments), 60);
+    let found = plan_moves(&all, &assignments);
     assert_eq!(found.len(), 60, "each partition moves once");
-    carry(&mut owners, &found);
-    assert_eq!(crowded(&owners), 0, "{:?}", loads(&owners));
-    assert!(moves_again(&all, &owners).iter().all(|step| step.to != all[6].disk));
+    apply_moves(&mut assignments, &found);
+    assert_eq!(crowded(&assignments), 0, "{:?}", loads(&assignments));
+    assert!(plan_moves(&all, &assignments).iter().all(|step| step.to != all[6].disk));
 }
 
 #[test]
-fn of_too_many_owners_whoever_shares_a_zone_goes_first_and_then_the_fullest() {
+fn surplus_replica_is_chosen_by_zone_then_by_load() {
     let mut all = nodes(4, 2);
     all.iter_mut().zip([5, 9, 1, 2]).for_each(|(node, held)| node.held = held);
-    let places = Candidates::new(all.clone());
+    let candidates = Candidates::new(all.clone());
     let disks: Vec<DiskId> = all.iter().map(|node| node.disk).collect();
     assert_eq!(
-        places.surplus(&[disks[0], disks[1], disks[2]]),
+        candidates.surplus(&[disks[0], disks[1], disks[2]]),
         Some(0),
         "zone takes precedence over load"
     );
-    assert_eq!(places.surplus(&disks), Some(1), "the most loaded node");
+    assert_eq!(candidates.surplus(&disks), Some(1), "the most loaded node");
     assert_eq!(
-        places.surplus(&[disks[3], disks[0], DiskId(99)]),
+        candidates.surplus(&[disks[3], disks[0], DiskId(99)]),
         Some(1),
         "an unknown node is not chosen"
     );
@@ -143,15 +148,15 @@ fn of_too_many_owners_whoever_shares_a_zone_goes_first_and_then_the_fullest() {
     assert_eq!(Candidates::new(all).surplus(&disks), Some(3), "the last node on a tie");
 }
 
-fn moves_again(nodes: &[Candidate], owners: &Owners) -> Vec<Move> {
-    moves(&Candidates::new(nodes.to_vec()), owners, &|_| true, 1_000)
+fn plan_moves(nodes: &[Candidate], assignments: &Assignments) -> Vec<Move> {
+    moves(&Candidates::new(nodes.to_vec()), assignments, &|_| true, 1_000)
 }
 
 proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn owners_are_distinct_and_in_as_many_zones_as_there_are(
+    fn replicas_are_on_distinct_nodes_in_as_many_zones_as_possible(
         count in 1_u64..20, zone_count in 1_usize..6, factor in 1_usize..=5,
     ) {
         let nodes = nodes(count, zone_count);
@@ -164,7 +169,7 @@ proptest! {
     }
 
     #[test]
-    fn the_order_of_the_nodes_does_not_matter(
+    fn placement_is_independent_of_node_order(
         shuffled in Just(nodes(12, 3)).prop_shuffle(), factor in 1_usize..=5,
     ) {
         let sorted = place(&nodes(12, 3), 40, factor);
@@ -174,46 +179,46 @@ proptest! {
         };
         let mut backwards = sorted.clone();
         backwards.reverse();
-        prop_assert_eq!(moves_again(&fewer(&shuffled), &backwards),
-            moves_again(&fewer(&nodes(12, 3)), &sorted));
+        prop_assert_eq!(plan_moves(&fewer(&shuffled), &backwards),
+            plan_moves(&fewer(&nodes(12, 3)), &sorted));
     }
 
     #[test]
-    fn the_load_is_bounded_with_zones_of_one_size(
+    fn load_is_bounded_with_equally_sized_zones(
         groups in 1_u64..5, factor in 1_usize..=3, partitions in 1_u64..200,
     ) {
         let nodes = nodes(groups * 3, 3);
-        let owners = place(&nodes, partitions, factor);
+        let assignments = place(&nodes, partitions, factor);
         let total: u64 = partitions * factor.min(nodes.len()) as u64;
-        let bound = (total * 105).div_ceil(nodes.len() as u64 * 100);
-        for (disk, load) in loads(&owners) {
+        let limit = (total * 105).div_ceil(nodes.len() as u64 * 100);
+        for (disk, load) in loads(&assignments) {
             // Zone spread takes precedence, so the limit holds per zone.
-            prop_assert!(load <= bound + 1, "{} holds {} of {}, above the limit of {}",
-                disk, load, total, bound);
+            prop_assert!(load <= limit + 1, "{} holds {} of {}, above the limit of {}",
+                disk, load, total, limit);
         }
     }
 
     #[test]
-    fn moves_are_near_the_floor_and_keep_the_zones(
-        count in 4_u64..12, gone in 0_usize..3, come in 0_u64..3, factor in 1_usize..=3,
+    fn move_count_is_near_minimal_and_preserves_zone_spread(
+        count in 4_u64..12, removed in 0_usize..3, added in 0_u64..3, factor in 1_usize..=3,
     ) {
         let before = nodes(count * 3, 3);
-        let mut owners = place(&before, 120, factor);
+        let mut assignments = place(&before, 120, factor);
         let after: Vec<Candidate> =
-            nodes(count * 3 + come * 3, 3).into_iter().skip(gone).collect();
-        let spread = |owners: &Owners| -> Vec<usize> {
-            owners.iter().map(|(_, _, disks)| zones(&after, disks).len()).collect()
+            nodes(count * 3 + added * 3, 3).into_iter().skip(removed).collect();
+        let spread = |assignments: &Assignments| -> Vec<usize> {
+            assignments.iter().map(|(_, _, disks)| zones(&after, disks).len()).collect()
         };
-        let held = loads(&owners);
-        let lost = before[..gone].iter().filter_map(|node| held.get(&node.disk)).sum::<u64>();
-        let moves = moves_again(&after, &owners);
+        let held = loads(&assignments);
+        let lost = before[..removed].iter().filter_map(|node| held.get(&node.disk)).sum::<u64>();
+        let moves = plan_moves(&after, &assignments);
         let total = 120 * factor;
-        let wanted = lost as usize + total * (come as usize * 3) / after.len();
+        let wanted = lost as usize + total * (added as usize * 3) / after.len();
         // Placement tolerates an imbalance of 5 % of the load plus one replica per node.
         let slack = total / 10 + 2 * after.len();
         prop_assert!(moves.len() <= wanted + slack, "{} moves, {} are needed", moves.len(), wanted);
-        carry(&mut owners, &moves);
-        prop_assert!(spread(&owners).iter().all(|found| *found == factor), "{:?}", spread(&owners));
+        apply_moves(&mut assignments, &moves);
+        prop_assert!(spread(&assignments).iter().all(|found| *found == factor), "{:?}", spread(&assignments));
         let once: BTreeSet<_> = moves.iter().map(|step| (step.partition, step.from)).collect();
         prop_assert_eq!(once.len(), moves.len());
     }

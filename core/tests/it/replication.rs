@@ -2,10 +2,10 @@
 //! lost, and the partition makes progress once the faults stop.
 
 mod cluster;
-mod early;
-mod given;
-mod laws;
-mod pace;
+mod early_ack;
+mod invariants;
+mod lag;
+mod snapshot;
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use proptest::test_runner::{Config, FileFailurePersistence};
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::Durability;
-use sprawl_core::error::Unreadable;
+use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
-use self::cluster::{Cluster, Disk, PARTITION};
-use crate::world::giving_up;
+use crate::harness::force_retire;
+use cluster::{Cluster, Disk, PARTITION};
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/replication.txt");
@@ -33,65 +33,77 @@ const TICK: Duration = Duration::from_millis(50);
 type Step = (u8, u16, u16);
 
 impl Cluster {
-    fn ruling(&self) -> Ruling {
+    fn empty_change(&self) -> PartitionChange {
         let Partition { id, epoch, version, .. } = self.partition();
         let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
         let leader = None;
-        Ruling { partition: id, epoch, version, leader, filled, removed, lost, placed, dropped }
+        PartitionChange {
+            partition: id,
+            epoch,
+            version,
+            leader,
+            filled,
+            removed,
+            lost,
+            placed,
+            dropped,
+        }
     }
 
     /// Picks any live, electable ISR member that is not in `exclude`, using `choice`. This covers
     /// every leader that the protocol allows, not only the best one.
-    fn anybody(&self, dice: u16, but: &[DiskId]) -> Option<DiskId> {
+    fn pick_leader(&self, choice: u16, exclude: &[DiskId]) -> Option<DiskId> {
         let partition = self.partition();
-        let may = |one: &&Member| {
-            one.is_electable() && self.view.is_live(one) && !but.contains(&one.disk)
+        let eligible = |one: &&IsrMember| {
+            one.is_electable() && self.view.is_live(one) && !exclude.contains(&one.disk)
         };
-        let may: Vec<DiskId> = partition.in_sync.iter().filter(may).map(|one| one.disk).collect();
-        (!may.is_empty()).then(|| may[usize::from(dice) % may.len()])
+        let eligible: Vec<DiskId> =
+            partition.in_sync.iter().filter(eligible).map(|one| one.disk).collect();
+        (!eligible.is_empty()).then(|| eligible[usize::from(choice) % eligible.len()])
     }
 
     /// Declares a node failed, whether or not it is running.
-    fn bury(&mut self, at: usize, dice: u16) {
+    fn declare_failed(&mut self, at: usize, choice: u16) {
         let (disk, boot) = (self.nodes[at].disk, self.nodes[at].boot);
         let partition = self.partition();
-        let mut ruling = self.ruling();
+        let mut update = self.empty_change();
         if partition.led_by() == Some(disk) {
-            ruling.leader = self.anybody(dice, &[disk]);
+            update.leader = self.pick_leader(choice, &[disk]);
         }
-        let leads_on = ruling.leader.is_none() && partition.leader == disk;
+        let stays_leader = update.leader.is_none() && partition.leader == disk;
         let others = partition.in_sync.iter().filter(|one| one.disk != disk).copied();
-        let others: Vec<Member> = others.collect();
+        let others: Vec<IsrMember> = others.collect();
         let was_member = others.len() < partition.in_sync.len();
-        if was_member && !leads_on && self.view.is_enough(&others, partition.min_in_sync) {
-            ruling.removed.push(disk);
+        if was_member && !stays_leader && self.view.is_enough(&others, partition.min_in_sync) {
+            update.removed.push(disk);
         }
         let fail =
-            Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), rulings: vec![ruling] };
-        self.agree(&fail);
+            Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), rulings: vec![update] };
+        self.commit(&fail);
     }
 
     /// Elects an arbitrary eligible leader, without any failure.
-    fn elect(&mut self, dice: u16) {
-        let rulings = vec![Ruling { leader: self.anybody(dice, &[]), ..self.ruling() }];
-        self.agree(&Change::Rule { rulings });
+    fn elect(&mut self, choice: u16) {
+        let rulings =
+            vec![PartitionChange { leader: self.pick_leader(choice, &[]), ..self.empty_change() }];
+        self.commit(&Change::Rule { rulings });
     }
 
     /// Assigns a replica to the node, removes the node from the ISR, or drops its replica.
-    fn reshape(&mut self, at: usize, dice: u16) {
+    fn reassign(&mut self, at: usize, choice: u16) {
         let (disk, partition) = (self.nodes[at].disk, self.partition());
-        let mut ruling = self.ruling();
+        let mut update = self.empty_change();
         if !partition.replicas.contains(&disk) {
-            ruling.placed.push(disk);
+            update.placed.push(disk);
         } else if partition.member(disk).is_none() {
-            ruling.dropped.push(disk);
+            update.dropped.push(disk);
         } else {
-            ruling.removed.push(disk);
+            update.removed.push(disk);
             if partition.leader == disk {
-                ruling.leader = self.anybody(dice, &[disk]);
+                update.leader = self.pick_leader(choice, &[disk]);
             }
         }
-        self.agree(&Change::Rule { rulings: vec![ruling] });
+        self.commit(&Change::Rule { rulings: vec![update] });
     }
 
     fn step(&mut self, (kind, a, b): Step) {
@@ -104,36 +116,36 @@ impl Cluster {
             (34..39, Some(packet)) => self.deliver(packet, true),
             (39..54, _) => self.sync(at, 1 + other % 4),
             (54..66, _) => drop(self.publish(at)),
-            (66..76, _) => self.show(at),
-            (76..82, _) => self.pass(at, Duration::from_millis(u64::from(b) % 1_200)),
+            (66..76, _) => self.update_view(at),
+            (76..82, _) => self.advance(at, Duration::from_millis(u64::from(b) % 1_200)),
             (82..85, _) => self.crash(at, other % 4),
             (85..89, _) => self.restart(at),
             (89..93, _) if !self.proposals.is_empty() => {
                 let at = one % self.proposals.len();
                 let change = self.proposals.swap_remove(at);
                 if other % 8 > 0 {
-                    self.agree(&change);
+                    self.commit(&change);
                 }
                 if other % 4 == 1 {
                     self.proposals.push(change);
                 }
             }
-            (93..95, _) => self.bury(at, b),
+            (93..95, _) => self.declare_failed(at, b),
             (95, _) => {
                 let node = &self.nodes[at];
                 let nodes = vec![(node.disk, node.boot)];
-                self.agree(&Change::Revive { nodes });
+                self.commit(&Change::Revive { nodes });
             }
             (96, _) => self.elect(b),
-            (97..99, _) => self.reshape(at, b),
+            (97..99, _) => self.reassign(at, b),
             (99, _) if !self.reads.is_empty() => self.read(one % self.reads.len()),
-            (100..108, _) => (0..1 + other % 3).for_each(|_| self.flow()),
+            (100..108, _) => (0..1 + other % 3).for_each(|_| self.flush()),
             (112..115, _) => self.trim(at, u64::from(b) % 4),
             (115..118, _) => self.stop(at),
             (108..112, _) => {
                 let silent = if other % 3 == 0 { vec![at] } else { Vec::new() };
-                let span = Duration::from_millis(u64::from(b) % 150);
-                self.govern(&silent, span, |asked| b & (1 << asked) > 0);
+                let duration = Duration::from_millis(u64::from(b) % 150);
+                self.run_controller(&silent, duration, |asked| b & (1 << asked) > 0);
             }
             _ => {}
         }
@@ -143,62 +155,62 @@ impl Cluster {
     }
 
     /// Completes all reads, syncs every disk, and delivers all packets in flight.
-    fn flow(&mut self) {
+    fn flush(&mut self) {
         (0..self.reads.len()).for_each(|_| self.read(0));
         (0..self.nodes.len()).for_each(|at| self.sync(at, usize::MAX));
         (0..self.packets.len()).for_each(|_| self.deliver(0, false));
     }
 
     /// Runs without faults for `duration`, checking the invariants after every tick.
-    fn work(&mut self, span: Duration) {
-        for _ in 0..span.as_millis() / TICK.as_millis() {
+    fn run_for(&mut self, duration: Duration) {
+        for _ in 0..duration.as_millis() / TICK.as_millis() {
             self.tick();
             self.check().expect("invariants hold");
         }
     }
 
     fn tick(&mut self) {
-        (0..4).for_each(|_| self.flow());
+        (0..4).for_each(|_| self.flush());
         let all = 0..self.nodes.len();
-        let dead: Vec<usize> = all.filter(|at| self.nodes[*at].run.is_none()).collect();
-        self.govern(&dead, TICK, |_| true);
+        let dead: Vec<usize> = all.filter(|at| self.nodes[*at].process.is_none()).collect();
+        self.run_controller(&dead, TICK, |_| true);
         for change in std::mem::take(&mut self.proposals) {
-            self.agree(&change);
+            self.commit(&change);
         }
         self.revive();
         for at in 0..self.nodes.len() {
-            self.show(at);
-            self.pass(at, TICK);
+            self.update_view(at);
+            self.advance(at, TICK);
         }
     }
 
     /// Restarts the stopped nodes, and runs without faults for `duration`.
-    fn heal(&mut self, span: Duration) {
+    fn heal(&mut self, duration: Duration) {
         for at in 0..self.nodes.len() {
-            if self.nodes[at].run.is_none() {
+            if self.nodes[at].process.is_none() {
                 self.restart(at);
             }
         }
-        self.work(span);
+        self.run_for(duration);
     }
 
     /// Marks running nodes that were declared failed as up again.
     fn revive(&mut self) {
         let is_down = |disk| self.view.nodes.get(disk).is_some_and(|node| node.down.is_some());
-        let down = self.nodes.iter().filter(|node| node.run.is_some() && is_down(&node.disk));
+        let down = self.nodes.iter().filter(|node| node.process.is_some() && is_down(&node.disk));
         let nodes: Vec<_> = down.map(|node| (node.disk, node.boot)).collect();
         if !nodes.is_empty() {
-            self.agree(&Change::Revive { nodes });
+            self.commit(&Change::Revive { nodes });
         }
     }
 
     /// Checks that a new message is committed within three seconds.
     fn expect_progress(&mut self) -> Result<(), TestCaseError> {
-        let before = self.laws.committed();
+        let before = self.checker.committed();
         let leader = self.partition().led_by().expect("has a leader");
         let index = self.publish(self.position(leader)).expect("node is leader");
-        self.work(Duration::from_secs(3));
-        let after = self.laws.committed();
+        self.run_for(Duration::from_secs(3));
+        let after = self.checker.committed();
         prop_assert!(index.0 > before && after >= index.0, "{before}, {index}, {after}");
         Ok(())
     }
@@ -217,14 +229,14 @@ proptest! {
     })]
 
     #[test]
-    fn what_was_committed_stays_and_the_partition_goes_on(
+    fn committed_entries_survive_faults_and_progress_resumes(
         nodes in 2_u128..6,
         replication in 2_u32..5,
         durability in prop::sample::select(vec![Durability::Fsync, Durability::Replicated]),
         newest_first_bytes in prop::sample::select(vec![0, 500, u64::MAX]),
         steps in steps(),
     ) {
-        let mut cluster = Cluster::with(nodes, replication, durability, newest_first_bytes);
+        let mut cluster = Cluster::with_options(nodes, replication, durability, newest_first_bytes);
         for (at, step) in steps.into_iter().enumerate() {
             cluster.step(step);
             let checked = cluster.check();
@@ -238,7 +250,7 @@ proptest! {
         // The leader fails permanently. The others continue, since the minimum ISR is still met.
         if members > partition.min_in_sync as usize {
             cluster.crash(cluster.position(partition.leader), 0);
-            cluster.work(Duration::from_secs(3));
+            cluster.run_for(Duration::from_secs(3));
             prop_assert!(cluster.partition().leader != partition.leader);
             cluster.expect_progress()?;
         }
@@ -246,90 +258,93 @@ proptest! {
 }
 
 #[test]
-fn a_follower_that_was_away_is_removed_comes_back_and_counts() {
+fn crashed_follower_is_removed_from_isr_and_rejoins() {
     let mut cluster = Cluster::new(3, 3);
     cluster.heal(Duration::from_secs(1));
-    let [leader, second, _] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
-    let (at, away) = (cluster.position(leader), cluster.position(second));
-    cluster.crash(away, 0);
+    let [leader, second, _] = cluster.partition().replicas[..] else {
+        panic!("expected 3 replicas")
+    };
+    let (at, follower) = (cluster.position(leader), cluster.position(second));
+    cluster.crash(follower, 0);
     assert!(cluster.publish(at).is_some());
     for _ in 0..40 {
         (0..3).for_each(|at| cluster.sync(at, usize::MAX));
         (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
-        (0..3).for_each(|at| cluster.pass(at, Duration::from_millis(50)));
+        (0..3).for_each(|at| cluster.advance(at, Duration::from_millis(50)));
         for change in std::mem::take(&mut cluster.proposals) {
-            cluster.agree(&change);
+            cluster.commit(&change);
         }
-        cluster.show(at);
+        cluster.update_view(at);
         assert_eq!(cluster.check(), Ok(()));
     }
     assert!(cluster.partition().member(second).is_none());
-    assert_eq!(cluster.laws.committed(), 2, "Start and the message, on two of three replicas");
+    assert_eq!(cluster.checker.committed(), 2, "Start and the message, on two of three replicas");
     cluster.heal(Duration::from_secs(2));
-    assert_eq!(cluster.partition().member(second), Some(Member::whole(second)));
-    assert_eq!(cluster.nodes[away].hard.log.len(), 2);
+    assert_eq!(cluster.partition().member(second), Some(IsrMember::whole(second)));
+    assert_eq!(cluster.nodes[follower].storage.log.len(), 2);
     assert_eq!(cluster.partition().id, PARTITION);
 }
 
 #[test]
-fn a_leader_that_lacks_what_is_committed_is_found_out_and_made_whole() {
+fn leader_missing_committed_entries_is_detected_and_repaired() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.work(Duration::from_secs(1));
-    assert_eq!(cluster.laws.committed(), 6);
+    cluster.run_for(Duration::from_secs(1));
+    assert_eq!(cluster.checker.committed(), 6);
     // The leader restarts with an empty log under its old identity, and leads again.
     cluster.crash(leader, 0);
-    cluster.nodes[leader].hard = Disk::default();
+    cluster.nodes[leader].storage = Disk::default();
     cluster.restart(leader);
     for _ in 0..3 {
-        cluster.flow();
-        (0..3).for_each(|at| cluster.show(at));
+        cluster.flush();
+        (0..3).for_each(|at| cluster.update_view(at));
     }
     for at in (0..3).filter(|at| *at != leader) {
         let node = &cluster.nodes[at];
-        let run = node.run.as_ref().expect("node is running");
-        assert_eq!(node.hard.log.len(), 6, "followers do not truncate");
-        assert!(!run.replication.log_end(&run.replica).damaged);
+        let process = node.process.as_ref().expect("node is running");
+        assert_eq!(node.storage.log.len(), 6, "followers do not truncate");
+        assert!(!process.replication.log_end(&process.replica).damaged);
     }
     let lacks = cluster.nodes[leader].disk;
-    assert!(!cluster.damaged.is_empty() && cluster.damaged.iter().all(|disk| *disk == lacks));
-    cluster.tell_damage();
+    assert!(!cluster.corrupt.is_empty() && cluster.corrupt.iter().all(|disk| *disk == lacks));
+    cluster.report_corruption();
     // Skip the invariant checks while the ISR still has a member without the committed entries.
     (0..10).for_each(|_| cluster.tick());
-    cluster.damaged.clear();
-    cluster.work(Duration::from_secs(5));
+    cluster.corrupt.clear();
+    cluster.run_for(Duration::from_secs(5));
     let partition = cluster.partition();
     assert!(partition.leader != lacks && partition.in_sync.len() == 3, "{partition:?}");
-    assert_eq!(cluster.laws.committed(), 7, "all earlier entries and the next Start");
-    assert_eq!(cluster.nodes[leader].hard.log.len(), 7);
+    assert_eq!(cluster.checker.committed(), 7, "all earlier entries and the next Start");
+    assert_eq!(cluster.nodes[leader].storage.log.len(), 7);
 }
 
 #[test]
-fn what_was_not_committed_is_cut_from_who_has_it_and_no_one_else_does() {
+fn uncommitted_entries_of_former_leader_are_truncated() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let old = cluster.position(cluster.partition().leader);
     // Only the leader has these entries, partly synced.
     assert!((0..3).all(|_| cluster.publish(old).is_some()));
     cluster.packets.clear();
     cluster.sync(old, 2);
-    assert_eq!(cluster.nodes[old].hard.log.len(), 3);
-    cluster.bury(old, 0);
-    cluster.work(Duration::from_secs(4));
+    assert_eq!(cluster.nodes[old].storage.log.len(), 3);
+    cluster.declare_failed(old, 0);
+    cluster.run_for(Duration::from_secs(4));
     let [leader, second] = [0, 1].map(|number| cluster.partition().in_sync[number].disk);
     assert_eq!(cluster.check(), Ok(()));
-    let logs = [leader, second].map(|disk| cluster.nodes[cluster.position(disk)].hard.log.clone());
+    let logs =
+        [leader, second].map(|disk| cluster.nodes[cluster.position(disk)].storage.log.clone());
     assert_eq!(logs[0], logs[1]);
-    assert_eq!(cluster.nodes[old].hard.log, logs[0], "only the Start records of both epochs");
+    assert_eq!(cluster.nodes[old].storage.log, logs[0], "only the Start records of both epochs");
     assert_eq!((logs[0].len(), cluster.partition().in_sync.len()), (2, 3));
 }
 
 #[test]
-fn an_answer_of_an_earlier_epoch_says_nothing() {
+fn response_from_an_earlier_epoch_is_ignored() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let disks = cluster.partition().replicas;
     let [first, second, third] = [0, 1, 2].map(|number| cluster.position(disks[number]));
     // The third replica stores the first one's messages, and its response is delayed.
@@ -337,15 +352,17 @@ fn an_answer_of_an_earlier_epoch_says_nothing() {
     cluster.packets.retain(|packet| packet.to == disks[2]);
     (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
     cluster.sync(third, usize::MAX);
-    let mut late = std::mem::take(&mut cluster.packets);
-    assert!(!late.is_empty() && cluster.nodes[third].hard.log.len() == 6);
+    let mut delayed = std::mem::take(&mut cluster.packets);
+    assert!(!delayed.is_empty() && cluster.nodes[third].storage.log.len() == 6);
     // The second replica leads, and the third truncates. Then the first leads again, and the third
     // is slow.
     for leader in [second, first] {
         let leader = Some(cluster.nodes[leader].disk);
-        cluster.agree(&Change::Rule { rulings: vec![Ruling { leader, ..cluster.ruling() }] });
-        (0..3).for_each(|at| cluster.show(at));
-        (0..5).for_each(|_| cluster.flow());
+        cluster.commit(&Change::Rule {
+            rulings: vec![PartitionChange { leader, ..cluster.empty_change() }],
+        });
+        (0..3).for_each(|at| cluster.update_view(at));
+        (0..5).for_each(|_| cluster.flush());
     }
     assert!((0..4).all(|_| cluster.publish(first).is_some()));
     for _ in 0..3 {
@@ -353,76 +370,78 @@ fn an_answer_of_an_earlier_epoch_says_nothing() {
         [first, second].into_iter().for_each(|at| cluster.sync(at, usize::MAX));
     }
     assert_eq!(cluster.check(), Ok(()));
-    let before = cluster.laws.committed();
-    assert_eq!(cluster.nodes[third].hard.log.len() as u64, before);
-    cluster.packets.append(&mut late);
+    let before = cluster.checker.committed();
+    assert_eq!(cluster.nodes[third].storage.log.len() as u64, before);
+    cluster.packets.append(&mut delayed);
     (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
-    assert_eq!((cluster.check(), cluster.laws.committed()), (Ok(()), before));
-    cluster.flow();
+    assert_eq!((cluster.check(), cluster.checker.committed()), (Ok(()), before));
+    cluster.flush();
     assert_eq!(cluster.check(), Ok(()));
-    cluster.flow();
-    assert_eq!((cluster.check(), cluster.laws.committed()), (Ok(()), before + 4));
+    cluster.flush();
+    assert_eq!((cluster.check(), cluster.checker.committed()), (Ok(()), before + 4));
 }
 
 #[test]
-fn a_set_that_waits_for_who_never_answers_takes_others_in() {
+fn isr_with_lost_members_accepts_replacements() {
     let mut cluster = Cluster::new(5, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let before = cluster.partition();
     let leader = cluster.position(before.leader);
     assert!((0..3).all(|_| cluster.publish(leader).is_some()));
-    cluster.work(Duration::from_secs(1));
-    assert_eq!((before.in_sync.len(), cluster.laws.committed()), (3, 4));
+    cluster.run_for(Duration::from_secs(1));
+    assert_eq!((before.in_sync.len(), cluster.checker.committed()), (3, 4));
     // Two disks are lost permanently, and the first entry of the leader's new boot waits for one of
     // them.
     for disk in before.members().filter(|disk| *disk != before.leader) {
         let at = cluster.position(disk);
         cluster.crash(at, 0);
-        giving_up(&cluster.view, disk).iter().for_each(|change| cluster.agree(change));
+        force_retire(&cluster.view, disk).iter().for_each(|change| cluster.commit(change));
     }
-    assert!(cluster.partition().in_sync.iter().any(|one| one.standing == Standing::Lost));
+    assert!(cluster.partition().in_sync.iter().any(|one| one.standing == IsrState::Lost));
     cluster.restart(leader);
-    cluster.work(Duration::from_secs(6));
+    cluster.run_for(Duration::from_secs(6));
     let after = cluster.partition();
     assert_eq!((after.in_sync.len(), after.frozen), (3, false), "{after:?}");
     cluster.expect_progress().expect("partition commits again");
 }
 
 #[test]
-fn what_was_said_of_a_copy_that_was_dropped_says_nothing_of_the_next() {
+fn response_from_dropped_replica_does_not_apply_to_its_successor() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
-    let [leader, second, third] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
+    cluster.run_for(Duration::from_secs(1));
+    let [leader, second, third] = cluster.partition().replicas[..] else {
+        panic!("expected 3 replicas")
+    };
     let (first, at) = (cluster.position(leader), cluster.position(third));
     assert!((0..3).all(|_| cluster.publish(first).is_some()));
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     // The third replica reconciles its log again, and its response is delayed.
     cluster.restart(at);
     cluster.packets.clear();
-    cluster.show(first);
+    cluster.update_view(first);
     (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
     cluster.sync(at, usize::MAX);
-    let late = cluster.said_to(leader, third);
-    assert!(!late.is_empty(), "the replica has responded");
+    let delayed = cluster.packets_to(leader, third);
+    assert!(!delayed.is_empty(), "the replica has responded");
     for (placed, dropped) in [(vec![], vec![third]), (vec![third], vec![])] {
         let removed = cluster.partition().member(third).map(|member| member.disk);
-        let rulings = vec![Ruling {
+        let rulings = vec![PartitionChange {
             removed: removed.into_iter().collect(),
             placed,
             dropped,
-            ..cluster.ruling()
+            ..cluster.empty_change()
         }];
-        cluster.agree(&Change::Rule { rulings });
-        cluster.show(at);
+        cluster.commit(&Change::Rule { rulings });
+        cluster.update_view(at);
     }
     cluster.packets.clear();
-    (0..3).for_each(|at| cluster.show(at));
-    assert_eq!(cluster.nodes[at].hard.log.len(), 0, "the new replica is empty");
-    for packet in late.into_iter().flat_map(|packet| [packet.clone(), packet]) {
+    (0..3).for_each(|at| cluster.update_view(at));
+    assert_eq!(cluster.nodes[at].storage.log.len(), 0, "the new replica is empty");
+    for packet in delayed.into_iter().flat_map(|packet| [packet.clone(), packet]) {
         cluster.packets.insert(0, packet);
         cluster.deliver(0, false);
-        cluster.show(first);
-        cluster.pass(first, Duration::from_millis(300));
+        cluster.update_view(first);
+        cluster.advance(first, Duration::from_millis(300));
     }
     let proposed = |change: &Change| match change {
         Change::Adjust { adjustments, .. } => {
@@ -433,157 +452,166 @@ fn what_was_said_of_a_copy_that_was_dropped_says_nothing_of_the_next() {
     assert!(!cluster.proposals.iter().any(proposed), "{:?}", cluster.proposals);
     assert_eq!(cluster.partition().replicas, [leader, second, third]);
     cluster.heal(Duration::from_secs(3));
-    assert_eq!(cluster.partition().member(third), Some(Member::whole(third)));
+    assert_eq!(cluster.partition().member(third), Some(IsrMember::whole(third)));
 }
 
 #[test]
-fn a_leader_whose_disk_is_silent_gives_its_partition_up() {
+fn leader_with_stalled_disk_gives_up_leadership() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let before = cluster.partition();
-    let (leader, committed) = (cluster.position(before.leader), cluster.laws.committed());
+    let (leader, committed) = (cluster.position(before.leader), cluster.checker.committed());
     assert!(cluster.publish(leader).is_some());
     let tick = Duration::from_millis(50);
     for _ in 0..100 {
         let others = (0..3).filter(|at| *at != leader);
         others.for_each(|at| cluster.sync(at, usize::MAX));
         (0..cluster.packets.len()).for_each(|_| cluster.deliver(0, false));
-        cluster.govern(&[], tick, |_| true);
+        cluster.run_controller(&[], tick, |_| true);
         for change in std::mem::take(&mut cluster.proposals) {
-            cluster.agree(&change);
+            cluster.commit(&change);
         }
         for at in 0..3 {
-            cluster.show(at);
-            cluster.pass(at, tick);
+            cluster.update_view(at);
+            cluster.advance(at, tick);
         }
         assert_eq!(cluster.check(), Ok(()));
     }
     let after = cluster.partition();
     assert!(after.leader != before.leader && after.epoch > before.epoch, "{after:?}");
-    assert!(cluster.laws.committed() > committed, "the others commit the pending entry");
+    assert!(cluster.checker.committed() > committed, "the others commit the pending entry");
 }
 
 #[test]
-fn a_member_that_lost_what_it_held_is_said_to_and_holds_it_again() {
+fn member_that_lost_its_log_is_reported_and_repaired() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
-    let [leader, second, _] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
+    cluster.run_for(Duration::from_secs(1));
+    let [leader, second, _] = cluster.partition().replicas[..] else {
+        panic!("expected 3 replicas")
+    };
     let (first, at) = (cluster.position(leader), cluster.position(second));
     assert!((0..5).all(|_| cluster.publish(first).is_some()));
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     cluster.crash(at, 0);
-    cluster.nodes[at].hard = Disk::default();
+    cluster.nodes[at].storage = Disk::default();
     cluster.restart(at);
     for _ in 0..4 {
-        (0..3).for_each(|at| cluster.show(at));
-        cluster.flow();
+        (0..3).for_each(|at| cluster.update_view(at));
+        cluster.flush();
     }
-    assert_eq!(cluster.damaged, [second], "it must not lead until it is repaired");
-    assert_eq!(cluster.nodes[at].hard.log.len(), cluster.nodes[first].hard.log.len());
+    assert_eq!(cluster.corrupt, [second], "it must not lead until it is repaired");
+    assert_eq!(cluster.nodes[at].storage.log.len(), cluster.nodes[first].storage.log.len());
 }
 
 #[test]
-fn how_far_it_is_committed_is_said_until_it_is_heard() {
+fn commit_index_is_resent_until_received() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
     cluster.loses_commits = true;
     let last = cluster.publish(leader).expect("node is leader");
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let commits = |cluster: &Cluster| {
-        let commit = |at: usize| cluster.nodes[at].run.as_ref().map(|run| run.replica.commit());
+        let commit =
+            |at: usize| cluster.nodes[at].process.as_ref().map(|process| process.replica.commit());
         [commit(leader), commit((leader + 1) % 3), commit((leader + 2) % 3)]
     };
     let before = commits(&cluster);
     assert!(before[0] == Some(last) && before[1] < Some(last), "{before:?}");
     cluster.loses_commits = false;
     // Nothing more is published.
-    cluster.work(Duration::from_secs(5));
+    cluster.run_for(Duration::from_secs(5));
     assert_eq!(commits(&cluster), [Some(last); 3]);
 }
 
 #[test]
-fn a_disk_that_does_not_read_once_is_asked_again() {
+fn transient_read_error_is_retried() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
-    let away = (leader + 1) % 3;
+    let follower = (leader + 1) % 3;
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.crash(away, 0);
-    cluster.work(Duration::from_secs(5));
+    cluster.crash(follower, 0);
+    cluster.run_for(Duration::from_secs(5));
     // The restart empties the leader's cache.
     cluster.crash(leader, usize::MAX);
-    [leader, away].into_iter().for_each(|at| cluster.restart(at));
+    [leader, follower].into_iter().for_each(|at| cluster.restart(at));
     cluster.failing_reads = 3;
-    cluster.work(Duration::from_secs(5));
-    assert_eq!((cluster.failing_reads, cluster.damaged.len()), (0, 0), "no corruption is reported");
-    assert!(cluster.partition().in_sync.iter().all(Member::is_electable));
+    cluster.run_for(Duration::from_secs(5));
+    assert_eq!((cluster.failing_reads, cluster.corrupt.len()), (0, 0), "no corruption is reported");
+    assert!(cluster.partition().in_sync.iter().all(IsrMember::is_electable));
 }
 
 #[test]
-fn a_copy_that_cannot_be_read_is_made_whole_by_the_next_leader() {
+fn corrupt_replica_is_repaired_by_the_next_leader() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let before = cluster.partition();
     let leader = cluster.position(before.leader);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.work(Duration::from_secs(1));
-    cluster.nodes[leader].hard.log.insert(3, Bytes::from_static(b"rot"));
-    let damage = Unreadable { partition: PARTITION, index: EntryIndex(3), reason: "rot".into() };
-    cluster.act(leader, |replication, scene| replication.finds_damage(damage, scene));
-    assert_eq!(std::mem::take(&mut cluster.damaged), [before.leader], "the corrupt leader is reported");
+    cluster.run_for(Duration::from_secs(1));
+    cluster.nodes[leader].storage.log.insert(3, Bytes::from_static(b"rot"));
+    let damage = ReadFailure { partition: PARTITION, index: EntryIndex(3), reason: "rot".into() };
+    cluster.act(leader, |replication, ctx| replication.finds_damage(damage, ctx));
+    assert_eq!(
+        std::mem::take(&mut cluster.corrupt),
+        [before.leader],
+        "the corrupt leader is reported"
+    );
     assert!(cluster.publish(leader).is_some(), "it keeps leading until it is replaced");
     let next = before.members().find(|disk| *disk != before.leader);
     let removed = vec![before.leader];
-    let rulings = vec![Ruling { leader: next, removed, ..cluster.ruling() }];
-    cluster.agree(&Change::Rule { rulings });
-    cluster.work(Duration::from_secs(5));
-    assert_eq!(cluster.partition().member(before.leader), Some(Member::whole(before.leader)));
+    let rulings = vec![PartitionChange { leader: next, removed, ..cluster.empty_change() }];
+    cluster.commit(&Change::Rule { rulings });
+    cluster.run_for(Duration::from_secs(5));
+    assert_eq!(cluster.partition().member(before.leader), Some(IsrMember::whole(before.leader)));
     let next = cluster.position(next.expect("3 replicas"));
-    assert_eq!(cluster.nodes[leader].hard.log, cluster.nodes[next].hard.log);
+    assert_eq!(cluster.nodes[leader].storage.log, cluster.nodes[next].storage.log);
 }
 
 #[test]
-fn a_damaged_log_gives_what_lies_behind_the_damage() {
+fn corrupt_log_serves_entries_after_the_corruption() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
-    let [holder, asker, _] = cluster.partition().replicas[..] else { panic!("expected 3 replicas") };
+    cluster.run_for(Duration::from_secs(1));
+    let [holder, requester, _] = cluster.partition().replicas[..] else {
+        panic!("expected 3 replicas")
+    };
     let leader = cluster.position(cluster.partition().leader);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let at = cluster.position(holder);
     cluster.crash(at, usize::MAX);
-    cluster.nodes[at].hard.log.remove(&3);
-    let replica = cluster.nodes[at].hard.recover();
+    cluster.nodes[at].storage.log.remove(&3);
+    let replica = cluster.nodes[at].storage.recover();
     assert_eq!(replica.damaged().map(|damage| damage.index), Some(EntryIndex(3)));
-    cluster.live_here(at, replica);
-    let from = (asker, cluster.nodes[cluster.position(asker)].boot);
+    cluster.start_replica(at, replica);
+    let from = (requester, cluster.nodes[cluster.position(requester)].boot);
     let lacks = ReplicaMessage::Lacks { from: EntryIndex(5), bytes_max: 1 };
-    cluster.act(at, |replication, scene| replication.received(from, lacks, scene));
+    cluster.act(at, |replication, ctx| replication.received(from, lacks, ctx));
     cluster.read(0);
-    let given = cluster.said_to(asker, holder).pop().map(|packet| packet.message);
-    let is_given = matches!(&given, Some(ReplicaMessage::Older { from: EntryIndex(5), records })
+    let sent = cluster.packets_to(requester, holder).pop().map(|packet| packet.message);
+    let is_sent = matches!(&sent, Some(ReplicaMessage::Older { from: EntryIndex(5), records })
         if !records.is_empty());
-    assert!(is_given, "{given:?}");
+    assert!(is_sent, "{sent:?}");
 }
 
 #[test]
-fn an_entry_that_is_missing_is_damage_and_not_one_that_was_removed() {
+fn missing_entry_is_corruption_not_retention() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.work(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let leader = cluster.position(cluster.partition().leader);
-    let away = (leader + 1) % 3;
-    cluster.crash(away, 0);
+    let follower = (leader + 1) % 3;
+    cluster.crash(follower, 0);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
-    cluster.work(Duration::from_secs(5));
+    cluster.run_for(Duration::from_secs(5));
     // The restarts empty all caches.
     (0..3).for_each(|at| cluster.restart(at));
     let leader = cluster.partition().leader;
     let at = cluster.position(leader);
-    cluster.nodes[at].hard.log.remove(&4);
+    cluster.nodes[at].storage.log.remove(&4);
     for _ in 0..4 {
-        (0..3).for_each(|at| cluster.show(at));
-        cluster.flow();
+        (0..3).for_each(|at| cluster.update_view(at));
+        cluster.flush();
     }
-    assert_eq!(cluster.damaged.first(), Some(&leader), "the corrupt leader is reported");
+    assert_eq!(cluster.corrupt.first(), Some(&leader), "the corrupt leader is reported");
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::event::ShardEffect;
-use sprawl_core::broker::log::{CARRIED_BYTES_MAX, DUE_KEPT, Draft, Submission, Terms};
+use sprawl_core::broker::log::{
+    CARRIED_BYTES_MAX, DUE_KEPT, Draft, PublishOptions, PublishRequest,
+};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::broker::status::PartitionStatus;
 use sprawl_core::cluster::event::ControlRequest;
@@ -12,21 +14,21 @@ use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::{Offset, Source};
 use sprawl_core::level::SETTINGS_LEVEL;
 
-use crate::world::{Disk, Node, draft, subscription, topic};
+use crate::harness::{Disk, Node, draft, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 const MIB: usize = 1 << 20;
 
 /// Starts a node whose topic retains 1 MiB.
-fn bounded(options: ShardOptions) -> Node {
+fn node_with_size_limit(options: ShardOptions) -> Node {
     let mut node = Node::start_with(Disk::default(), options);
     for _ in 0..60 {
-        pass(&mut node, SECOND);
+        advance(&mut node, SECOND);
     }
     assert!(node.view.level >= SETTINGS_LEVEL, "the controller raises the feature level");
     let patch = ConfigPatch { retention_bytes: Some(Some(MIB as u64)), ..ConfigPatch::default() };
-    node.ask_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: true });
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: true });
     node.sync();
     node
 }
@@ -37,8 +39,13 @@ fn uncached() -> ShardOptions {
 
 fn publish(node: &mut Node, id: &str, bytes: usize, delay: Duration) {
     let draft = Draft { payload: vec![7; bytes].into(), ..draft(id) };
-    let terms = Terms { delay, ..Terms::default() };
-    node.request(Request::Publish(Submission { source: Source(1), topic: topic(), draft, terms }));
+    let terms = PublishOptions { delay, ..PublishOptions::default() };
+    node.request(Request::Publish(PublishRequest {
+        source: Source(1),
+        topic: topic(),
+        draft,
+        terms,
+    }));
     node.sync();
 }
 
@@ -51,8 +58,8 @@ fn fill(node: &mut Node) {
     publish(node, "c", MIB, Duration::ZERO);
 }
 
-fn pass(node: &mut Node, span: Duration) {
-    node.pass(span);
+fn advance(node: &mut Node, duration: Duration) {
+    node.advance(duration);
     node.sync();
 }
 
@@ -64,25 +71,25 @@ fn status(node: &Node) -> PartitionStatus {
 /// Pulls and acknowledges; returns the offsets.
 fn consume(node: &mut Node) -> Vec<u64> {
     let (offsets, tokens) = node.pull().into_iter().map(|(at, _, token)| (at, token)).unzip();
-    let verdict = sprawl_core::broker::request::Verdict::Ack;
+    let verdict = sprawl_core::broker::request::Settlement::Ack;
     node.request(Request::Settle { subscription: subscription(), tokens, verdict });
-    pass(node, SECOND);
+    advance(node, SECOND);
     offsets
 }
 
 fn purge(node: &mut Node, below: u64) {
     let id = node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(below) });
     node.sync();
-    assert!(matches!(node.answers[&id], Response::Trimmed { .. }));
+    assert!(matches!(node.responses[&id], Response::Trimmed { .. }));
 }
 
 #[test]
 fn delayed_messages_are_delivered_after_the_log_around_them_is_trimmed() {
     for (options, restarts) in [(ShardOptions::default(), false), (uncached(), true)] {
-        let mut node = bounded(options);
+        let mut node = node_with_size_limit(options);
         node.subscribe();
         fill(&mut node);
-        pass(&mut node, 2 * SECOND);
+        advance(&mut node, 2 * SECOND);
         if restarts {
             node = node.crash();
         }
@@ -90,93 +97,94 @@ fn delayed_messages_are_delivered_after_the_log_around_them_is_trimmed() {
         assert_eq!(node.read_all(), ["c"]);
         assert_eq!(consume(&mut node), [4]);
         assert_eq!(status(&node).backlogs[0].pending, 2);
-        pass(&mut node, HOUR);
+        advance(&mut node, HOUR);
         assert_eq!(consume(&mut node), [0]);
-        pass(&mut node, HOUR);
+        advance(&mut node, HOUR);
         assert_eq!(consume(&mut node), [2]);
         assert_eq!(status(&node).backlogs[0].pending, 0);
     }
 }
 
 #[test]
-fn a_later_subscription_receives_carried_messages_until_their_time_is_over() {
-    let mut node = bounded(uncached());
+fn later_subscription_receives_carried_messages_until_they_expire() {
+    let mut node = node_with_size_limit(uncached());
     fill(&mut node);
-    pass(&mut node, 2 * SECOND);
+    advance(&mut node, 2 * SECOND);
     node.subscribe();
     node.sync();
     assert_eq!(status(&node).backlogs[0].pending, 3);
-    pass(&mut node, HOUR + DUE_KEPT);
+    advance(&mut node, HOUR + DUE_KEPT);
     assert_eq!(consume(&mut node), [4]);
-    pass(&mut node, HOUR - DUE_KEPT);
+    advance(&mut node, HOUR - DUE_KEPT);
     assert_eq!(consume(&mut node), [2]);
 }
 
 #[test]
-fn a_purge_removes_carried_messages_below_its_offset() {
-    let mut node = bounded(uncached());
+fn purge_removes_carried_messages_below_its_offset() {
+    let mut node = node_with_size_limit(uncached());
     node.subscribe();
     fill(&mut node);
-    pass(&mut node, 2 * SECOND);
+    advance(&mut node, 2 * SECOND);
     purge(&mut node, 1);
     assert_eq!(consume(&mut node), [4]);
-    pass(&mut node, HOUR);
+    advance(&mut node, HOUR);
     assert_eq!(consume(&mut node), [0_u64; 0]);
-    pass(&mut node, HOUR);
+    advance(&mut node, HOUR);
     assert_eq!(consume(&mut node), [2]);
 }
 
 #[test]
-fn a_message_that_is_purged_while_it_is_read_is_not_carried() {
-    let mut node = bounded(uncached());
+fn message_purged_while_being_read_is_not_carried() {
+    let mut node = node_with_size_limit(uncached());
     node.subscribe();
     fill(&mut node);
-    node.holds = Some(|effect| matches!(effect, ShardEffect::Read { .. }));
-    pass(&mut node, 2 * SECOND);
-    assert_eq!(node.held.len(), 1);
+    node.defer_if = Some(|effect| matches!(effect, ShardEffect::Read { .. }));
+    advance(&mut node, 2 * SECOND);
+    assert_eq!(node.deferred.len(), 1);
     node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(1) });
-    node.perform_held();
+    node.perform_deferred();
     node.sync();
     assert_eq!((status(&node).start, status(&node).delayed), (Offset(4), 1));
     assert_eq!(status(&node).backlogs[0].pending, 2);
 }
 
 #[test]
-fn a_delayed_message_that_cannot_be_carried_keeps_the_log_and_is_counted() {
-    let mut node = bounded(ShardOptions::default());
+fn oversized_delayed_message_blocks_retention_and_is_counted() {
+    let mut node = node_with_size_limit(ShardOptions::default());
     publish(&mut node, "first", MIB, Duration::ZERO);
     publish(&mut node, "huge", CARRIED_BYTES_MAX, HOUR);
     publish(&mut node, "last", MIB, Duration::ZERO);
-    pass(&mut node, 2 * SECOND);
-    pass(&mut node, 2 * SECOND);
+    advance(&mut node, 2 * SECOND);
+    advance(&mut node, 2 * SECOND);
     assert_eq!(status(&node).start, Offset(1));
     let blocked = node.shards.iter().map(|shard| shard.status().counters.retention_blocked);
     assert!(blocked.sum::<u64>() > 0);
 }
 
 #[test]
-fn an_idle_partition_forgets_its_ids_after_two_minutes() {
+fn idle_partition_expires_dedup_ids_after_two_minutes() {
     let mut node = Node::start(Disk::default());
     publish(&mut node, "a", 1, Duration::ZERO);
-    pass(&mut node, 119 * SECOND);
+    advance(&mut node, 119 * SECOND);
     assert_eq!(status(&node).window_ids, 1);
-    pass(&mut node, 2 * SECOND);
+    advance(&mut node, 2 * SECOND);
     let idle = status(&node);
     assert_eq!(idle.window_ids, 0);
-    pass(&mut node, HOUR);
+    advance(&mut node, HOUR);
     assert_eq!(status(&node).commit, idle.commit, "expiry writes only one entry");
 }
 
 #[test]
-fn a_large_state_is_not_stored_for_every_few_entries() {
-    let mut node = bounded(ShardOptions { checkpoint_entries: 2, ..ShardOptions::default() });
+fn large_state_is_checkpointed_less_often() {
+    let mut node =
+        node_with_size_limit(ShardOptions { checkpoint_entries: 2, ..ShardOptions::default() });
     publish(&mut node, "delayed", MIB, HOUR);
     publish(&mut node, "a", MIB, Duration::ZERO);
-    pass(&mut node, 2 * SECOND);
-    let stored = node.disk.states.clone();
+    advance(&mut node, 2 * SECOND);
+    let stored = node.disk.checkpoints.clone();
     assert!(stored.values().any(|state| state.len() > MIB));
     (0..20).for_each(|number| publish(&mut node, &format!("m{number}"), 1, Duration::ZERO));
-    assert!(node.disk.states == stored);
+    assert!(node.disk.checkpoints == stored);
     publish(&mut node, "b", MIB, Duration::ZERO);
-    assert!(node.disk.states != stored);
+    assert!(node.disk.checkpoints != stored);
 }

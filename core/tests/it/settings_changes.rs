@@ -5,7 +5,9 @@ use std::time::Duration;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::cluster::subscription::{DeliveryAsked, EXPIRES_NEVER, Filter, StartFrom, Test};
+use sprawl_core::cluster::subscription::{
+    Condition, DeliveryPatch, EXPIRES_NEVER, Filter, StartFrom,
+};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
@@ -15,7 +17,7 @@ use sprawl_core::time::WallTime;
 use crate::creation_limits::errors;
 use crate::delivery;
 use crate::delivery::offsets;
-use crate::world::{Disk, Node, Unsynced, registration, subscription, topic};
+use crate::harness::{Disk, Node, Unsynced, registration, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -25,31 +27,31 @@ fn upgraded(mut node: Node) -> Node {
     node
 }
 
-fn subscribed(settings: DeliveryAsked) -> Node {
+fn subscribed(settings: DeliveryPatch) -> Node {
     upgraded(delivery::subscribed(settings))
 }
 
-fn update(patch: DeliveryAsked) -> ControlRequest {
+fn update(patch: DeliveryPatch) -> ControlRequest {
     ControlRequest::UpdateSubscription { id: subscription(), patch }
 }
 
-fn subscribe(delivery: DeliveryAsked) -> ControlRequest {
+fn subscribe(delivery: DeliveryPatch) -> ControlRequest {
     let (id, topics) = (subscription(), vec![topic().into()]);
     ControlRequest::Subscribe { id, topics, from: StartFrom::Earliest, delivery }
 }
 
-fn with_key_only() -> DeliveryAsked {
-    let filter = Filter { key: Some(Test::Exists(true)), headers: Vec::new() };
-    DeliveryAsked { filter: Some(filter), ..DeliveryAsked::default() }
+fn with_key_only() -> DeliveryPatch {
+    let filter = Filter { key: Some(Condition::Exists(true)), headers: Vec::new() };
+    DeliveryPatch { filter: Some(filter), ..DeliveryPatch::default() }
 }
 
-fn expiring(after: Duration) -> DeliveryAsked {
-    DeliveryAsked { expires: Some(after), ..DeliveryAsked::default() }
+fn expiring(after: Duration) -> DeliveryPatch {
+    DeliveryPatch { expires: Some(after), ..DeliveryPatch::default() }
 }
 
 fn idle(node: &mut Node, step: Duration, steps: u32) {
     for _ in 0..steps {
-        node.pass(step);
+        node.advance(step);
         node.sync();
     }
 }
@@ -57,7 +59,7 @@ fn idle(node: &mut Node, step: Duration, steps: u32) {
 #[test]
 fn subscribing_again_without_the_filter_is_refused() {
     let mut node = subscribed(with_key_only());
-    let requests = [subscribe(with_key_only()), subscribe(DeliveryAsked::default())];
+    let requests = [subscribe(with_key_only()), subscribe(DeliveryPatch::default())];
     let [same, without] = errors(&mut node, requests);
     assert_eq!(same, None, "an omitted ack_wait keeps its value");
     assert!(matches!(without, Some(Refused::SubscriptionDiffers(..))), "{without:?}");
@@ -70,7 +72,7 @@ fn running_deliveries_use_updated_settings_and_keep_their_position() {
     node.sync();
     assert_eq!(offsets(&mut node), [0; 0]);
     let (filter, ack_wait) = (Some(Filter::default()), Some(SECOND));
-    let patch = DeliveryAsked { filter, ack_wait, ..DeliveryAsked::default() };
+    let patch = DeliveryPatch { filter, ack_wait, ..DeliveryPatch::default() };
     assert_eq!(errors(&mut node, [update(patch)]), [None]);
     node.publish("wanted");
     node.sync();
@@ -82,13 +84,13 @@ fn running_deliveries_use_updated_settings_and_keep_their_position() {
 }
 
 #[test]
-fn an_update_does_not_apply_to_a_re_created_subscription() {
-    let mut node = subscribed(DeliveryAsked::default());
+fn update_does_not_apply_to_a_recreated_subscription() {
+    let mut node = subscribed(DeliveryPatch::default());
     let created = node.view.subscriptions[&subscription()].created;
     let delete = ControlRequest::Unsubscribe { id: subscription() };
     let gone = Some(Refused::NoSubscription(subscription()));
     assert_eq!(errors(&mut node, [delete, update(with_key_only())]), [None, gone]);
-    errors(&mut node, [subscribe(DeliveryAsked::default())]);
+    errors(&mut node, [subscribe(DeliveryPatch::default())]);
     let (id, patch, at) = (subscription(), with_key_only(), WallTime(0));
     let mut view = node.view.clone();
     view.apply(view.version.next(), &Change::UpdateSubscription { id, created, patch, at });
@@ -96,7 +98,7 @@ fn an_update_does_not_apply_to_a_re_created_subscription() {
 }
 
 #[test]
-fn a_subscription_without_expiry_stays_until_it_gets_one() {
+fn subscription_never_expires_until_an_expiry_is_set() {
     let mut node = subscribed(expiring(EXPIRES_NEVER));
     idle(&mut node, 400 * 24 * 3_600 * SECOND, 12);
     assert_eq!(errors(&mut node, [update(expiring(60 * SECOND))]), [None]);
@@ -137,7 +139,7 @@ fn view_after(changes: impl IntoIterator<Item = Change>) -> View {
 }
 
 #[test]
-fn a_released_log_with_min_in_sync_above_replication_replays_unchanged() {
+fn existing_log_with_min_in_sync_above_replication_replays_unchanged() {
     let patch =
         ConfigPatch { replication: Some(1), min_in_sync: Some(Some(3)), ..Default::default() };
     let view = view_after([Change::ConfigureTopic { name: topic(), patch, reset: true }]);
@@ -145,7 +147,7 @@ fn a_released_log_with_min_in_sync_above_replication_replays_unchanged() {
 }
 
 #[test]
-fn the_prefix_search_finds_every_topic_that_a_pattern_matches() {
+fn prefix_search_finds_every_topic_matching_a_pattern() {
     let names = ["a", "a-b.c", "a.b", "a.b.c", "a.c", "ab.c", "b.b", "_dead.a"];
     let create = |name: &str| Change::CreateTopic {
         name: name.parse().expect("valid name"),

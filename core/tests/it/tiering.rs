@@ -4,21 +4,21 @@
 use std::time::Duration;
 
 use sprawl_core::broker::event::{ArchiveWork, ShardEffect, ShardInput};
-use sprawl_core::broker::log::{Submission, Terms};
-use sprawl_core::broker::replication::Inheritance;
-use sprawl_core::broker::request::{FetchFrom, Request, Response, Verdict};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest};
+use sprawl_core::broker::replication::RestorePoint;
+use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
 use sprawl_core::broker::status::PartitionStatus;
 use sprawl_core::broker::{ArchiveOptions, ShardOptions};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{RestoredTopic, Subscriber};
-use sprawl_core::cluster::origin::{Home, Origin};
-use sprawl_core::cluster::subscription::{Delivery, DeliveryAsked, StartFrom};
+use sprawl_core::cluster::metadata::{RestoredSubscription, RestoredTopic};
+use sprawl_core::cluster::remote::{Origin, RemotePartition};
+use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::{ConfigPatch, Tier, TopicConfig};
-use sprawl_core::error::Unreadable;
+use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
-use crate::world::{Disk, Node, draft, published, subscription, topic};
+use crate::harness::{Disk, Node, draft, published, subscription, topic};
 
 fn options() -> ShardOptions {
     let archive = ArchiveOptions {
@@ -36,13 +36,13 @@ fn publish(node: &mut Node, ids: std::ops::Range<u32>) {
     for id in ids {
         node.publish(&format!("id-{id}"));
         node.sync();
-        node.pass(Duration::from_millis(100));
+        node.advance(Duration::from_millis(100));
     }
 }
 
-fn pass(node: &mut Node, seconds: u64) {
+fn advance(node: &mut Node, seconds: u64) {
     for _ in 0..seconds {
-        node.pass(Duration::from_secs(1));
+        node.advance(Duration::from_secs(1));
         node.sync();
     }
 }
@@ -67,80 +67,86 @@ fn status(node: &Node) -> PartitionStatus {
     all.find(|one| one.topic == topic()).expect("topic exists")
 }
 
-fn all(count: u64) -> Vec<Offset> {
+fn offsets_below(count: u64) -> Vec<Offset> {
     (0..count).map(Offset).collect()
 }
 
 #[test]
-fn what_is_archived_leaves_the_disk_and_is_read_all_the_same() {
+fn archived_messages_are_evicted_from_disk_and_stay_readable() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..200);
     // Wait past the dedup window, whose entries must stay in the local log for recovery.
-    pass(&mut node, 200);
+    advance(&mut node, 200);
     let PartitionStatus { partition, disk, archive, .. } = status(&node);
     assert_eq!((archive.held.messages, archive.problem), (200, None));
     assert!(disk.messages < 20 && node.disk.objects.len() > 5, "{disk:?}");
-    assert!(node.disk.cuts[&partition] > EntryIndex(150), "disk space is reclaimed");
+    assert!(node.disk.log_starts[&partition] > EntryIndex(150), "disk space is reclaimed");
     let (objects, log) = (node.disk.objects.len(), node.disk.logs[&partition].len());
-    pass(&mut node, 300);
+    advance(&mut node, 300);
     let after = (node.disk.objects.len(), node.disk.logs[&partition].len());
     assert_eq!(after, (objects, log), "archive control records do not trigger uploads");
-    assert_eq!(read_from(&mut node, Offset(0)), all(200));
-    assert_eq!(read_from(&mut node, Offset(77)), all(200)[77..]);
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(200));
+    assert_eq!(read_from(&mut node, Offset(77)), offsets_below(200)[77..]);
     publish(&mut node, 200..230);
-    assert_eq!(read_from(&mut node, Offset(0)), all(230));
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(230));
     // Fetch by time. The first messages were published 100 ms apart, starting at about 1,000 s.
     let (from, partition) = (FetchFrom::Time(WallTime(1_005_000)), 0);
     let (topic, count_max, wait) = (topic(), 5, Duration::ZERO);
     let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
-    let Some(Response::Fetched { records, .. }) = node.answers.remove(&id) else { panic!("no messages") };
+    let Some(Response::Fetched { records, .. }) = node.responses.remove(&id) else {
+        panic!("no messages")
+    };
     assert!(records[0].header().time >= WallTime(1_005_000));
     assert!(records[0].header().time < WallTime(1_005_200), "{:?}", records[0].header());
 }
 
 #[test]
-fn what_is_old_leaves_memory_though_there_is_room() {
+fn old_entries_are_evicted_from_cache_despite_free_space() {
     let cache_age = Some(Duration::from_secs(10));
     let options = ShardOptions { cache_age, ..ShardOptions::default() };
     let mut node = Node::start_with(Disk::default(), options);
     publish(&mut node, 0..50);
     assert_eq!(status(&node).memory.messages, 50);
-    pass(&mut node, 11);
+    advance(&mut node, 11);
     publish(&mut node, 50..51);
     assert_eq!((status(&node).memory.messages, status(&node).disk.messages), (1, 51));
-    assert_eq!(read_from(&mut node, Offset(0)), all(51));
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(51));
 }
 
 #[test]
-fn a_store_that_is_away_costs_nothing_and_is_caught_up_with() {
-    let disk = Disk { is_away: true, ..Disk::default() };
+fn object_store_outage_loses_nothing_and_uploads_catch_up() {
+    let disk = Disk { store_is_down: true, ..Disk::default() };
     let mut node = Node::start_with(disk, options());
     publish(&mut node, 0..100);
-    pass(&mut node, 200);
+    advance(&mut node, 200);
     let PartitionStatus { disk, archive, .. } = status(&node);
     assert_eq!((archive.held.messages, disk.messages), (0, 100));
     assert_eq!(archive.problem.as_deref(), Some("it is away"));
-    node.disk.is_away = false;
-    pass(&mut node, 200);
+    node.disk.store_is_down = false;
+    advance(&mut node, 200);
     assert_eq!(status(&node).archive.held.messages, 100);
-    assert_eq!(read_from(&mut node, Offset(0)), all(100));
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(100));
 }
 
 #[test]
-fn a_leader_that_crashes_meanwhile_leaves_nothing_that_its_successor_relies_on() {
+fn leader_crash_during_upload_loses_nothing_and_leaves_no_orphans() {
     for crash_after in 0..12 {
         let mut node = Node::start_with(Disk::default(), options());
         publish(&mut node, 0..60);
         // An upload in progress at the crash is in the object store, but not recorded in the log.
         for _ in 0..crash_after {
-            node.pass(Duration::from_secs(1));
+            node.advance(Duration::from_secs(1));
             node.sync_one();
         }
         let mut node = Node::start_with(node.disk, options());
         publish(&mut node, 60..120);
-        pass(&mut node, 150);
+        advance(&mut node, 150);
         let archived = status(&node).archive.held.messages;
-        assert_eq!((archived, read_from(&mut node, Offset(0))), (120, all(120)), "{crash_after}");
+        assert_eq!(
+            (archived, read_from(&mut node, Offset(0))),
+            (120, offsets_below(120)),
+            "{crash_after}"
+        );
         let indexes = |records: &Vec<_>| records.len();
         let entries: usize = node.disk.objects.values().map(indexes).sum();
         let log = node.disk.logs.values().map(Vec::len).max().unwrap_or_default();
@@ -152,15 +158,15 @@ fn a_leader_that_crashes_meanwhile_leaves_nothing_that_its_successor_relies_on()
 }
 
 #[test]
-fn what_is_removed_while_it_is_archived_is_retired_at_once() {
+fn segment_trimmed_during_upload_is_retired_immediately() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..100);
     for below in (1..100).step_by(3) {
         let (topic, partition, below) = (topic(), 0, Offset(below));
         node.request(Request::Trim { topic, partition, below });
         // The trim is not synced yet when the next segment is uploaded.
-        node.pass(Duration::from_secs(1));
-        node.pass(Duration::from_secs(1));
+        node.advance(Duration::from_secs(1));
+        node.advance(Duration::from_secs(1));
         node.sync();
         let PartitionStatus { start, end, archive, .. } = status(&node);
         assert!(archive.held.messages <= end.0 - start.0, "{:?}", archive.held);
@@ -168,94 +174,94 @@ fn what_is_removed_while_it_is_archived_is_retired_at_once() {
 }
 
 #[test]
-fn what_is_removed_before_it_is_archived_is_no_damage() {
+fn entries_trimmed_before_upload_are_not_reported_as_corrupt() {
     let mut node = Node::start_with(Disk::default(), options());
-    node.holds =
+    node.defer_if =
         Some(|effect| matches!(effect, ShardEffect::Archive { work: ArchiveWork::Put { .. }, .. }));
     publish(&mut node, 0..300);
     let (topic, partition, below) = (topic(), 0, Offset(250));
     node.request(Request::Trim { topic, partition, below });
     // Wait until the ids leave the dedup window and the entries are deleted from disk.
-    pass(&mut node, 200);
-    assert!(!node.held.is_empty() && !node.disk.cuts.is_empty());
-    node.perform_held();
+    advance(&mut node, 200);
+    assert!(!node.deferred.is_empty() && !node.disk.log_starts.is_empty());
+    node.perform_deferred();
     assert_eq!(status(&node).archive.problem, None);
-    pass(&mut node, 100);
+    advance(&mut node, 100);
     let PartitionStatus { archive, start, end, .. } = status(&node);
     assert_eq!((archive.held.messages, archive.problem), (end.0 - start.0, None));
 }
 
 #[test]
-fn what_leaves_the_disk_while_it_is_read_there_is_read_in_the_store() {
+fn read_of_concurrently_evicted_entries_falls_back_to_object_store() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..100);
-    node.holds =
+    node.defer_if =
         Some(|effect| matches!(effect, ShardEffect::Read { .. } | ShardEffect::Seek { .. }));
     let fetch = |node: &mut Node, from| {
         let (topic, partition, count_max, wait) = (topic(), 0, 5, Duration::ZERO);
         node.request(Request::Fetch { topic, partition, from, count_max, wait })
     };
-    let asked = [FetchFrom::Offset(Offset(3)), FetchFrom::Time(WallTime(1_000_250))];
-    let asked = asked.map(|from| fetch(&mut node, from));
-    pass(&mut node, 200);
-    assert_eq!((node.held.len(), status(&node).disk.messages), (2, 0));
-    node.perform_held();
-    for id in asked {
-        let Some(Response::Fetched { records, .. }) = node.answers.remove(&id) else {
-            panic!("no messages: {:?}", node.answers)
+    let reads = [FetchFrom::Offset(Offset(3)), FetchFrom::Time(WallTime(1_000_250))];
+    let reads = reads.map(|from| fetch(&mut node, from));
+    advance(&mut node, 200);
+    assert_eq!((node.deferred.len(), status(&node).disk.messages), (2, 0));
+    node.perform_deferred();
+    for id in reads {
+        let Some(Response::Fetched { records, .. }) = node.responses.remove(&id) else {
+            panic!("no messages: {:?}", node.responses)
         };
         assert_eq!(records[0].header().offset, Offset(3));
     }
 }
 
 #[test]
-fn a_subscription_begins_when_the_search_for_its_time_has_failed() {
+fn subscription_starts_after_a_failed_time_seek() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..100);
-    node.holds = Some(|effect| matches!(effect, ShardEffect::Seek { .. }));
-    let delivery = DeliveryAsked::default();
+    node.defer_if = Some(|effect| matches!(effect, ShardEffect::Seek { .. }));
+    let delivery = DeliveryPatch::default();
     let id = node.subscribe_to(topic().into(), StartFrom::Time(WallTime(1_005_000)), delivery);
     node.sync();
-    let Some((at, ShardEffect::Seek { read, partition, .. })) = node.held.pop() else {
+    let Some((at, ShardEffect::Seek { read, partition, .. })) = node.deferred.pop() else {
         panic!("expected a seek")
     };
-    node.holds = None;
+    node.defer_if = None;
     let (index, reason) = (EntryIndex(0), "it is away".to_owned());
-    let result = Err(Unreadable { partition, index, reason });
+    let result = Err(ReadFailure { partition, index, reason });
     node.shard(at, ShardInput::Sought { read, result });
-    pass(&mut node, 3);
-    assert!(node.subscribed.contains_key(&id), "the subscription has started");
+    advance(&mut node, 3);
+    assert!(node.control_responses.contains_key(&id), "the subscription has started");
     assert!((40..60).contains(&node.pull()[0].0));
 }
 
 #[test]
-fn what_is_not_retained_goes_from_the_store_after_a_while() {
+fn trimmed_segments_are_deleted_after_the_linger_time() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..100);
-    pass(&mut node, 100);
+    advance(&mut node, 100);
     let before = node.disk.objects.len();
     let (topic, partition, below) = (topic(), 0, Offset(90));
     node.request(Request::Trim { topic, partition, below });
     node.sync();
-    pass(&mut node, 50);
+    advance(&mut node, 50);
     assert_eq!(node.disk.objects.len(), before, "readers may still use the objects");
-    assert_eq!(read_from(&mut node, Offset(0)), all(100)[90..]);
-    pass(&mut node, 100);
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(100)[90..]);
+    advance(&mut node, 100);
     let after = node.disk.objects.len();
     assert!(after <= 2 && after < before, "{after} objects of {before}");
-    assert_eq!(read_from(&mut node, Offset(0)), all(100)[90..]);
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(100)[90..]);
 }
 
 #[test]
-fn a_pinned_topic_stays_where_it_is_said_to() {
+fn pinned_topic_stays_in_its_tier() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..100);
     let pin = |node: &mut Node, tier| {
         let patch = ConfigPatch { pinned: Some(tier), ..ConfigPatch::default() };
         let (name, reset) = (topic(), false);
-        node.ask_control(ControlRequest::ConfigureTopic { name, patch, reset });
+        node.request_control(ControlRequest::ConfigureTopic { name, patch, reset });
         node.sync();
-        pass(node, 100);
+        advance(node, 100);
         status(node)
     };
     let PartitionStatus { disk, archive, .. } = pin(&mut node, Some(Tier::Disk));
@@ -265,35 +271,39 @@ fn a_pinned_topic_stays_where_it_is_said_to() {
 }
 
 #[test]
-fn quiet_partitions_take_turns() {
+fn partial_segment_uploads_are_staggered() {
     let mut node = Node::start_with(Disk::default(), options());
     for number in 0..90 {
         let topic = format!("quiet-{number}").parse().expect("valid name");
-        let (source, draft, terms) = (Source(1), draft("only"), Terms::default());
-        node.request(Request::Publish(Submission { source, topic, draft, terms }));
+        let (source, draft, terms) = (Source(1), draft("only"), PublishOptions::default());
+        node.request(Request::Publish(PublishRequest { source, topic, draft, terms }));
         node.sync();
     }
     let shards = node.shards.len();
-    pass(&mut node, 70);
-    let some = node.disk.objects.len();
-    assert!((1..=12 * shards).contains(&some), "{some} objects after ten seconds on {shards} shards");
-    pass(&mut node, 100);
+    advance(&mut node, 70);
+    let uploaded = node.disk.objects.len();
+    assert!(
+        (1..=12 * shards).contains(&uploaded),
+        "{uploaded} objects after ten seconds on {shards} shards"
+    );
+    advance(&mut node, 100);
     assert_eq!(node.disk.objects.len(), 90);
 }
 
 #[test]
-fn many_small_segments_become_one() {
-    let archive = options().archive.map(|some| ArchiveOptions { segment_bytes: 20_000, ..some });
+fn small_segments_are_merged() {
+    let archive =
+        options().archive.map(|uploaded| ArchiveOptions { segment_bytes: 20_000, ..uploaded });
     let mut node = Node::start_with(Disk::default(), ShardOptions { archive, ..options() });
     for id in 0..40 {
         publish(&mut node, id..id + 1);
-        pass(&mut node, 75);
+        advance(&mut node, 75);
     }
-    pass(&mut node, 200);
+    advance(&mut node, 200);
     let PartitionStatus { archive, disk, .. } = status(&node);
     assert_eq!((archive.held.messages, disk.messages), (40, 0));
     assert!(node.disk.objects.len() <= 10, "{:?}", node.disk.objects.keys());
-    assert_eq!(read_from(&mut node, Offset(0)), all(40));
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(40));
 }
 
 /// Publishes one message per key and value. An empty value is a tombstone.
@@ -301,40 +311,44 @@ fn publish_values(node: &mut Node, values: &[(&str, &'static str)]) {
     for (key, value) in values {
         let mut draft = draft(&format!("{key}-{}", node.disk.wall));
         (draft.envelope.key, draft.payload) = (Some((*key).to_owned()), (*value).into());
-        let (source, topic, terms) = (Source(1), topic(), Terms::default());
-        node.request(Request::Publish(Submission { source, topic, draft, terms }));
+        let (source, topic, terms) = (Source(1), topic(), PublishOptions::default());
+        node.request(Request::Publish(PublishRequest { source, topic, draft, terms }));
         node.sync();
-        node.pass(Duration::from_millis(100));
+        node.advance(Duration::from_millis(100));
     }
 }
 
 #[test]
-fn of_each_key_the_newest_value_stays_and_subscribers_miss_nothing_else() {
+fn compaction_keeps_latest_value_per_key_for_readers_and_subscribers() {
     let mut node = Node::start_with(Disk::default(), options());
     node.subscribe();
     publish_values(&mut node, &[("gone", "x"), ("a", "1"), ("b", "1")]);
     let patch = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
-    node.ask_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
     for _ in 0..30 {
         publish_values(&mut node, &[("a", "2"), ("b", "2"), ("c", "2")]);
     }
     publish_values(&mut node, &[("gone", ""), ("last", "1")]);
     let end = status(&node).end;
-    assert_eq!(read_from(&mut node, Offset(0)), all(end.0), "nothing is compacted on disk");
-    pass(&mut node, 300);
-    let left = read_from(&mut node, Offset(0));
-    assert_eq!(left, [end.0 - 5, end.0 - 4, end.0 - 3, end.0 - 1].map(Offset));
-    assert_eq!(read_from(&mut node, Offset(end.0 - 3)), left[2..]);
+    assert_eq!(
+        read_from(&mut node, Offset(0)),
+        offsets_below(end.0),
+        "nothing is compacted on disk"
+    );
+    advance(&mut node, 300);
+    let remaining = read_from(&mut node, Offset(0));
+    assert_eq!(remaining, [end.0 - 5, end.0 - 4, end.0 - 3, end.0 - 1].map(Offset));
+    assert_eq!(read_from(&mut node, Offset(end.0 - 3)), remaining[2..]);
     let PartitionStatus { archive, disk, .. } = status(&node);
     assert_eq!((status(&node).messages(), archive.held.messages, disk.messages), (4, 4, 0));
     assert!(node.disk.objects.len() <= 3, "{:?}", node.disk.objects.keys());
     // Superseded messages are not delivered.
     let pulled: Vec<u64> = node.pull().iter().map(|(offset, ..)| *offset).collect();
-    assert_eq!(pulled, left.iter().map(|offset| offset.0).collect::<Vec<_>>());
+    assert_eq!(pulled, remaining.iter().map(|offset| offset.0).collect::<Vec<_>>());
     let mut node = node.crash_with(options());
-    assert_eq!(read_from(&mut node, Offset(0)), left);
+    assert_eq!(read_from(&mut node, Offset(0)), remaining);
     publish_values(&mut node, &[("a", "3")]);
-    pass(&mut node, 300);
+    advance(&mut node, 300);
     let first = node.disk.cluster;
     let mut node = Node::start_with(only_objects(node.disk), options());
     assert_eq!(restore(&mut node, first).end, Offset(end.0 + 1));
@@ -342,126 +356,145 @@ fn of_each_key_the_newest_value_stays_and_subscribers_miss_nothing_else() {
 }
 
 #[test]
-fn what_was_compacted_away_does_not_count_where_little_is_retained() {
+fn compacted_messages_do_not_count_toward_size_retention() {
     let mut node = Node::start_with(Disk::default(), options());
     let patch = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
-    node.ask_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
     publish_values(&mut node, &[("seldom", "1")]);
     for _ in 0..100 {
         publish_values(&mut node, &[("often", "1")]);
-        pass(&mut node, 1);
+        advance(&mut node, 1);
     }
-    pass(&mut node, 300);
-    let left = read_from(&mut node, Offset(0));
-    assert_eq!(left, [0, 100].map(Offset));
+    advance(&mut node, 300);
+    let remaining = read_from(&mut node, Offset(0));
+    assert_eq!(remaining, [0, 100].map(Offset));
     let patch = ConfigPatch { retention_bytes: Some(Some(4_000)), ..ConfigPatch::default() };
-    node.ask_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
-    pass(&mut node, 60);
-    assert_eq!(read_from(&mut node, Offset(0)), left);
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    advance(&mut node, 60);
+    assert_eq!(read_from(&mut node, Offset(0)), remaining);
 }
 
 #[test]
-fn a_quiet_topic_is_compacted_when_that_is_asked_for() {
+fn idle_topic_is_compacted_when_compaction_is_enabled() {
     let mut node = Node::start_with(Disk::default(), options());
     publish_values(&mut node, &[("a", "1"), ("a", "2"), ("a", "3")]);
-    pass(&mut node, 300);
-    assert_eq!((read_from(&mut node, Offset(0)), status(&node).disk.messages), (all(3), 0));
+    advance(&mut node, 300);
+    assert_eq!(
+        (read_from(&mut node, Offset(0)), status(&node).disk.messages),
+        (offsets_below(3), 0)
+    );
     let patch = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
-    node.ask_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
-    pass(&mut node, 60);
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    advance(&mut node, 60);
     assert_eq!(read_from(&mut node, Offset(0)), [Offset(2)]);
 }
 
 #[test]
-fn what_cannot_be_compacted_is_tried_ever_more_rarely_and_not_given_up() {
+fn failed_compaction_is_retried_with_backoff() {
     let mut node = Node::start_with(Disk::default(), options());
     publish_values(&mut node, &[("a", "1"), ("a", "2"), ("a", "3")]);
-    pass(&mut node, 300);
+    advance(&mut node, 300);
     let objects = std::mem::take(&mut node.disk.objects);
     let patch = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
-    node.ask_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
-    pass(&mut node, 600);
-    assert!((5..=10).contains(&node.disk.missed), "{}", node.disk.missed);
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    advance(&mut node, 600);
+    assert!((5..=10).contains(&node.disk.failed_compactions), "{}", node.disk.failed_compactions);
     assert!(status(&node).archive.problem.is_some());
     node.disk.objects = objects;
-    pass(&mut node, 600);
+    advance(&mut node, 600);
     assert_eq!(read_from(&mut node, Offset(0)), [Offset(2)]);
 }
 
 /// Simulates the loss of all nodes and their disks: only the object store remains.
 fn only_objects(disk: Disk) -> Disk {
     let (cluster, wall) = (ClusterId(disk.cluster.0 + 1), disk.wall);
-    Disk { objects: disk.objects, kept: disk.kept, cluster, wall, ..Disk::default() }
+    Disk {
+        objects: disk.objects,
+        remote_checkpoints: disk.remote_checkpoints,
+        cluster,
+        wall,
+        ..Disk::default()
+    }
 }
 
 /// Restores the topic from the latest checkpoint that `cluster` uploaded for its only partition.
-fn restore(node: &mut Node, cluster: ClusterId) -> Inheritance {
-    let kept = node.disk.kept.iter().filter(|(name, _)| name.starts_with(&cluster.to_string()));
-    let (name, state) = kept.last().expect("checkpoint exists");
+fn restore(node: &mut Node, cluster: ClusterId) -> RestorePoint {
+    let checkpoints = node
+        .disk
+        .remote_checkpoints
+        .iter()
+        .filter(|(name, _)| name.starts_with(&cluster.to_string()));
+    let (name, state) = checkpoints.last().expect("checkpoint exists");
     let partition = name.split('/').nth(2).and_then(|id| u64::from_str_radix(id, 16).ok());
-    let home = Home { cluster, partition: PartitionId(partition.expect("valid partition id")) };
+    let home =
+        RemotePartition { cluster, partition: PartitionId(partition.expect("valid partition id")) };
     let origin = Origin::named(home, name).expect("valid checkpoint name");
-    let left = Inheritance::read(origin, state).expect("checkpoint verifies");
+    let remaining = RestorePoint::read(origin, state).expect("checkpoint verifies");
     let (id, topics, from) = (subscription(), vec![topic().into()], StartFrom::Latest);
-    let subscribers = vec![Subscriber { id, topics, from, delivery: Delivery::default() }];
+    let subscribers =
+        vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }];
     let (name, config, origins) = (topic(), TopicConfig::default(), vec![Some(origin)]);
     let beyond = home.partition;
     let topic = RestoredTopic { name, config, origins, beyond, subscribers };
-    node.ask_control(ControlRequest::RestoreTopic(topic));
+    node.request_control(ControlRequest::RestoreTopic(topic));
     node.sync();
-    pass(node, 2);
-    left
+    advance(node, 2);
+    remaining
 }
 
 #[test]
-fn a_topic_goes_on_in_another_cluster_with_what_was_archived() {
+fn archived_topic_is_restored_in_another_cluster() {
     let mut node = Node::start_with(Disk::default(), options());
     node.subscribe();
     publish(&mut node, 0..100);
     for (_, _, token) in node.pull().into_iter().take(7) {
-        let (subscription, tokens, verdict) = (subscription(), vec![token], Verdict::Ack);
+        let (subscription, tokens, verdict) = (subscription(), vec![token], Settlement::Ack);
         node.request(Request::Settle { subscription, tokens, verdict });
     }
-    pass(&mut node, 200);
+    advance(&mut node, 200);
     publish(&mut node, 100..105);
     let first = node.disk.cluster;
     let mut node = Node::start_with(only_objects(node.disk), options());
-    let left = restore(&mut node, first);
-    assert_eq!((left.start, left.end, left.lost), (Offset(0), Offset(100), 0));
-    assert_eq!(read_from(&mut node, Offset(0)), all(100));
+    let remaining = restore(&mut node, first);
+    assert_eq!((remaining.start, remaining.end, remaining.lost), (Offset(0), Offset(100), 0));
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(100));
     assert_eq!(node.pull()[0].0, 7, "acked messages are not redelivered");
     let again = node.publish("new");
     node.sync();
-    assert_eq!(published(node.answers.get(&again)), Some((100, false)));
+    assert_eq!(published(node.responses.get(&again)), Some((100, false)));
     let mut node = node.crash_with(options());
-    assert_eq!(read_from(&mut node, Offset(0)), all(101));
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(101));
     // The new cluster uploads its own segments, and leaves the inherited objects in place.
     publish(&mut node, 200..300);
-    pass(&mut node, 200);
+    advance(&mut node, 200);
     let (second, objects) = (node.disk.cluster, node.disk.objects.clone());
     assert_eq!((status(&node).archive.held.messages, status(&node).disk.messages), (201, 0));
-    assert_eq!(read_from(&mut node, Offset(0)), all(201));
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(201));
     let mut node = Node::start_with(only_objects(node.disk), options());
     assert_eq!(restore(&mut node, second).end, Offset(201));
-    assert_eq!(read_from(&mut node, Offset(50)), all(201)[50..], "read from both clusters' objects");
+    assert_eq!(
+        read_from(&mut node, Offset(50)),
+        offsets_below(201)[50..],
+        "read from both clusters' objects"
+    );
     let (topic, partition, below) = (topic(), 0, Offset(201));
     node.request(Request::Trim { topic, partition, below });
     node.sync();
-    pass(&mut node, 300);
+    advance(&mut node, 300);
     assert!(objects.keys().all(|name| node.disk.objects.contains_key(name)));
     assert_eq!(read_from(&mut node, Offset(0)), []);
 }
 
 #[test]
-fn who_subscribed_before_is_not_given_what_a_topic_is_restored_with() {
+fn existing_subscription_does_not_receive_restored_messages() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..50);
-    pass(&mut node, 100);
+    advance(&mut node, 100);
     let first = node.disk.cluster;
     let mut node = Node::start_with(only_objects(node.disk), options());
     let (id, topics) = (subscription(), vec![">".parse().expect("valid pattern")]);
-    let (from, delivery) = (StartFrom::Latest, DeliveryAsked::default());
-    node.ask_control(ControlRequest::Subscribe { id, topics, from, delivery });
+    let (from, delivery) = (StartFrom::Latest, DeliveryPatch::default());
+    node.request_control(ControlRequest::Subscribe { id, topics, from, delivery });
     node.sync();
     let end = restore(&mut node, first).end;
     assert!(node.pull().is_empty());
@@ -470,44 +503,44 @@ fn who_subscribed_before_is_not_given_what_a_topic_is_restored_with() {
 }
 
 #[test]
-fn a_topic_waits_for_what_it_begins_with() {
+fn restored_topic_waits_for_the_object_store() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..50);
-    pass(&mut node, 100);
+    advance(&mut node, 100);
     let first = node.disk.cluster;
-    let disk = Disk { is_away: true, ..only_objects(node.disk) };
+    let disk = Disk { store_is_down: true, ..only_objects(node.disk) };
     let mut node = Node::start_with(disk, options());
     restore(&mut node, first);
     assert_eq!(status(&node).archive.problem.as_deref(), Some("it is away"));
     let early = node.publish("early");
-    pass(&mut node, 60);
-    assert_eq!(published(node.answers.get(&early)), None);
-    node.disk.is_away = false;
-    pass(&mut node, 60);
+    advance(&mut node, 60);
+    assert_eq!(published(node.responses.get(&early)), None);
+    node.disk.store_is_down = false;
+    advance(&mut node, 60);
     let again = node.publish("early");
     node.sync();
-    assert_eq!(published(node.answers.get(&again)), Some((50, false)));
-    assert_eq!(read_from(&mut node, Offset(0)), all(51));
+    assert_eq!(published(node.responses.get(&again)), Some((50, false)));
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(51));
 }
 
 #[test]
-fn what_was_never_archived_leaves_no_hole() {
+fn restore_skips_offsets_that_were_never_archived() {
     let mut node = Node::start_with(Disk::default(), options());
     node.subscribe();
     publish(&mut node, 0..50);
-    pass(&mut node, 100);
+    advance(&mut node, 100);
     // The archived messages are trimmed, and the rest are lost with the disk.
     publish(&mut node, 50..55);
     let (all, below) = (topic(), Offset(50));
     node.request(Request::Trim { topic: all, partition: 0, below });
     for _ in 0..3 {
         node.sync();
-        node.pass(Duration::from_secs(1));
+        node.advance(Duration::from_secs(1));
     }
     let first = node.disk.cluster;
     let mut node = Node::start_with(only_objects(node.disk), options());
-    let left = restore(&mut node, first);
-    assert_eq!((left.start, left.end, left.lost), (Offset(55), Offset(55), 5));
+    let remaining = restore(&mut node, first);
+    assert_eq!((remaining.start, remaining.end, remaining.lost), (Offset(55), Offset(55), 5));
     assert_eq!(node.pull(), [], "nothing is left to deliver");
     publish(&mut node, 60..63);
     let offsets: Vec<u64> = node.pull().iter().map(|(offset, ..)| *offset).collect();
@@ -522,23 +555,23 @@ fn offsets_from(first: u64, end: u64) -> Vec<Offset> {
 }
 
 #[test]
-fn a_damaged_log_is_not_replaced_by_what_it_began_with() {
+fn corrupt_log_is_not_overwritten_by_its_restore_point() {
     let mut node = Node::start_with(Disk::default(), options());
     publish(&mut node, 0..50);
-    pass(&mut node, 100);
+    advance(&mut node, 100);
     let first = node.disk.cluster;
     let mut node = Node::start_with(only_objects(node.disk), options());
     restore(&mut node, first);
     publish(&mut node, 50..60);
     let partition = status(&node).partition;
     let mut disk = node.disk;
-    let state = disk.states.get_mut(&partition).expect("checkpoint exists");
+    let state = disk.checkpoints.get_mut(&partition).expect("checkpoint exists");
     let mut bytes = state.to_vec();
     bytes[3] ^= 1;
     *state = bytes.into();
     let log = disk.logs[&partition].clone();
     let mut node = Node::start_with(disk, options());
-    pass(&mut node, 100);
+    advance(&mut node, 100);
     assert!(status(&node).damaged.is_some());
     assert_eq!(node.disk.logs[&partition], log, "the log is unchanged");
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::Terms;
+use sprawl_core::broker::log::PublishOptions;
 
-use crate::world::{Disk, Node};
+use crate::harness::{Disk, Node};
 
 const TODAY: u64 = 1_800_000_000_000;
 const DAY: u64 = 86_400_000;
@@ -21,12 +21,15 @@ fn delay_counts_from_the_corrected_clock_and_survives_a_restart() {
     node.sync();
 
     let mut node = Node::start(Disk { wall: TODAY, ..node.disk });
-    node.publish_on("delayed", Terms { delay: Duration::from_secs(3), ..Terms::default() });
+    node.publish_with(
+        "delayed",
+        PublishOptions { delay: Duration::from_secs(3), ..PublishOptions::default() },
+    );
     node.sync();
     assert_eq!(pulled(&mut node), [0]);
 
     let mut node = node.crash();
     assert_eq!(pulled(&mut node), [0]);
-    node.pass(Duration::from_secs(3));
+    node.advance(Duration::from_secs(3));
     assert_eq!(pulled(&mut node), [1]);
 }

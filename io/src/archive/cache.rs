@@ -5,29 +5,29 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use lru::LruCache;
 use sprawl_core::broker::log::Record;
 
-use super::segment::Index;
+use super::segment::SegmentIndex;
 
 /// Maximum number of cached indexes.
 const INDEXES_MAX: usize = 1_024;
 
 /// Object name and block number.
-type Place = (Arc<str>, usize);
+type BlockKey = (Arc<str>, usize);
 
 /// Cached indexes and blocks. Clones share the same cache.
 #[derive(Clone, Debug)]
-pub(super) struct Cache {
+pub(super) struct SegmentCache {
     inner: Arc<Mutex<Inner>>,
     bytes_max: usize,
 }
 
 #[derive(Debug)]
 struct Inner {
-    indexes: LruCache<Arc<str>, Arc<Index>>,
-    blocks: LruCache<Place, (Arc<[Record]>, usize)>,
+    indexes: LruCache<Arc<str>, Arc<SegmentIndex>>,
+    blocks: LruCache<BlockKey, (Arc<[Record]>, usize)>,
     bytes: usize,
 }
 
-impl Cache {
+impl SegmentCache {
     /// Creates a cache for `bytes_max` bytes of blocks. The newest block is kept even if it is
     /// larger.
     pub(super) fn new(bytes_max: usize) -> Self {
@@ -46,11 +46,11 @@ impl Cache {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn index(&self, name: &Arc<str>) -> Option<Arc<Index>> {
+    pub(super) fn index(&self, name: &Arc<str>) -> Option<Arc<SegmentIndex>> {
         self.lock().indexes.get(name).cloned()
     }
 
-    pub(super) fn keep_index(&self, name: &Arc<str>, index: &Arc<Index>) {
+    pub(super) fn insert_index(&self, name: &Arc<str>, index: &Arc<SegmentIndex>) {
         let mut inner = self.lock();
         inner.indexes.put(name.clone(), index.clone());
         if inner.indexes.len() > INDEXES_MAX {
@@ -62,11 +62,11 @@ impl Cache {
         self.lock().blocks.get(&(name.clone(), number)).map(|(records, _)| records.clone())
     }
 
-    pub(super) fn keep_block(&self, name: &Arc<str>, number: usize, records: &Arc<[Record]>) {
+    pub(super) fn insert_block(&self, name: &Arc<str>, number: usize, records: &Arc<[Record]>) {
         let bytes = records.iter().map(Record::len).sum();
         let mut inner = self.lock();
-        let before = inner.blocks.put((name.clone(), number), (records.clone(), bytes));
-        inner.bytes = inner.bytes + bytes - before.map_or(0, |(_, bytes)| bytes);
+        let replaced = inner.blocks.put((name.clone(), number), (records.clone(), bytes));
+        inner.bytes = inner.bytes + bytes - replaced.map_or(0, |(_, bytes)| bytes);
         while inner.bytes > self.bytes_max
             && inner.blocks.len() > 1
             && let Some((_, (_, bytes))) = inner.blocks.pop_lru()

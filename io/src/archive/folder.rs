@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::objects::{Awaited, LISTED_MAX, ObjectError, Objects};
+use super::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
 
 /// Name prefix of files that are being written. No object name starts with it.
-const UNFINISHED: &str = ".part-";
+const TEMP_PREFIX: &str = ".part-";
 /// Age at which a temporary file is considered abandoned, and deleted.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -37,19 +37,19 @@ impl Folder {
     ///
     /// Fails if `path` does not exist or is not a directory.
     pub fn open(path: &Path) -> io::Result<Self> {
-        is_there(path)?;
+        check_root(path)?;
         Ok(Self { path: path.into(), writer: rand::random(), next: Arc::default() })
     }
 
     /// Runs a file operation on the blocking thread pool.
-    fn apart<T: Send + 'static>(
+    fn run_blocking<T: Send + 'static>(
         &self,
         name: &str,
-        what: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
-    ) -> Awaited<'static, T> {
+        operation: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
+    ) -> ObjectFuture<'static, T> {
         let (root, path) = (self.path.clone(), self.path.join(name));
         Box::pin(async move {
-            let done = move || is_there(&root).and_then(|()| what(path));
+            let done = move || check_root(&root).and_then(|()| operation(path));
             let done = tokio::task::spawn_blocking(done).await;
             match done.map_err(io::Error::other).flatten() {
                 Ok(done) => Ok(done),
@@ -61,7 +61,7 @@ impl Folder {
 }
 
 /// Fails if the root directory is missing, as when its disk is not mounted.
-fn is_there(folder: &Path) -> io::Result<()> {
+fn check_root(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
@@ -69,32 +69,32 @@ fn is_there(folder: &Path) -> io::Result<()> {
     Err(io::Error::other(format!("folder {folder} does not exist: is its disk mounted?")))
 }
 
-impl Objects for Folder {
+impl ObjectStore for Folder {
     fn kind(&self) -> &'static str {
         "folder"
     }
 
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Awaited<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         // Processes on other machines or in other containers write to the same directory.
-        let unfinished = format!("{UNFINISHED}{:016x}-{number}", self.writer);
-        self.apart(name, move |path| {
+        let temp = format!("{TEMP_PREFIX}{:016x}-{number}", self.writer);
+        self.run_blocking(name, move |path| {
             let folder = path.parent().ok_or(ErrorKind::InvalidFilename)?;
             fs::create_dir_all(folder)?;
-            let unfinished = folder.join(unfinished);
-            let mut file = File::create(&unfinished)?;
+            let temp = folder.join(temp);
+            let mut file = File::create(&temp)?;
             let written = file.write_all(&content).and_then(|()| file.sync_all());
-            if let Err(error) = written.and_then(|()| fs::rename(&unfinished, &path)) {
+            if let Err(error) = written.and_then(|()| fs::rename(&temp, &path)) {
                 // Best effort: a leftover temporary file is never listed as an object.
-                let _ = fs::remove_file(&unfinished);
+                let _ = fs::remove_file(&temp);
                 return Err(error);
             }
             File::open(folder)?.sync_all()
         })
     }
 
-    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> Awaited<'a, (Bytes, u64)> {
-        self.apart(name, move |path| {
+    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)> {
+        self.run_blocking(name, move |path| {
             let mut file = File::open(path)?;
             let end = file.metadata()?.len();
             file.seek(SeekFrom::Start(part.start))?;
@@ -104,18 +104,18 @@ impl Objects for Folder {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> Awaited<'a, Vec<String>> {
-        let (begins, after) = (prefix.to_owned(), after.to_owned());
-        self.apart(prefix, move |path| {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
+        let (name_prefix, after) = (prefix.to_owned(), after.to_owned());
+        self.run_blocking(prefix, move |path| {
             let mut found = BTreeSet::new();
-            gather(&path, &begins, &mut found)?;
+            collect_names(&path, &name_prefix, &mut found)?;
             let names = found.into_iter().filter(|name| *name > after);
             Ok(names.take(LISTED_MAX).collect())
         })
     }
 
-    fn remove<'a>(&'a self, name: &'a str) -> Awaited<'a, ()> {
-        self.apart(name, |path| match fs::remove_file(path) {
+    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
+        self.run_blocking(name, |path| match fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => Ok(()),
         })
@@ -123,7 +123,7 @@ impl Objects for Folder {
 }
 
 /// Collects object names recursively. A missing directory counts as empty.
-fn gather(folder: &Path, prefix: &str, found: &mut BTreeSet<String>) -> io::Result<()> {
+fn collect_names(folder: &Path, prefix: &str, found: &mut BTreeSet<String>) -> io::Result<()> {
     let files = match fs::read_dir(folder) {
         Ok(files) => files,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -133,7 +133,7 @@ fn gather(folder: &Path, prefix: &str, found: &mut BTreeSet<String>) -> io::Resu
         let file = file?;
         let name = file.file_name();
         let Some(name) = name.to_str() else { continue };
-        if name.starts_with(UNFINISHED) {
+        if name.starts_with(TEMP_PREFIX) {
             let age = file.metadata().and_then(|file| file.modified()).map(|at| at.elapsed());
             if age.is_ok_and(|age| age.is_ok_and(|age| age > ABANDONED_AFTER)) {
                 // Another node may have just removed it.
@@ -142,7 +142,7 @@ fn gather(folder: &Path, prefix: &str, found: &mut BTreeSet<String>) -> io::Resu
             continue;
         }
         if file.file_type()?.is_dir() {
-            gather(&file.path(), &format!("{prefix}{name}/"), found)?;
+            collect_names(&file.path(), &format!("{prefix}{name}/"), found)?;
         } else {
             found.insert(format!("{prefix}{name}"));
         }

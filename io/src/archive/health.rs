@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::Archivist;
+use super::ArchiveClient;
 use super::objects::ObjectError;
-use crate::sync::watch::Signal;
+use crate::sync::watch::WatchSender;
 
 /// The time for which a probe's result is reused. It limits the requests that monitors cause.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const UPLOAD_FAILURE_AGE_MAX: Duration = Duration::from_secs(120);
 /// The latest results of probes and uploads.
 #[derive(Debug)]
 pub(super) struct StoreHealth {
-    is_probing: Signal<bool>,
+    is_probing: WatchSender<bool>,
     results: Mutex<Results>,
 }
 
@@ -35,13 +35,13 @@ struct Results {
 
 impl StoreHealth {
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self { is_probing: Signal::new(false), results: Mutex::default() })
+        Arc::new(Self { is_probing: WatchSender::new(false), results: Mutex::default() })
     }
 
     /// Records the result of an upload. Probes only read, and so miss a lack of write access.
     pub(super) fn on_upload(&self, result: &Result<(), ObjectError>) {
         let failure = result.as_ref().err().map(|error| format!("an upload failed: {error}"));
-        self.results().upload_failure = failure.map(|why| (Instant::now(), why));
+        self.results().upload_failure = failure.map(|reason| (Instant::now(), reason));
     }
 
     fn results(&self) -> MutexGuard<'_, Results> {
@@ -49,7 +49,7 @@ impl StoreHealth {
     }
 }
 
-impl Archivist {
+impl ArchiveClient {
     /// Returns the reason why the object store cannot be used, if there is one. Takes at most
     /// three seconds.
     pub async fn problem(&self) -> Option<String> {
@@ -63,8 +63,8 @@ impl Archivist {
             // Spawned so that the probe completes even if the caller is cancelled.
             tokio::spawn(self.clone().probe());
         }
-        let mut is_probing = health.is_probing.follow();
-        let finished = is_probing.until(|is_probing| !is_probing);
+        let mut is_probing = health.is_probing.subscribe();
+        let finished = is_probing.wait_for(|is_probing| !is_probing);
         if has_failed {
             // After the timeout the previous failure is reported.
             let _ = timeout(OUTAGE_WAIT, finished).await;
@@ -74,21 +74,22 @@ impl Archivist {
         let results = health.results();
         let upload = results.upload_failure.clone();
         let upload = upload.filter(|(at, _)| at.elapsed() < UPLOAD_FAILURE_AGE_MAX);
-        results.probe_failure.clone().or(upload.map(|(_, why)| why))
+        results.probe_failure.clone().or(upload.map(|(_, reason)| reason))
     }
 
     async fn probe(self) {
         let view = self.view();
         let read = async {
             match view.cluster.filter(|_| view.store.is_some()) {
-                Some(cluster) => self.still_belongs(cluster).await,
+                Some(cluster) => self.check_store(cluster).await,
                 // No marker exists yet. A not-found response still shows that the store is
                 // reachable.
-                None => self.has("health-probe").await.map(drop),
+                None => self.exists("health-probe").await.map(drop),
             }
         };
         let result = timeout(PROBE_TIMEOUT, read).await;
-        let result = result.unwrap_or_else(|_| Err(format!("no response within {PROBE_TIMEOUT:?}")));
+        let result =
+            result.unwrap_or_else(|_| Err(format!("no response within {PROBE_TIMEOUT:?}")));
         let mut results = self.health.results();
         (results.probed_at, results.probe_failure) = (Some(Instant::now()), result.err());
         self.health.is_probing.set(false);

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use super::objects::{Awaited, Objects};
+use super::objects::{ObjectFuture, ObjectStore};
 
 /// Object store usage since the node started. Retries within the S3 client are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Requests {
+pub struct RequestCounts {
     /// Number of uploads.
     pub put: u64,
     /// Number of ranged reads.
@@ -27,8 +27,8 @@ pub struct Requests {
 
 /// Wraps an object store and counts its requests.
 #[derive(Debug)]
-pub(super) struct Metered {
-    objects: Arc<dyn Objects>,
+pub(super) struct MeteredStore {
+    objects: Arc<dyn ObjectStore>,
     put: AtomicU64,
     get: AtomicU64,
     list: AtomicU64,
@@ -41,8 +41,8 @@ fn add(count: &AtomicU64, more: u64) {
     count.fetch_add(more, Ordering::Relaxed);
 }
 
-impl Metered {
-    pub(super) fn new(objects: Arc<dyn Objects>) -> Self {
+impl MeteredStore {
+    pub(super) fn new(objects: Arc<dyn ObjectStore>) -> Self {
         Self {
             objects,
             put: AtomicU64::default(),
@@ -54,9 +54,9 @@ impl Metered {
         }
     }
 
-    pub(super) fn requests(&self) -> Requests {
+    pub(super) fn requests(&self) -> RequestCounts {
         let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        Requests {
+        RequestCounts {
             put: count(&self.put),
             get: count(&self.get),
             list: count(&self.list),
@@ -67,18 +67,18 @@ impl Metered {
     }
 }
 
-impl Objects for Metered {
+impl ObjectStore for MeteredStore {
     fn kind(&self) -> &'static str {
         self.objects.kind()
     }
 
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Awaited<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         add(&self.put, 1);
         add(&self.bytes_sent, content.len() as u64);
         self.objects.put(name, content)
     }
 
-    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> Awaited<'a, (Bytes, u64)> {
+    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)> {
         add(&self.get, 1);
         let found = self.objects.get(name, part);
         Box::pin(async move {
@@ -88,12 +88,12 @@ impl Objects for Metered {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> Awaited<'a, Vec<String>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
         add(&self.list, 1);
         self.objects.list(prefix, after)
     }
 
-    fn remove<'a>(&'a self, name: &'a str) -> Awaited<'a, ()> {
+    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         add(&self.remove, 1);
         self.objects.remove(name)
     }

@@ -5,6 +5,9 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::time::Duration;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::archive::objects::*;
 use bytes::Bytes;
 
 /// Maximum number of names that `ObjectStore::list` returns per call.
@@ -13,7 +16,7 @@ pub const LISTED_MAX: usize = 1_000;
 const BYTES_PER_S_MIN: u64 = 256 << 10;
 
 /// Time allowed for uploading `bytes` at the lowest expected rate.
-pub(super) fn time_for(bytes: usize) -> Duration {
+pub(super) fn upload_time(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 / BYTES_PER_S_MIN)
 }
 
@@ -30,31 +33,31 @@ pub enum ObjectError {
 }
 
 /// The future of an object store request.
-pub type Awaited<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send + 'a>>;
+pub type ObjectFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send + 'a>>;
 
 /// A store of named objects, each written atomically.
 ///
 /// A failed operation may have taken effect, or may still do so: callers rely only on what `get`
 /// confirms. Names consist of lower-case letters, digits, dashes, and slashes as path separators.
-pub trait Objects: Debug + Send + Sync + 'static {
+pub trait ObjectStore: Debug + Send + Sync + 'static {
     /// The type of store, such as `s3` or `folder`.
     fn kind(&self) -> &'static str;
 
     /// Writes an object, replacing any with the same name.
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Awaited<'a, ()>;
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()>;
 
     /// Reads a byte range of an object, or less if the object ends first. Also returns the object's
     /// total size.
-    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> Awaited<'a, (Bytes, u64)>;
+    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)>;
 
     /// Lists the names after `after` that start with `prefix`, in ascending order. `prefix` is
     /// empty or ends with a slash.
     ///
     /// Returns at most [`LISTED_MAX`] names, and fewer only if there are no more.
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> Awaited<'a, Vec<String>>;
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>>;
 
     /// Deletes an object. Succeeds if it does not exist.
-    fn remove<'a>(&'a self, name: &'a str) -> Awaited<'a, ()>;
+    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()>;
 }
 
 /// The location and credentials of an S3 bucket.

@@ -18,15 +18,17 @@ use base64::Engine as _;
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
 
-use super::objects::{Awaited, LISTED_MAX, ObjectError, Objects, S3Keys, S3Options, time_for};
+use super::objects::{
+    LISTED_MAX, ObjectError, ObjectFuture, ObjectStore, S3Keys, S3Options, upload_time,
+};
 pub use super::s3_http::{CaBundle, CaBundleError};
 use super::s3_http::{bucket_client, credentials_client};
 
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the first byte of a response.
-const READ_MAX: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// Attempts per request within the SDK. Callers retry again later.
-const TRIES: u32 = 2;
+const ATTEMPTS_MAX: u32 = 2;
 
 /// A client for one S3 bucket.
 #[derive(Clone, Debug)]
@@ -50,12 +52,13 @@ impl S3 {
         let region = Region::new(region);
         let credentials = match keys {
             Some(S3Keys { access_key, secret_key }) => {
-                let given = Credentials::new(access_key, secret_key, None, None, "sprawl");
-                SharedCredentialsProvider::new(given)
+                let static_keys = Credentials::new(access_key, secret_key, None, None, "sprawl");
+                SharedCredentialsProvider::new(static_keys)
             }
-            None => found(region.clone(), credentials_client(bundle)).await,
+            None => default_credentials(region.clone(), credentials_client(bundle)).await,
         };
-        let timeouts = TimeoutConfig::builder().connect_timeout(CONNECT_MAX).read_timeout(READ_MAX);
+        let timeouts =
+            TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
             .http_client(bucket_client(bundle))
@@ -65,7 +68,7 @@ impl S3 {
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired)
             .timeout_config(timeouts.build())
-            .retry_config(RetryConfig::standard().with_max_attempts(TRIES));
+            .retry_config(RetryConfig::standard().with_max_attempts(ATTEMPTS_MAX));
         if let Some(endpoint) = endpoint {
             config = config.endpoint_url(endpoint).force_path_style(true);
         }
@@ -76,13 +79,18 @@ impl S3 {
 /// Loads the default AWS credential chain. Missing credentials only log a warning and are looked up
 /// again on use: the platform may start later than the node, and startup must not wait for the
 /// bucket.
-async fn found(region: Region, http: SharedHttpClient) -> SharedCredentialsProvider {
+async fn default_credentials(region: Region, http: SharedHttpClient) -> SharedCredentialsProvider {
     let config = aws_config::defaults(BehaviorVersion::latest()).region(region).http_client(http);
-    let provider = config.load().await.credentials_provider().expect("the default configuration has a credentials provider");
+    let provider = config
+        .load()
+        .await
+        .credentials_provider()
+        .expect("the default configuration has a credentials provider");
     if let Err(error) = provider.provide_credentials().await {
         tracing::warn!(
             %error,
-            "no credentials for the bucket: set --s3-access-key and --s3-secret-key, or use a standard AWS source (AWS_ACCESS_KEY_ID, a profile or an instance role)"
+            "no credentials for the bucket: set --s3-access-key and --s3-secret-key, or use a \
+             standard AWS source (AWS_ACCESS_KEY_ID, a profile or an instance role)"
         );
     }
     provider
@@ -90,37 +98,37 @@ async fn found(region: Region, http: SharedHttpClient) -> SharedCredentialsProvi
 
 /// Converts an SDK error to one line: the service's error, or the cause chain if it did not
 /// respond.
-fn failed<E>(error: SdkError<E>) -> ObjectError
+fn to_object_error<E>(error: SdkError<E>) -> ObjectError
 where
     E: ProvideErrorMetadata + Error + 'static,
 {
-    if let Some(region) = right_region(&error) {
-        let why = format!("the bucket is in region {region}: start with --s3-region {region}");
-        return ObjectError::Failed(why);
+    if let Some(region) = actual_region(&error) {
+        let reason = format!("the bucket is in region {region}: start with --s3-region {region}");
+        return ObjectError::Failed(reason);
     }
-    if let Some(said) = error.as_service_error() {
-        let (code, message) = (said.code(), said.message());
+    if let Some(service_error) = error.as_service_error() {
+        let (code, message) = (service_error.code(), service_error.message());
         if code == Some("NoSuchKey") {
             return ObjectError::Absent;
         }
-        let status = error.raw_response().map_or(0, |answer| answer.status().as_u16());
+        let status = error.raw_response().map_or(0, |response| response.status().as_u16());
         let code = code.map_or_else(|| format!("status {status}"), str::to_owned);
         return ObjectError::Failed(match message {
             Some(message) => format!("{code}: {message}"),
             None => code,
         });
     }
-    let mut why = error.to_string();
+    let mut reason = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
-        why = format!("{why}: {cause}");
+        reason = format!("{reason}: {cause}");
         source = cause.source();
     }
-    ObjectError::Failed(why)
+    ObjectError::Failed(reason)
 }
 
 /// The bucket's region, if the request failed because it was made for another one.
-fn right_region<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Option<&str> {
+fn actual_region<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Option<&str> {
     let response = error.raw_response()?;
     let is_redirect = matches!(response.status().as_u16(), 301 | 307);
     let codes = ["AuthorizationHeaderMalformed", "IllegalLocationConstraintException"];
@@ -135,25 +143,27 @@ async fn content_md5(content: Bytes) -> Result<String, ObjectError> {
     Ok(base64::engine::general_purpose::STANDARD.encode(digest))
 }
 
-impl Objects for S3 {
+impl ObjectStore for S3 {
     fn kind(&self) -> &'static str {
         "s3"
     }
 
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Awaited<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         // The response arrives only after the whole body is sent.
-        let read_max = READ_MAX + time_for(content.len());
-        let timeouts = TimeoutConfig::builder().connect_timeout(CONNECT_MAX).read_timeout(read_max);
-        let patient = aws_sdk_s3::Config::builder().timeout_config(timeouts.build());
+        let read_timeout = READ_TIMEOUT + upload_time(content.len());
+        let timeouts =
+            TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(read_timeout);
+        let upload_config = aws_sdk_s3::Config::builder().timeout_config(timeouts.build());
         let put = self.client.put_object().bucket(&self.bucket).key(name);
         Box::pin(async move {
             let put = put.content_md5(content_md5(content.clone()).await?);
-            let put = put.body(ByteStream::from(content)).customize().config_override(patient);
-            put.send().await.map(drop).map_err(failed)
+            let put =
+                put.body(ByteStream::from(content)).customize().config_override(upload_config);
+            put.send().await.map(drop).map_err(to_object_error)
         })
     }
 
-    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> Awaited<'a, (Bytes, u64)> {
+    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)> {
         let get = self.client.get_object().bucket(&self.bucket).key(name);
         let get = get.range(format!("bytes={}-{}", part.start, part.end.saturating_sub(1))).send();
         let head = self.client.head_object().bucket(&self.bucket).key(name).send();
@@ -161,10 +171,11 @@ impl Objects for S3 {
             let found = match get.await {
                 // The range starts past the end of the object.
                 Err(error) if error.code() == Some("InvalidRange") => {
-                    let end = head.await.map_err(failed)?.content_length().unwrap_or_default();
+                    let end =
+                        head.await.map_err(to_object_error)?.content_length().unwrap_or_default();
                     return Ok((Bytes::new(), end.try_into().unwrap_or_default()));
                 }
-                found => found.map_err(failed)?,
+                found => found.map_err(to_object_error)?,
             };
             let end = found.content_range().and_then(|range| range.rsplit_once('/'));
             let end = end.and_then(|(_, end)| end.parse().ok());
@@ -176,7 +187,7 @@ impl Objects for S3 {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> Awaited<'a, Vec<String>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
         let list = self.client.list_objects_v2().bucket(&self.bucket).prefix(prefix);
         let list = list.max_keys(LISTED_MAX as i32);
         let list = if after.is_empty() { list } else { list.start_after(after) };
@@ -185,7 +196,7 @@ impl Objects for S3 {
             loop {
                 // A service may return a short page even if more names follow.
                 let part = list.clone().set_continuation_token(token).send();
-                let found = part.await.map_err(failed)?;
+                let found = part.await.map_err(to_object_error)?;
                 names
                     .extend(found.contents().iter().filter_map(|one| one.key().map(str::to_owned)));
                 token = found.next_continuation_token.filter(|_| names.len() < LISTED_MAX);
@@ -196,10 +207,10 @@ impl Objects for S3 {
         })
     }
 
-    fn remove<'a>(&'a self, name: &'a str) -> Awaited<'a, ()> {
+    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         let remove = self.client.delete_object().bucket(&self.bucket).key(name).send();
         Box::pin(async move {
-            match remove.await.map(drop).map_err(failed) {
+            match remove.await.map(drop).map_err(to_object_error) {
                 Err(ObjectError::Absent) | Ok(()) => Ok(()),
                 Err(error) => Err(error),
             }

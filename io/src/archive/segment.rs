@@ -21,26 +21,26 @@ const LEVEL: i32 = 3;
 
 /// An error from decoding a segment.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BadSegment {
+pub(super) enum SegmentError {
     #[error("not a segment of partition {0}, or written in a newer format")]
-    Other(PartitionId),
+    Unrecognized(PartitionId),
     #[error("corrupt segment: {0}")]
-    Damaged(String),
+    Corrupt(String),
 }
 
-fn damaged(what: impl Into<String>) -> BadSegment {
-    BadSegment::Damaged(what.into())
+fn corrupt(reason: impl Into<String>) -> SegmentError {
+    SegmentError::Corrupt(reason.into())
 }
 
 /// The start or end of a segment: entry index, offset and timestamp.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Point {
+pub(super) struct SegmentBound {
     pub(super) entry: EntryIndex,
     pub(super) offset: Offset,
     pub(super) time: WallTime,
 }
 
-impl Point {
+impl SegmentBound {
     /// The start of `segment`.
     pub(super) fn first(segment: &Segment) -> Self {
         Self { entry: segment.first, offset: segment.start, time: segment.from }
@@ -53,24 +53,24 @@ impl Point {
 }
 
 /// Builds a segment from entries.
-pub(super) struct Packer {
+pub(super) struct SegmentBuilder {
     partition: PartitionId,
     object: Vec<u8>,
     /// The entries of the open block, and its index row.
     block: Vec<u8>,
-    row: Option<Row>,
-    rows: Vec<Row>,
+    row: Option<IndexRow>,
+    rows: Vec<IndexRow>,
     log_bytes: u64,
     messages: u64,
     /// The first entry, and the last entry with the offset after it. They follow the added entries
     /// unless the caller sets them.
-    pub(super) begins: Option<Point>,
-    pub(super) ends: Option<Point>,
+    pub(super) start: Option<SegmentBound>,
+    pub(super) end: Option<SegmentBound>,
 }
 
 /// The index row of one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Row {
+pub(super) struct IndexRow {
     /// The block's position in the object, and its compressed size.
     pub(super) at: u64,
     pub(super) bytes: u32,
@@ -85,12 +85,12 @@ pub(super) struct Row {
     pub(super) to: WallTime,
 }
 
-impl Packer {
+impl SegmentBuilder {
     pub(super) fn new(partition: PartitionId) -> Self {
         let mut object = MAGIC.to_vec();
         object.extend_from_slice(&partition.0.to_le_bytes());
-        let (block, row, rows, begins, ends) = (Vec::new(), None, Vec::new(), None, None);
-        Self { partition, object, block, row, rows, log_bytes: 0, messages: 0, begins, ends }
+        let (block, row, rows, start, ends) = (Vec::new(), None, Vec::new(), None, None);
+        Self { partition, object, block, row, rows, log_bytes: 0, messages: 0, start, end: ends }
     }
 
     /// Total size of the added entries.
@@ -102,12 +102,12 @@ impl Packer {
     pub(super) fn add(&mut self, record: &Record) -> bool {
         let header = record.header();
         let (first, offset, to) = (header.index, header.offset, header.time);
-        let fresh = Row { at: 0, bytes: 0, raw: 0, checksum: 0, first, offset, to };
+        let fresh = IndexRow { at: 0, bytes: 0, raw: 0, checksum: 0, first, offset, to };
         self.row.get_or_insert(fresh).to = to;
-        let here = Point { entry: first, offset, time: to };
-        self.begins.get_or_insert(here);
+        let here = SegmentBound { entry: first, offset, time: to };
+        self.start.get_or_insert(here);
         let end = if header.is_message { offset.next() } else { offset };
-        self.ends = Some(Point { offset: end, ..here });
+        self.end = Some(SegmentBound { offset: end, ..here });
         self.messages += u64::from(header.is_message);
         let bytes = u32::try_from(record.len()).expect("an entry is shorter than 4 GiB");
         self.block.extend_from_slice(&bytes.to_le_bytes());
@@ -129,15 +129,15 @@ impl Packer {
         self.object.truncate(at + bytes);
         let checksum = crc32c::crc32c(&self.object[at..]);
         let raw = self.block.len() as u32;
-        self.rows.push(Row { at: at as u64, bytes: bytes as u32, raw, checksum, ..row });
+        self.rows.push(IndexRow { at: at as u64, bytes: bytes as u32, raw, checksum, ..row });
         self.block.clear();
     }
 
     /// Finishes the segment, or returns `None` if it is empty. `compaction` is 0 for a segment
     /// built directly from the log.
-    pub(super) fn finish(mut self, (epoch, compaction): (Epoch, u64)) -> Option<Packed> {
+    pub(super) fn finish(mut self, (epoch, compaction): (Epoch, u64)) -> Option<EncodedSegment> {
         self.seal();
-        let (begins, ends) = self.begins.zip(self.ends).filter(|_| !self.rows.is_empty())?;
+        let (start, ends) = self.start.zip(self.end).filter(|_| !self.rows.is_empty())?;
         let tail = self.object.len();
         for row in &self.rows {
             self.object.extend_from_slice(&row.at.to_le_bytes());
@@ -157,23 +157,23 @@ impl Packer {
         self.object.extend_from_slice(&MAGIC);
         let segment = Segment {
             epoch,
-            first: begins.entry,
+            first: start.entry,
             last: ends.entry,
-            start: begins.offset,
+            start: start.offset,
             end: ends.offset,
-            from: begins.time,
+            from: start.time,
             to: ends.time,
             log_bytes: self.log_bytes,
             object_bytes: self.object.len() as u64,
             messages: self.messages,
             compaction,
         };
-        Some(Packed { object: self.object.into(), segment, tail: tail as u64 })
+        Some(EncodedSegment { object: self.object.into(), segment, tail: tail as u64 })
     }
 }
 
 /// A finished segment, ready for upload.
-pub(super) struct Packed {
+pub(super) struct EncodedSegment {
     pub(super) object: Bytes,
     /// The descriptor that is recorded in the log.
     pub(super) segment: Segment,
@@ -183,80 +183,85 @@ pub(super) struct Packed {
 
 /// The block index of a segment.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Index {
-    pub(super) rows: Vec<Row>,
+pub(super) struct SegmentIndex {
+    pub(super) rows: Vec<IndexRow>,
 }
 
-impl Index {
+impl SegmentIndex {
     /// Reads the position of the index from the footer at the end of `tail`.
-    pub(super) fn begins(partition: PartitionId, tail: &[u8]) -> Result<u64, BadSegment> {
-        let footer = tail.last_chunk::<FOOTER_BYTES>().ok_or(BadSegment::Other(partition))?;
-        let is_its = number(footer, 16) == partition.0 && footer[24..] == MAGIC;
-        if is_its { Ok(number(footer, 0)) } else { Err(BadSegment::Other(partition)) }
+    pub(super) fn position(partition: PartitionId, tail: &[u8]) -> Result<u64, SegmentError> {
+        let footer =
+            tail.last_chunk::<FOOTER_BYTES>().ok_or(SegmentError::Unrecognized(partition))?;
+        let is_match = read_u64(footer, 16) == partition.0 && footer[24..] == MAGIC;
+        if is_match { Ok(read_u64(footer, 0)) } else { Err(SegmentError::Unrecognized(partition)) }
     }
 
     /// Decodes an index, followed by the footer.
-    pub(super) fn open(partition: PartitionId, tail: &[u8]) -> Result<Self, BadSegment> {
-        let at = Self::begins(partition, tail)?;
+    pub(super) fn open(partition: PartitionId, tail: &[u8]) -> Result<Self, SegmentError> {
+        let at = Self::position(partition, tail)?;
         let (index, footer) = tail.split_at(tail.len() - FOOTER_BYTES);
-        if crc32c::crc32c(index) != half(footer, 12)
-            || index.len() != half(footer, 8) as usize * ROW_BYTES
+        if crc32c::crc32c(index) != read_u32(footer, 12)
+            || index.len() != read_u32(footer, 8) as usize * ROW_BYTES
             || index.is_empty()
         {
-            return Err(damaged("index checksum mismatch"));
+            return Err(corrupt("index checksum mismatch"));
         }
-        let row = |bytes: &[u8]| Row {
-            at: number(bytes, 0),
-            bytes: half(bytes, 8),
-            raw: half(bytes, 12),
-            checksum: half(bytes, 16),
-            first: EntryIndex(number(bytes, 20)),
-            offset: Offset(number(bytes, 28)),
-            to: WallTime(number(bytes, 36)),
+        let row = |bytes: &[u8]| IndexRow {
+            at: read_u64(bytes, 0),
+            bytes: read_u32(bytes, 8),
+            raw: read_u32(bytes, 12),
+            checksum: read_u32(bytes, 16),
+            first: EntryIndex(read_u64(bytes, 20)),
+            offset: Offset(read_u64(bytes, 28)),
+            to: WallTime(read_u64(bytes, 36)),
         };
-        let rows: Vec<Row> = index.chunks_exact(ROW_BYTES).map(row).collect();
+        let rows: Vec<IndexRow> = index.chunks_exact(ROW_BYTES).map(row).collect();
         let mut next = MAGIC.len() as u64 + 8;
         for row in &rows {
             if row.at != next {
-                return Err(damaged("blocks are not contiguous"));
+                return Err(corrupt("blocks are not contiguous"));
             }
             next += u64::from(row.bytes);
         }
-        if next == at { Ok(Self { rows }) } else { Err(damaged("the last block does not end where the index starts")) }
+        if next == at {
+            Ok(Self { rows })
+        } else {
+            Err(corrupt("the last block does not end where the index starts"))
+        }
     }
 
     /// The number of the block that holds `offset`, if the segment has that message.
-    pub(super) fn holder(&self, offset: Offset) -> usize {
+    pub(super) fn block_of(&self, offset: Offset) -> usize {
         // After a block of only control records, the next block starts at the same offset.
-        let behind = self.rows.partition_point(|row| row.offset <= offset);
-        behind.saturating_sub(1)
+        let after = self.rows.partition_point(|row| row.offset <= offset);
+        after.saturating_sub(1)
     }
 }
 
 /// Decodes the entries of a block. Gaps between indexes are allowed only in a compacted segment.
 pub(super) fn unpack(
     partition: PartitionId,
-    (row, is_compacted): (&Row, bool),
+    (row, is_compacted): (&IndexRow, bool),
     block: &[u8],
-) -> Result<Vec<Record>, BadSegment> {
+) -> Result<Vec<Record>, SegmentError> {
     if crc32c::crc32c(block) != row.checksum {
-        return Err(damaged(format!("checksum mismatch in the block at byte {}", row.at)));
+        return Err(corrupt(format!("checksum mismatch in the block at byte {}", row.at)));
     }
     let mut raw = vec![0; row.raw as usize];
     let bytes = zstd_safe::decompress(&mut raw[..], block);
     if bytes != Ok(raw.len()) {
-        return Err(damaged(format!("failed to decompress the block at byte {}", row.at)));
+        return Err(corrupt(format!("failed to decompress the block at byte {}", row.at)));
     }
     let (mut raw, mut records, mut next) = (Bytes::from(raw), Vec::new(), row.first);
     while !raw.is_empty() {
         let bytes = raw.first_chunk::<4>().map(|bytes| u32::from_le_bytes(*bytes) as usize);
         let bytes = bytes.filter(|bytes| *bytes <= raw.len() - 4);
-        let bytes = bytes.ok_or_else(|| damaged("an entry extends past the end of its block"))?;
+        let bytes = bytes.ok_or_else(|| corrupt("an entry extends past the end of its block"))?;
         let record = Record::open(partition, raw.slice(4..4 + bytes));
-        let record = record.map_err(|error| damaged(format!("entry {next}: {error}")))?;
+        let record = record.map_err(|error| corrupt(format!("entry {next}: {error}")))?;
         let index = record.header().index;
         if index < next || index > next && !is_compacted {
-            return Err(damaged(format!("found entry {index}, expected {next}")));
+            return Err(corrupt(format!("found entry {index}, expected {next}")));
         }
         records.push(record);
         (raw, next) = (raw.slice(4 + bytes..), index.next());
@@ -264,11 +269,11 @@ pub(super) fn unpack(
     Ok(records)
 }
 
-fn number(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("slice has 8 bytes"))
 }
 
-fn half(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("slice has 4 bytes"))
 }
 
@@ -298,7 +303,7 @@ mod tests {
 
     fn packed() -> (Vec<Record>, Bytes, Segment, u64) {
         let records: Vec<Record> = (0..100).map(message).collect();
-        let mut packer = Packer::new(PARTITION);
+        let mut packer = SegmentBuilder::new(PARTITION);
         let full = records.iter().filter(|record| packer.add(record)).count();
         assert_eq!(full, 3);
         let packed = packer.finish((Epoch(4), 0)).expect("segment is not empty");
@@ -306,43 +311,48 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_is_read_back_block_by_block() {
+    fn segment_round_trips_block_by_block() {
         let (records, object, segment, tail) = packed();
         assert_eq!((segment.first, segment.last), (EntryIndex(3), EntryIndex(102)));
         assert_eq!((segment.start, segment.end), (Offset(0), Offset(100)));
         assert_eq!((segment.from, segment.to), (WallTime(0), WallTime(990)));
         assert!(segment.object_bytes == object.len() as u64 && segment.log_bytes > 900_000);
-        assert_eq!(Index::begins(PARTITION, &object).ok(), Some(tail));
-        let index = Index::open(PARTITION, &object[tail as usize..]).expect("index decodes");
+        assert_eq!(SegmentIndex::position(PARTITION, &object).ok(), Some(tail));
+        let index = SegmentIndex::open(PARTITION, &object[tail as usize..]).expect("index decodes");
         let mut read = Vec::new();
         for row in &index.rows {
             let block = &object[row.at as usize..][..row.bytes as usize];
             read.extend(unpack(PARTITION, (row, false), block).expect("block decodes"));
         }
         assert_eq!(read, records);
-        let holder = index.holder(Offset(60));
+        let block_number = index.block_of(Offset(60));
         assert!(
-            index.rows[holder].offset <= Offset(60) && Offset(60) < index.rows[holder + 1].offset
+            index.rows[block_number].offset <= Offset(60)
+                && Offset(60) < index.rows[block_number + 1].offset
         );
     }
 
     #[test]
-    fn no_byte_can_change_unseen() {
+    fn flipped_bits_are_detected() {
         let (_, object, _, tail) = packed();
-        let index = Index::open(PARTITION, &object[tail as usize..]).expect("index decodes");
+        let index = SegmentIndex::open(PARTITION, &object[tail as usize..]).expect("index decodes");
         for at in (16..object.len()).step_by(7) {
             let mut bad = object.to_vec();
             bad[at] ^= 4;
-            let is_seen = if at >= tail as usize {
-                let opened = Index::open(PARTITION, &bad[tail as usize..]);
+            let is_detected = if at >= tail as usize {
+                let opened = SegmentIndex::open(PARTITION, &bad[tail as usize..]);
                 opened.map_or(true, |opened| opened != index)
             } else {
-                let row = index.rows.iter().rfind(|row| row.at as usize <= at).expect("byte is in a block");
+                let row = index
+                    .rows
+                    .iter()
+                    .rfind(|row| row.at as usize <= at)
+                    .expect("byte is in a block");
                 let block = &bad[row.at as usize..][..row.bytes as usize];
                 unpack(PARTITION, (row, false), block).is_err()
             };
-            assert!(is_seen, "byte {at} of {}", object.len());
+            assert!(is_detected, "byte {at} of {}", object.len());
         }
-        assert!(Index::open(PartitionId(8), &object[tail as usize..]).is_err());
+        assert!(SegmentIndex::open(PartitionId(8), &object[tail as usize..]).is_err());
     }
 }

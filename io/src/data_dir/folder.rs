@@ -13,7 +13,7 @@ const LOCK_FILE: &str = "lock";
 /// The database directory.
 const DATABASE: &str = "db";
 /// The sync marker that the database keeps next to its directory.
-const NOTE: &str = "db.synced";
+const SYNC_MARKER: &str = "db.synced";
 
 /// An error opening a data directory. The directory is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ impl Files for Folder {
     }
 
     async fn holds_data(&self) -> io::Result<bool> {
-        Ok(self.path.join(DATABASE).try_exists()? || self.path.join(NOTE).try_exists()?)
+        Ok(self.path.join(DATABASE).try_exists()? || self.path.join(SYNC_MARKER).try_exists()?)
     }
 }
 

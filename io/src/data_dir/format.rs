@@ -42,14 +42,14 @@ pub(crate) struct Directory<D> {
 
 impl<D: Disk> Directory<D> {
     /// Loads the directory's identity and increments its boot number; see [`enter`](super::enter).
-    pub(crate) async fn enter(disk: D, name: &Name, fresh: u128) -> Result<Self, IdentityError> {
+    pub(crate) async fn open(disk: D, name: &Name, fresh: u128) -> Result<Self, IdentityError> {
         let (identity, format) = next_boot(disk.files(), name, fresh).await?;
         Ok(Self { disk, identity, format: format.into() })
     }
 
     /// Raises the format, if necessary, before data of feature level `level` is stored. Only the
     /// writer calls this. The level is computed only while the format can still rise.
-    pub(crate) async fn allow(&self, level: impl FnOnce() -> u32) -> io::Result<()> {
+    pub(crate) async fn ensure_format(&self, level: impl FnOnce() -> u32) -> io::Result<()> {
         let current = self.format.load(Ordering::Relaxed);
         if current == FORMAT || planted(Bug::DirectoryFormatNotRaised) {
             return Ok(());
@@ -67,7 +67,7 @@ impl<D: Disk> Directory<D> {
     }
 
     /// Records a clean shutdown: everything that the node received is durable.
-    pub(crate) async fn leave(&self) {
+    pub(crate) async fn mark_clean_shutdown(&self) {
         if let Err(error) = self.write_identity(self.format.load(Ordering::Relaxed), true).await {
             tracing::warn!(%error, "failed to record the clean shutdown");
         }

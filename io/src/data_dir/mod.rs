@@ -50,7 +50,8 @@ pub enum IdentityError {
     Io(#[from] std::io::Error),
     /// The file is corrupt.
     #[error(
-        "the identity file is damaged ({0}); restore it from a backup, or start with an empty data directory to create a new node"
+        "the identity file is damaged ({0}); restore it from a backup, or start with an empty \
+         data directory to create a new node"
     )]
     Damaged(String),
     /// The cluster has permanently rejected this directory.
@@ -58,11 +59,15 @@ pub enum IdentityError {
     Refused(String),
     /// The directory has a database but no identity file.
     #[error(
-        "the data directory has a database but no identity file; restore the file from a backup, or start with an empty data directory to create a new node"
+        "the data directory has a database but no identity file; restore the file from a backup, \
+         or start with an empty data directory to create a new node"
     )]
     Missing,
     /// A newer version of the program wrote the directory.
-    #[error("the data directory has format {0}, but this version reads formats up to {FORMAT}; upgrade sprawl")]
+    #[error(
+        "the data directory has format {0}, but this version reads formats up to {FORMAT}; \
+         upgrade sprawl"
+    )]
     Newer(u32),
     /// The directory belongs to a node with a different name.
     #[error("the data directory belongs to node '{found}', not to '{given}'")]
@@ -112,7 +117,7 @@ async fn next_boot<F: Files>(
         None if files.holds_data().await? => return Err(IdentityError::Missing),
         None => {
             let (Name::Given(name) | Name::Default(name)) = name;
-            (born(name, fresh), FIRST_FORMAT)
+            (new_identity(name, fresh), FIRST_FORMAT)
         }
     };
     if let Name::Given(given) = name
@@ -128,7 +133,7 @@ async fn next_boot<F: Files>(
 
 /// Creates the identity of a new directory. The id is random and never derived from the name: a
 /// node that returns with an empty disk is a different node.
-fn born(name: &str, fresh: u128) -> Identity {
+fn new_identity(name: &str, fresh: u128) -> Identity {
     let name = name.to_owned();
     if planted(Bug::WipedKeepsIdentity) {
         let disk = name.bytes().fold(1, |disk, byte| disk << 8 | u128::from(byte));
@@ -217,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_comes_back_as_it_was() {
+    fn identity_round_trips() {
         for name in ["127.0.0.1:7946", "a = b", "tab\tquote'\"\\ ünï\n\u{1f980}", ""] {
             for (clean, format) in [(true, FIRST_FORMAT), (false, FORMAT)] {
                 let parsed = parse(render(&identity(name), format, clean).as_bytes());
@@ -227,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn each_changed_byte_is_noticed() {
+    fn bit_flips_and_truncation_are_detected() {
         let good = render(&identity("node"), FORMAT, true).into_bytes();
         for at in 0..good.len() - 1 {
             let mut bad = good.clone();
@@ -240,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boot_that_no_node_reaches_is_damage() {
+    fn out_of_range_boot_is_corruption() {
         for boot in [NUMBER_MAX, u64::MAX] {
             let rendered = render(&Identity { boot: Boot(boot), ..identity("node") }, FORMAT, true);
             let parsed = parse(rendered.as_bytes());
@@ -249,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_named() {
+    fn newer_format_is_reported() {
         let body = "format = 99\n";
         let checksum = crc32c::crc32c(body.as_bytes());
         let newer = parse(format!("{body}checksum = {checksum:08x}\n").as_bytes());

@@ -7,222 +7,222 @@ use std::sync::{Arc, PoisonError, RwLock};
 use sprawl_core::cluster::event::{
     ControlEffect, ControlInput, ControlRequest, ControlResponse, Halt, Report,
 };
-use sprawl_core::cluster::message::{AskLogEnds, ControlMessage};
+use sprawl_core::cluster::liveness::LivenessMap;
+use sprawl_core::cluster::message::{ControlMessage, LogEndsQuery};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::cluster::verdicts::Verdicts;
 use sprawl_core::cluster::{ClusterClock, Control};
 use sprawl_core::ids::{Boot, DiskId, ShardId};
 use sprawl_core::wire;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Awaited, Driven};
-use crate::call::{Asked, Ended};
+use super::{MachineRunner, Responders};
+use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
-use crate::peer::{Answerer, Incoming, Lane, Network, Peer, Runs};
-use crate::raft::{Decision, Group, Visitor};
-use crate::sync::watch::{Follower, Signal};
+use crate::peer::{Incoming, KnownBoots, Lane, Network, Peer, Responder};
+use crate::raft::{Decision, PendingJoin, RaftHandle};
+use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::trace::Trace;
 use crate::writer::WriterHandle;
 
 /// Maximum number of pending join requests, and of remembered unregistered peers.
-const VISITORS_MAX: usize = 64;
+const UNREGISTERED_PEERS_MAX: usize = 64;
 
 /// The input channels of the control loop.
 pub(crate) struct Inbox {
     pub(crate) reports: mpsc::UnboundedReceiver<(ShardId, Report)>,
-    pub(crate) requests: mpsc::Receiver<Asked<ControlRequest, ControlResponse>>,
+    pub(crate) requests: mpsc::Receiver<Call<ControlRequest, ControlResponse>>,
     /// Messages from the control state machines of other nodes.
     pub(crate) peers: mpsc::Receiver<Incoming>,
     /// Node liveness, as reported by gossip.
-    pub(crate) verdicts: Follower<Arc<Verdicts>>,
-    pub(crate) stopped: Follower<Option<Ended>>,
+    pub(crate) verdicts: WatchReceiver<Arc<LivenessMap>>,
+    pub(crate) stopped: WatchReceiver<Option<ExitReason>>,
 }
 
 /// A message from the control loop to a shard.
 #[derive(Clone, Debug)]
-pub(crate) enum Told {
+pub(crate) enum ControlUpdate {
     View(Arc<View>),
     Time(ClusterClock),
     /// A controller requests the log ends of the shard's replicas.
-    Asked {
+    LogEndsRequest {
         by: DiskId,
-        ask: AskLogEnds,
+        ask: LogEndsQuery,
     },
 }
 
 /// The outputs through which the control loop updates the shards, gossip and the server.
-pub(crate) struct Shown {
-    pub(crate) shards: Vec<mpsc::UnboundedSender<Told>>,
-    pub(crate) face: Arc<RwLock<Arc<View>>>,
+pub(crate) struct Outputs {
+    pub(crate) shards: Vec<mpsc::UnboundedSender<ControlUpdate>>,
+    pub(crate) view: Arc<RwLock<Arc<View>>>,
     /// The disk ids of decommissioned nodes.
-    pub(crate) retired: Signal<Arc<BTreeSet<DiskId>>>,
+    pub(crate) retired: WatchSender<Arc<BTreeSet<DiskId>>>,
     /// Whether this node has been decommissioned.
-    pub(crate) leaves: Signal<bool>,
+    pub(crate) is_leaving: WatchSender<bool>,
     /// Whether this boot is registered.
-    pub(crate) registered: Signal<bool>,
+    pub(crate) registered: WatchSender<bool>,
     /// Set to a reason if this directory must never be started again.
-    pub(crate) fence: Signal<Option<String>>,
+    pub(crate) fence: WatchSender<Option<String>>,
 }
 
 /// Drives the control state machine.
 pub(crate) struct ControlLoop<C, T, N> {
-    driven: Driven<Control, C, T>,
+    runner: MachineRunner<Control, C, T>,
     inbox: Inbox,
-    group: Group,
+    raft: RaftHandle,
     network: N,
     /// The responders of pending join requests from nodes that have no cluster.
-    visitors: BTreeMap<DiskId, Answerer>,
+    pending_joins: BTreeMap<DiskId, Responder>,
     /// The addresses of unregistered boots that sent a message, so that a reply can tell them their
     /// status.
-    strangers: BTreeMap<(DiskId, Boot), SocketAddr>,
+    unregistered_peers: BTreeMap<(DiskId, Boot), SocketAddr>,
     /// The registered boots, as last passed to the network.
-    runs: Runs,
-    stop: Signal<Option<Ended>>,
+    known_boots: KnownBoots,
+    stop: WatchSender<Option<ExitReason>>,
     writer: WriterHandle,
-    shown: Shown,
-    awaited: Awaited<oneshot::Sender<ControlResponse>>,
+    outputs: Outputs,
+    responders: Responders<oneshot::Sender<ControlResponse>>,
 }
 
 impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
     pub(crate) fn new(
         control: Control,
         inbox: Inbox,
-        (clock, trace, group, network): (C, T, Group, N),
-        stop: Signal<Option<Ended>>,
+        (clock, trace, raft, network): (C, T, RaftHandle, N),
+        stop: WatchSender<Option<ExitReason>>,
         writer: WriterHandle,
-        shown: Shown,
+        outputs: Outputs,
     ) -> Self {
-        let driven = Driven::new(control, clock, trace);
-        let (visitors, awaited) = (BTreeMap::new(), Awaited::new());
-        let (strangers, runs) = (BTreeMap::new(), Runs::default());
+        let runner = MachineRunner::new(control, clock, trace);
+        let (pending_joins, responders) = (BTreeMap::new(), Responders::new());
+        let (unregistered_peers, known_boots) = (BTreeMap::new(), KnownBoots::default());
         Self {
-            driven,
+            runner,
             inbox,
-            group,
+            raft,
             network,
-            visitors,
-            strangers,
-            runs,
+            pending_joins,
+            unregistered_peers,
+            known_boots,
             stop,
             writer,
-            shown,
-            awaited,
+            outputs,
+            responders,
         }
     }
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        self.introduce();
+        self.update_known_boots();
         loop {
-            self.driven.set_alarm();
+            self.runner.update_deadline();
             let input = tokio::select! {
                 biased;
-                reason = self.inbox.stopped.until(Option::is_some) => return self.end(reason),
-                Some(decision) = self.group.decisions.recv() => Some(match decision {
+                reason = self.inbox.stopped.wait_for(Option::is_some) => return self.on_stop(reason),
+                Some(decision) = self.raft.decisions.recv() => Some(match decision {
                     Decision::Change { index, change, view } => {
                         ControlInput::Decided { index, change, view }
                     }
                     Decision::Installed(view) => ControlInput::Installed { view },
                 }),
-                status = self.group.status.changed() => Some(ControlInput::Raft(status)),
-                Some(incoming) = self.inbox.peers.recv() => self.heard(&incoming),
+                status = self.raft.status.changed() => Some(ControlInput::Raft(status)),
+                Some(incoming) = self.inbox.peers.recv() => self.on_peer_message(&incoming),
                 verdicts = self.inbox.verdicts.changed() => Some(ControlInput::Judged(verdicts)),
-                Some(visitor) = self.group.visitors.recv() => Some(self.visited(visitor)),
+                Some(visitor) = self.raft.join_requests.recv() => Some(self.on_join_request(visitor)),
                 Some((from, report)) = self.inbox.reports.recv() => {
                     Some(ControlInput::Reported { from, report })
                 }
                 space = self.writer.space.changed() => Some(ControlInput::DiskSpace(space)),
                 asked = self.inbox.requests.recv() => match asked {
-                    Some(Asked { request, answer }) => {
-                        let id = self.awaited.insert(answer);
+                    Some(Call { request, reply: answer }) => {
+                        let id = self.responders.insert(answer);
                         Some(ControlInput::Requested { id, request })
                     }
                     None => return,
                 },
-                () = &mut self.driven.alarm => None,
+                () = &mut self.runner.deadline => None,
             };
             if let Some(input) = input {
-                let now = self.driven.clock.now();
-                self.driven.handle(now, input);
+                let now = self.runner.clock.now();
+                self.runner.handle(now, input);
             }
-            self.driven.wake_if_due(ControlInput::Woke);
-            self.perform();
+            self.runner.wake_if_due(ControlInput::Woke);
+            self.perform_effects();
         }
     }
 
-    fn end(mut self, reason: Option<Ended>) {
-        if let Some(Ended::DiskFailed(_)) = reason {
-            let now = self.driven.clock.now();
-            self.driven.handle(now, ControlInput::DiskFailed);
+    fn on_stop(mut self, reason: Option<ExitReason>) {
+        if let Some(ExitReason::DiskFailed(_)) = reason {
+            let now = self.runner.clock.now();
+            self.runner.handle(now, ControlInput::DiskFailed);
         }
     }
 
-    fn perform(&mut self) {
-        let effects = std::mem::take(&mut self.driven.effects);
+    fn perform_effects(&mut self) {
+        let effects = std::mem::take(&mut self.runner.effects);
         for effect in effects {
             match effect {
-                ControlEffect::Propose(change) => self.group.propose(change, false),
-                ControlEffect::Decide(change) => self.group.propose(change, true),
-                ControlEffect::Send { to, run, message } => self.send((to, run), &message),
+                ControlEffect::Propose(change) => self.raft.propose(change, false),
+                ControlEffect::Decide(change) => self.raft.propose(change, true),
+                ControlEffect::Send { to, run: boot, message } => self.send((to, boot), &message),
                 ControlEffect::AskShards { asker, ask } => {
-                    self.tell(&Told::Asked { by: asker, ask });
+                    self.broadcast_to_shards(&ControlUpdate::LogEndsRequest { by: asker, ask });
                 }
-                ControlEffect::Reconfigure(change) => self.group.reconfigure(change),
+                ControlEffect::Reconfigure(change) => self.raft.reconfigure(change),
                 ControlEffect::Joined(joined) => {
                     tracing::info!(node = joined.node.0, cluster = %joined.cluster, "registered with the cluster");
-                    self.shown.registered.set(true);
+                    self.outputs.registered.set(true);
                 }
-                ControlEffect::Tell(clock) => self.tell(&Told::Time(clock)),
+                ControlEffect::Tell(clock) => self.broadcast_to_shards(&ControlUpdate::Time(clock)),
                 ControlEffect::Halt(why) => {
                     tracing::error!(%why, "halting the node");
-                    self.shown.leaves.set(why == Halt::Retired);
-                    self.shown.fence.set(why.is_final().then(|| why.to_string()));
-                    let ended = Ended::Halted(why.to_string());
-                    self.stop.set_where(Option::is_none, Some(ended));
+                    self.outputs.is_leaving.set(why == Halt::Retired);
+                    self.outputs.fence.set(why.is_final().then(|| why.to_string()));
+                    let ended = ExitReason::Halted(why.to_string());
+                    self.stop.set_if(Option::is_none, Some(ended));
                 }
                 ControlEffect::Show(view) => {
-                    self.tell(&Told::View(view.clone()));
-                    self.meet(view);
+                    self.broadcast_to_shards(&ControlUpdate::View(view.clone()));
+                    self.publish_view(view);
                 }
-                ControlEffect::Meet(view) => self.meet(view),
-                ControlEffect::Reply { id, response } => self.awaited.answer(id, response),
+                ControlEffect::Meet(view) => self.publish_view(view),
+                ControlEffect::Reply { id, response } => self.responders.respond(id, response),
             }
         }
     }
 
     /// Turns a join request into an input, and keeps its responder for the reply.
-    fn visited(&mut self, visitor: Visitor) -> ControlInput {
-        let Visitor { said, answer } = visitor;
-        let from = (said.disk, said.boot);
-        if self.visitors.len() >= VISITORS_MAX {
+    fn on_join_request(&mut self, join: PendingJoin) -> ControlInput {
+        let PendingJoin { registration, responder: answer } = join;
+        let from = (registration.disk, registration.boot);
+        if self.pending_joins.len() >= UNREGISTERED_PEERS_MAX {
             // The evicted node retries.
-            self.visitors.pop_first();
+            self.pending_joins.pop_first();
         }
-        self.visitors.insert(said.disk, answer);
-        let message = ControlMessage::Join { said, cluster: None, via: None };
+        self.pending_joins.insert(registration.disk, answer);
+        let message = ControlMessage::Join { said: registration, cluster: None, via: None };
         ControlInput::Heard { from, message }
     }
 
     /// Sends a message to another node's control state machine, or responds to its pending join
     /// request.
-    fn send(&mut self, (to, run): (DiskId, Option<Boot>), message: &ControlMessage) {
+    fn send(&mut self, (to, boot): (DiskId, Option<Boot>), message: &ControlMessage) {
         if let ControlMessage::JoinAnswer { disk, answer, .. } = message
             && *disk == to
-            && let Some(visitor) = self.visitors.remove(&to)
+            && let Some(join) = self.pending_joins.remove(&to)
         {
-            return visitor.answer(wire::encode(answer).into());
+            return join.answer(wire::encode(answer).into());
         }
-        let view = self.shown.face.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let view = self.outputs.view.read().unwrap_or_else(PoisonError::into_inner).clone();
         let known = view.nodes.get(&to);
-        let known = known.filter(|node| run.is_none_or(|run| node.boot == run));
+        let known = known.filter(|node| boot.is_none_or(|boot| node.boot == boot));
         let known = known.map(|node| node.address);
         // A reply goes to the boot that sent the request. A reply to a copy must not reach the
         // original.
-        let stranger = run.and_then(|run| self.strangers.remove(&(to, run)));
-        match known.or(stranger) {
+        let unregistered = boot.and_then(|boot| self.unregistered_peers.remove(&(to, boot)));
+        match known.or(unregistered) {
             Some(address) => {
                 let message = wire::encode(message).into();
-                let peer = Peer { address, disk: Some(to), moves: run.is_none() };
+                let peer = Peer { address, disk: Some(to), moves: boot.is_none() };
                 self.network.tell(peer, Lane::Control, message);
             }
             None => tracing::debug!(%to, "dropped a control message to an unknown node"),
@@ -230,15 +230,15 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
     }
 
     /// Decodes a control message from another node. Returns `None` if it is malformed.
-    fn heard(&mut self, incoming: &Incoming) -> Option<ControlInput> {
+    fn on_peer_message(&mut self, incoming: &Incoming) -> Option<ControlInput> {
         let from = (incoming.from.disk, incoming.from.boot);
-        let face = &self.shown.face;
-        let view = face.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let shared_view = &self.outputs.view;
+        let view = shared_view.read().unwrap_or_else(PoisonError::into_inner).clone();
         if !view.has_registered(from.0, from.1) {
-            if self.strangers.len() >= VISITORS_MAX {
-                self.strangers.pop_first();
+            if self.unregistered_peers.len() >= UNREGISTERED_PEERS_MAX {
+                self.unregistered_peers.pop_first();
             }
-            self.strangers.insert(from, incoming.from.address);
+            self.unregistered_peers.insert(from, incoming.from.address);
         }
         match wire::decode(&incoming.body) {
             Ok(message) => Some(ControlInput::Heard { from, message }),
@@ -249,30 +249,30 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         }
     }
 
-    fn tell(&self, told: &Told) {
-        for shard in &self.shown.shards {
+    fn broadcast_to_shards(&self, update: &ControlUpdate) {
+        for shard in &self.outputs.shards {
             // A shard stops only when the node does.
-            let _ = shard.send(told.clone());
+            let _ = shard.send(update.clone());
         }
     }
 
     /// Passes the registered boots to the network if they have changed.
-    fn introduce(&mut self) {
-        let view = self.shown.face.read().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(runs) = self.runs.other(&view) {
-            self.runs = runs.clone();
-            self.network.know(runs);
+    fn update_known_boots(&mut self) {
+        let view = self.outputs.view.read().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(known_boots) = self.known_boots.updated_from(&view) {
+            self.known_boots = known_boots.clone();
+            self.network.know(known_boots);
         }
     }
 
-    fn meet(&mut self, view: Arc<View>) {
+    fn publish_view(&mut self, view: Arc<View>) {
         // The set only grows, so comparing lengths is enough.
-        if view.retired.len() != self.shown.retired.follow().get().len() {
-            self.shown.retired.set(Arc::new(view.retired.keys().copied().collect()));
+        if view.retired.len() != self.outputs.retired.subscribe().get().len() {
+            self.outputs.retired.set(Arc::new(view.retired.keys().copied().collect()));
         }
-        let mut face = self.shown.face.write().unwrap_or_else(PoisonError::into_inner);
-        *face = view;
-        drop(face);
-        self.introduce();
+        let mut shared_view = self.outputs.view.write().unwrap_or_else(PoisonError::into_inner);
+        *shared_view = view;
+        drop(shared_view);
+        self.update_known_boots();
     }
 }

@@ -10,51 +10,51 @@ use sprawl_core::cluster::gossip::{
     EXCHANGE_WAIT, Gossip, GossipEffect, GossipInput, MemberEvent, MemberEventKind, MemberState,
     Members,
 };
-use sprawl_core::cluster::verdicts::{Verdict, Verdicts};
+use sprawl_core::cluster::liveness::{Liveness, LivenessMap};
 use sprawl_core::ids::{DiskId, ExchangeId, RequestId};
 use sprawl_core::state_machine::Machine;
 use tokio::sync::mpsc;
 
-use super::{Driven, INPUTS_MAX};
-use crate::call::Ended;
+use super::{INPUTS_MAX, MachineRunner};
+use crate::call::ExitReason;
 use crate::clock::Clock;
 use crate::load::Gauges;
 use crate::membership::{EVENTS_MAX, Membership};
-use crate::peer::{Answerer, Datagram, Incoming, Lane, Network, PeerIdentity};
-use crate::sync::watch::{Follower, Signal};
+use crate::peer::{Datagram, Incoming, Lane, Network, PeerIdentity, Responder};
+use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::trace::Trace;
 
 /// Maximum time that a decommissioned node spends announcing its departure.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The input channels of the gossip loop.
 pub(crate) struct Inbox {
     pub(crate) datagrams: mpsc::Receiver<Datagram>,
     /// Exchange requests that peers send over streams.
-    pub(crate) asked: mpsc::Receiver<Incoming>,
+    pub(crate) requests: mpsc::Receiver<Incoming>,
     /// This node's peer identity, including its cluster once it has one.
-    pub(crate) me: Follower<PeerIdentity>,
+    pub(crate) me: WatchReceiver<PeerIdentity>,
     /// The addresses of members that discovery has found.
-    pub(crate) contacts: Follower<Vec<SocketAddr>>,
+    pub(crate) contacts: WatchReceiver<Vec<SocketAddr>>,
     /// The disk ids of decommissioned nodes.
-    pub(crate) retired: Follower<Arc<BTreeSet<DiskId>>>,
+    pub(crate) retired: WatchReceiver<Arc<BTreeSet<DiskId>>>,
     /// Whether this node is leaving the cluster permanently.
-    pub(crate) leaves: Follower<bool>,
+    pub(crate) is_leaving: WatchReceiver<bool>,
     /// The load of the shards.
     pub(crate) load: Gauges,
-    pub(crate) stopped: Follower<Option<Ended>>,
+    pub(crate) stopped: WatchReceiver<Option<ExitReason>>,
 }
 
 impl Inbox {
     /// Discards all gossip traffic until `may_gossip` is set or the node stops.
-    pub(crate) async fn keep_silent(&mut self, may_speak: &mut Follower<bool>) {
+    pub(crate) async fn discard_until(&mut self, may_gossip: &mut WatchReceiver<bool>) {
         loop {
             tokio::select! {
                 biased;
-                _ = self.stopped.until(Option::is_some) => return,
-                _ = may_speak.until(|may| *may) => return,
+                _ = self.stopped.wait_for(Option::is_some) => return,
+                _ = may_gossip.wait_for(|may| *may) => return,
                 // Dropping the request tells the peer that there is no response.
-                Some(_) = self.asked.recv() => {}
+                Some(_) = self.requests.recv() => {}
                 Some(_) = self.datagrams.recv() => {}
             }
         }
@@ -62,27 +62,27 @@ impl Inbox {
 }
 
 /// The outputs through which the gossip loop publishes its state.
-pub(crate) struct Shown {
-    pub(crate) membership: Signal<Arc<Membership>>,
+pub(crate) struct Outputs {
+    pub(crate) membership: WatchSender<Arc<Membership>>,
     /// Node liveness, for the control loop. Notifies only when a node's liveness changes.
-    pub(crate) verdicts: Signal<Arc<Verdicts>>,
+    pub(crate) verdicts: WatchSender<Arc<LivenessMap>>,
 }
 
 /// Drives the gossip state machine.
 pub(crate) struct GossipLoop<C, T, N> {
-    driven: Driven<Gossip, C, T>,
+    runner: MachineRunner<Gossip, C, T>,
     inbox: Inbox,
     network: N,
-    shown: Shown,
+    outputs: Outputs,
     /// The addresses to contact once this node belongs to a cluster.
     seeds: Vec<SocketAddr>,
     /// The responders of the exchanges being handled. The state machine responds immediately or
     /// never.
-    ways: BTreeMap<RequestId, Answerer>,
-    next: RequestId,
+    responders: BTreeMap<RequestId, Responder>,
+    last_id: RequestId,
     /// One result per exchange. The state machine limits the number of exchanges.
-    answers: mpsc::UnboundedReceiver<(ExchangeId, Option<Bytes>)>,
-    answered: mpsc::UnboundedSender<(ExchangeId, Option<Bytes>)>,
+    exchange_results: mpsc::UnboundedReceiver<(ExchangeId, Option<Bytes>)>,
+    exchange_result_sender: mpsc::UnboundedSender<(ExchangeId, Option<Bytes>)>,
     /// The decommissioned nodes already reported to the state machine.
     retired: Arc<BTreeSet<DiskId>>,
     departed: bool,
@@ -94,20 +94,20 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         inbox: Inbox,
         (clock, trace, network): (C, T, N),
         seeds: Vec<SocketAddr>,
-        shown: Shown,
+        outputs: Outputs,
     ) -> Self {
         // Bounded by the exchanges that the state machine has in flight.
-        let (answered, answers) = mpsc::unbounded_channel();
+        let (result_sender, results) = mpsc::unbounded_channel();
         Self {
-            driven: Driven::new(gossip, clock, trace),
+            runner: MachineRunner::new(gossip, clock, trace),
             inbox,
             network,
-            shown,
+            outputs,
             seeds,
-            ways: BTreeMap::new(),
-            next: RequestId(0),
-            answers,
-            answered,
+            responders: BTreeMap::new(),
+            last_id: RequestId(0),
+            exchange_results: results,
+            exchange_result_sender: result_sender,
             retired: Arc::default(),
             departed: false,
         }
@@ -119,24 +119,24 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         let first = retire(&mut self.retired, retired);
         self.handle(first);
         loop {
-            self.driven.set_alarm();
+            self.runner.update_deadline();
             let input = tokio::select! {
                 biased;
-                _ = self.inbox.stopped.until(Option::is_some) => break,
+                _ = self.inbox.stopped.wait_for(Option::is_some) => break,
                 me = self.inbox.me.changed() => {
                     self.join(&me);
                     None
                 }
                 addresses = self.inbox.contacts.changed() => Some(GossipInput::Join { addresses }),
                 all = self.inbox.retired.changed() => Some(retire(&mut self.retired, all)),
-                Some((exchange, answer)) = self.answers.recv() => {
+                Some((exchange, answer)) = self.exchange_results.recv() => {
                     Some(GossipInput::Answered { exchange, answer })
                 }
-                Some(incoming) = self.inbox.asked.recv() => self.asked(incoming),
+                Some(incoming) = self.inbox.requests.recv() => self.on_exchange_request(incoming),
                 Some(Datagram { from, body }) = self.inbox.datagrams.recv() => {
                     Some(GossipInput::Received { from, datagram: body })
                 }
-                () = &mut self.driven.alarm => None,
+                () = &mut self.runner.deadline => None,
             };
             if let Some(input) = input {
                 self.handle(input);
@@ -144,39 +144,39 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
             // Handle queued inputs before the timers, so that a member is not suspected over an
             // unread message.
             for _ in 0..INPUTS_MAX {
-                let Some(input) = self.arrived() else { break };
+                let Some(input) = self.try_next_input() else { break };
                 self.handle(input);
             }
-            self.tell_load();
-            self.driven.wake_if_due(GossipInput::Woke);
-            self.perform();
+            self.report_load();
+            self.runner.wake_if_due(GossipInput::Woke);
+            self.perform_effects();
         }
-        if self.inbox.leaves.get() {
+        if self.inbox.is_leaving.get() {
             self.depart().await;
         }
     }
 
     fn handle(&mut self, input: GossipInput) {
-        let now = self.driven.clock.now();
-        self.driven.handle(now, input);
+        let now = self.runner.clock.now();
+        self.runner.handle(now, input);
     }
 
     /// Passes the node's load to the state machine. Probes wake this loop often enough, so it needs
     /// no timer.
-    fn tell_load(&mut self) {
-        let now = self.driven.clock.now().since_start;
+    fn report_load(&mut self) {
+        let now = self.runner.clock.now().since_start;
         if let Some(load) = self.inbox.load.read(now) {
             self.handle(GossipInput::Loaded(load));
         }
     }
 
     /// Returns the next queued input, without waiting.
-    fn arrived(&mut self) -> Option<GossipInput> {
-        if let Ok((exchange, answer)) = self.answers.try_recv() {
+    fn try_next_input(&mut self) -> Option<GossipInput> {
+        if let Ok((exchange, answer)) = self.exchange_results.try_recv() {
             return Some(GossipInput::Answered { exchange, answer });
         }
-        while let Ok(incoming) = self.inbox.asked.try_recv() {
-            if let Some(input) = self.asked(incoming) {
+        while let Ok(incoming) = self.inbox.requests.try_recv() {
+            if let Some(input) = self.on_exchange_request(incoming) {
                 return Some(input);
             }
         }
@@ -193,16 +193,16 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         }
     }
 
-    fn asked(&mut self, incoming: Incoming) -> Option<GossipInput> {
+    fn on_exchange_request(&mut self, incoming: Incoming) -> Option<GossipInput> {
         // Gossip never sends one-way messages on this lane.
-        let way = incoming.answer?;
-        self.next = self.next.next();
-        self.ways.insert(self.next, way);
-        Some(GossipInput::Asked { id: self.next, request: incoming.body })
+        let responder = incoming.answer?;
+        self.last_id = self.last_id.next();
+        self.responders.insert(self.last_id, responder);
+        Some(GossipInput::Asked { id: self.last_id, request: incoming.body })
     }
 
-    fn perform(&mut self) {
-        let effects = std::mem::take(&mut self.driven.effects);
+    fn perform_effects(&mut self) {
+        let effects = std::mem::take(&mut self.runner.effects);
         for effect in effects {
             match effect {
                 GossipEffect::Send { to, datagram } => self.network.datagram(to, datagram),
@@ -210,49 +210,51 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
                     self.exchange(exchange, to, request);
                 }
                 GossipEffect::Answer { id, answer } => {
-                    if let Some(way) = self.ways.remove(&id) {
-                        way.answer(answer);
+                    if let Some(responder) = self.responders.remove(&id) {
+                        responder.answer(answer);
                     }
                 }
-                GossipEffect::Show(members) => self.show(members),
-                GossipEffect::Event(event) => self.tell(event),
+                GossipEffect::Show(members) => self.publish_members(members),
+                GossipEffect::Event(event) => self.record_event(event),
                 GossipEffect::Departed => self.departed = true,
             }
         }
         // Dropping a responder tells the peer that there is no response.
-        self.ways.clear();
+        self.responders.clear();
     }
 
     /// Sends an exchange request over a stream. Only members of the same cluster may use streams.
     fn exchange(&self, exchange: ExchangeId, to: SocketAddr, request: Bytes) {
-        let answered = self.answered.clone();
+        let result_sender = self.exchange_result_sender.clone();
         if self.inbox.me.get().cluster.is_none() {
             // This loop holds the receiver.
-            let _ = answered.send((exchange, None));
+            let _ = result_sender.send((exchange, None));
             return;
         }
         let network = self.network.clone();
         tokio::spawn(async move {
             let answer = network.call(to, Lane::Gossip, request, EXCHANGE_WAIT).await;
             // The loop may have stopped.
-            let _ = answered.send((exchange, answer.ok()));
+            let _ = result_sender.send((exchange, answer.ok()));
         });
     }
 
-    fn show(&self, members: Arc<Members>) {
-        let machine = &self.driven.machine;
-        self.shown.verdicts.set(Arc::new(verdicts(&members)));
-        let before = self.shown.membership.follow().get();
+    fn publish_members(&self, members: Arc<Members>) {
+        let machine = &self.runner.machine;
+        self.outputs.verdicts.set(Arc::new(verdicts(&members)));
+        let before = self.outputs.membership.subscribe().get();
         let (counters, slowness) = (machine.counters().clone(), machine.health());
         let events = before.events.clone();
-        self.shown.membership.set(Arc::new(Membership { members, events, counters, slowness }));
+        self.outputs.membership.set(Arc::new(Membership { members, events, counters, slowness }));
     }
 
-    fn tell(&self, event: MemberEvent) {
-        let member = self.driven.machine.member(event.member);
+    fn record_event(&self, event: MemberEvent) {
+        let member = self.runner.machine.member(event.member);
         let name = member.map_or("", |member| member.about.name.as_str());
         match event.kind {
-            MemberEventKind::Failed => tracing::warn!(name, "member is unresponsive; marked as failed"),
+            MemberEventKind::Failed => {
+                tracing::warn!(name, "member is unresponsive; marked as failed")
+            }
             MemberEventKind::Joined | MemberEventKind::Restarted | MemberEventKind::Left => {
                 tracing::info!(name, kind = ?event.kind, "member state changed")
             }
@@ -260,28 +262,28 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
                 tracing::debug!(name, kind = ?event.kind, "member state changed");
             }
         }
-        let mut next = Membership::clone(&self.shown.membership.follow().get());
+        let mut next = Membership::clone(&self.outputs.membership.subscribe().get());
         let events = Arc::make_mut(&mut next.events);
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
-        events.push_back((self.driven.clock.now().wall, event));
-        self.shown.membership.set(Arc::new(next));
+        events.push_back((self.runner.clock.now().wall, event));
+        self.outputs.membership.set(Arc::new(next));
     }
 
     /// Announces that this node is leaving permanently.
     async fn depart(mut self) {
-        let until = self.driven.clock.now().since_start + FAREWELL_MAX;
+        let until = self.runner.clock.now().since_start + LEAVE_TIMEOUT;
         self.handle(GossipInput::Leave);
-        self.perform();
+        self.perform_effects();
         while !self.departed {
-            let wakeup = self.driven.machine.wakeup().map_or(until, |at| at.min(until));
-            tokio::time::sleep_until(self.driven.clock.moment(wakeup)).await;
-            if self.driven.clock.now().since_start >= until {
+            let wakeup = self.runner.machine.wakeup().map_or(until, |at| at.min(until));
+            tokio::time::sleep_until(self.runner.clock.moment(wakeup)).await;
+            if self.runner.clock.now().since_start >= until {
                 return;
             }
-            self.driven.wake_if_due(GossipInput::Woke);
-            self.perform();
+            self.runner.wake_if_due(GossipInput::Woke);
+            self.perform_effects();
         }
     }
 }
@@ -294,14 +296,14 @@ fn retire(known: &mut Arc<BTreeSet<DiskId>>, all: Arc<BTreeSet<DiskId>>) -> Goss
 }
 
 /// Maps member states to the liveness that the control state machine uses.
-fn verdicts(members: &Members) -> Verdicts {
-    let judged = members.all.iter().map(|member| {
+fn verdicts(members: &Members) -> LivenessMap {
+    let liveness = members.all.iter().map(|member| {
         let verdict = match member.state() {
-            MemberState::Healthy => Verdict::Live,
-            MemberState::Suspect => Verdict::Suspect,
-            MemberState::Failed | MemberState::Left => Verdict::Failed,
+            MemberState::Healthy => Liveness::Live,
+            MemberState::Suspect => Liveness::Suspect,
+            MemberState::Failed | MemberState::Left => Liveness::Failed,
         };
         (member.disk, verdict)
     });
-    Verdicts(judged.collect())
+    LivenessMap(liveness.collect())
 }

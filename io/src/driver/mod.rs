@@ -2,13 +2,13 @@
 //! effects. Drivers make no decisions.
 
 pub(crate) mod control;
-pub(crate) mod data;
 pub(crate) mod gossip;
+pub(crate) mod inbound;
 pub(crate) mod shard;
 
 pub(crate) use control::ControlLoop;
-pub(crate) use data::DataLoop;
 pub(crate) use gossip::GossipLoop;
+pub(crate) use inbound::InboundLoop;
 pub(crate) use shard::ShardLoop;
 
 use std::collections::BTreeMap;
@@ -19,25 +19,25 @@ use sprawl_core::time::Now;
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
-use crate::sync::deadline::Alarm;
+use crate::sync::deadline::Deadline;
 use crate::trace::Trace;
 
 /// Maximum number of inputs handled before their effects are performed as one batch.
 const INPUTS_MAX: usize = 1_024;
 
 /// A state machine with its clock, tracer and pending effects.
-struct Driven<M: Machine, C, T> {
+struct MachineRunner<M: Machine, C, T> {
     machine: M,
     clock: C,
     trace: T,
     /// The state machine's next wakeup.
-    alarm: Alarm,
+    deadline: Deadline,
     effects: Vec<M::Effect>,
 }
 
-impl<M: Machine, C: Clock, T: Trace<M>> Driven<M, C, T> {
+impl<M: Machine, C: Clock, T: Trace<M>> MachineRunner<M, C, T> {
     fn new(machine: M, clock: C, trace: T) -> Self {
-        Self { machine, clock, trace, alarm: Alarm::default(), effects: Vec::new() }
+        Self { machine, clock, trace, deadline: Deadline::default(), effects: Vec::new() }
     }
 
     fn handle(&mut self, now: Now, input: M::Input) {
@@ -56,37 +56,37 @@ impl<M: Machine, C: Clock, T: Trace<M>> Driven<M, C, T> {
     }
 
     /// Sets the deadline to the state machine's next wakeup.
-    fn set_alarm(&mut self) {
-        self.alarm.set(self.machine.wakeup().map(|at| self.clock.moment(at)));
+    fn update_deadline(&mut self) {
+        self.deadline.set(self.machine.wakeup().map(|at| self.clock.moment(at)));
     }
 }
 
 /// The responders of pending requests, by request id. The map is ordered, so that callers are woken
 /// in a deterministic order when the loop stops.
-struct Awaited<W> {
-    ways: BTreeMap<RequestId, W>,
-    next: RequestId,
+struct Responders<W> {
+    by_request: BTreeMap<RequestId, W>,
+    last_id: RequestId,
 }
 
-impl<W> Awaited<W> {
+impl<W> Responders<W> {
     fn new() -> Self {
-        Self { ways: BTreeMap::new(), next: RequestId(0) }
+        Self { by_request: BTreeMap::new(), last_id: RequestId(0) }
     }
 
-    fn insert(&mut self, way: W) -> RequestId {
-        self.next = self.next.next();
-        self.ways.insert(self.next, way);
-        self.next
+    fn insert(&mut self, responder: W) -> RequestId {
+        self.last_id = self.last_id.next();
+        self.by_request.insert(self.last_id, responder);
+        self.last_id
     }
 
     /// Removes and returns the responder of a request.
     fn take(&mut self, id: RequestId) -> W {
-        self.ways.remove(&id).expect("each request gets one response")
+        self.by_request.remove(&id).expect("each request gets one response")
     }
 }
 
-impl<A> Awaited<oneshot::Sender<A>> {
-    fn answer(&mut self, id: RequestId, response: A) {
+impl<A> Responders<oneshot::Sender<A>> {
+    fn respond(&mut self, id: RequestId, response: A) {
         // The client may have disconnected.
         let _ = self.take(id).send(response);
     }

@@ -8,73 +8,73 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::Shard;
 use sprawl_core::broker::event::{
-    ArchiveDone, ArchiveWork, Message, Recalled, ShardEffect, ShardInput,
+    ArchiveDone, ArchiveWork, Message, RemoteRead, ShardEffect, ShardInput,
 };
-use sprawl_core::broker::log::{Record, Store};
+use sprawl_core::broker::log::{Record, WriteBatch};
 use sprawl_core::broker::replication::frame;
 use sprawl_core::broker::replication::message::ReplicaMessage;
-use sprawl_core::broker::request::{AckToken, Request, Response, Verdict};
+use sprawl_core::broker::request::{AckToken, Request, Response, Settlement};
 use sprawl_core::broker::routing::wire;
-use sprawl_core::broker::rpc::{Answer, Ask, CallFailed};
+use sprawl_core::broker::rpc::{CallFailed, PeerRequest, PeerResponse};
 use sprawl_core::cluster::event::Report;
-use sprawl_core::error::Unreadable;
+use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{
     ClusterId, DiskId, EntryIndex, Offset, PartitionId, ReadId, RequestId, ShardId, SubscriptionId,
 };
 use sprawl_core::time::WallTime;
 use tokio::sync::{mpsc, oneshot};
 
-use super::control::Told;
-use super::data::{FromPeer, FromReplicas};
-use super::{Awaited, Driven, INPUTS_MAX};
-use crate::archive::{Archivist, Place};
-use crate::call::{Asked, Ended};
+use super::control::ControlUpdate;
+use super::inbound::{PeerCall, ReplicaBatch};
+use super::{INPUTS_MAX, MachineRunner, Responders};
+use crate::archive::{ArchiveClient, SegmentLocation};
+use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
 use crate::load::Gauge;
-use crate::peer::{Answerer, CallError, Counters, Lane, Network};
+use crate::peer::{CallError, Counters, Lane, Network, Responder};
 use crate::storage::{ReadError, ReadRange, Storage};
-use crate::sync::watch::Follower;
+use crate::sync::watch::WatchReceiver;
 use crate::trace::Trace;
 use crate::transport::Transport;
 use crate::writer::{Job, WriterHandle};
 
 /// The error for work that needs the object store on a node that has none.
-const NO_OBJECTS: &str = "the data is in the object store, but this node has none configured";
+const NO_OBJECT_STORE: &str = "the data is in the object store, but this node has none configured";
 
 /// The result of an asynchronous effect. There is at most one per effect in flight.
 pub(crate) enum Completion {
     /// Each partition's writes are durable up to the given write number.
     Stored(Vec<(PartitionId, u64)>),
     /// A read finished.
-    Read(ReadId, Result<Vec<Record>, Unreadable>),
+    Read(ReadId, Result<Vec<Record>, ReadFailure>),
     /// A seek by time finished.
-    Sought(ReadId, Result<Option<Offset>, Unreadable>),
+    Seek(ReadId, Result<Option<Offset>, ReadFailure>),
     /// A request to another node finished or failed.
-    Called(RequestId, Result<Answer, CallFailed>),
+    Called(RequestId, Result<PeerResponse, CallFailed>),
     /// A partition's object store operation, identified by its number, finished.
     Archived(PartitionId, u64, Result<ArchiveDone, String>),
     /// Messages were leased for a pull whose client had stopped waiting.
-    Unheard(SubscriptionId, Vec<AckToken>),
+    Undelivered(SubscriptionId, Vec<AckToken>),
 }
 
 /// A client that is waiting for a response.
-struct Asker {
-    answer: oneshot::Sender<Response>,
+struct WaitingClient {
+    reply: oneshot::Sender<Response>,
     /// The subscription, if the request is a pull.
-    pulls: Option<SubscriptionId>,
+    pulled_subscription: Option<SubscriptionId>,
 }
 
 /// The input channels of a shard loop.
 pub(crate) struct Inbox {
-    pub(crate) told: mpsc::UnboundedReceiver<Told>,
+    pub(crate) control: mpsc::UnboundedReceiver<ControlUpdate>,
     pub(crate) completions: mpsc::UnboundedReceiver<Completion>,
-    pub(crate) neighbours: mpsc::UnboundedReceiver<(ShardId, Message)>,
-    pub(crate) requests: mpsc::Receiver<Asked<Request, Response>>,
+    pub(crate) local_messages: mpsc::UnboundedReceiver<(ShardId, Message)>,
+    pub(crate) requests: mpsc::Receiver<Call<Request, Response>>,
     /// Requests from other nodes.
-    pub(crate) peers: mpsc::Receiver<FromPeer>,
+    pub(crate) peers: mpsc::Receiver<PeerCall>,
     /// Replication messages from other nodes.
-    pub(crate) replicas: mpsc::UnboundedReceiver<FromReplicas>,
-    pub(crate) stopped: Follower<Option<Ended>>,
+    pub(crate) replicas: mpsc::UnboundedReceiver<ReplicaBatch>,
+    pub(crate) stopped: WatchReceiver<Option<ExitReason>>,
 }
 
 /// The output channels of a shard loop.
@@ -87,7 +87,7 @@ pub(crate) struct Outbox {
 
 /// A shard's links to other shards, on this node and on others.
 #[derive(Clone)]
-pub(crate) struct Reach<N, P> {
+pub(crate) struct ShardLinks<N, P> {
     pub(crate) transport: N,
     pub(crate) network: P,
     /// Counters, used here for responses that fail to decode.
@@ -96,25 +96,25 @@ pub(crate) struct Reach<N, P> {
 
 /// Drives one shard's state machine.
 pub(crate) struct ShardLoop<S, C, T, N, P> {
-    driven: Driven<Shard, C, T>,
+    runner: MachineRunner<Shard, C, T>,
     me: ShardId,
     inbox: Inbox,
     storage: S,
-    archivist: Option<Archivist>,
+    archive_client: Option<ArchiveClient>,
     writer: WriterHandle,
-    reach: Reach<N, P>,
+    links: ShardLinks<N, P>,
     outbox: Outbox,
-    awaited: Awaited<Asker>,
-    awaited_by_peers: Awaited<Answerer>,
-    stores: Vec<Store>,
+    clients: Responders<WaitingClient>,
+    peer_responders: Responders<Responder>,
+    stores: Vec<WriteBatch>,
     erased: Vec<PartitionId>,
     /// Buffered replication messages, by destination node.
-    told: BTreeMap<(SocketAddr, DiskId), Words>,
+    outgoing: BTreeMap<(SocketAddr, DiskId), OutgoingBatch>,
 }
 
 /// Buffered replication messages for one node, with their approximate size.
 #[derive(Default)]
-struct Words {
+struct OutgoingBatch {
     messages: Vec<(PartitionId, ReplicaMessage)>,
     bytes: usize,
 }
@@ -131,46 +131,46 @@ where
         shard: Shard,
         me: ShardId,
         inbox: Inbox,
-        (storage, clock, trace, reach): (S, C, T, Reach<N, P>),
-        archivist: Option<Archivist>,
+        (storage, clock, trace, links): (S, C, T, ShardLinks<N, P>),
+        archive_client: Option<ArchiveClient>,
         writer: WriterHandle,
         outbox: Outbox,
     ) -> Self {
-        let driven = Driven::new(shard, clock, trace);
-        let (awaited, stores) = (Awaited::new(), Vec::new());
+        let runner = MachineRunner::new(shard, clock, trace);
+        let (clients, stores) = (Responders::new(), Vec::new());
         Self {
-            driven,
+            runner,
             me,
             inbox,
             storage,
-            archivist,
+            archive_client,
             writer,
-            reach,
+            links,
             outbox,
-            awaited,
-            awaited_by_peers: Awaited::new(),
+            clients,
+            peer_responders: Responders::new(),
             stores,
             erased: Vec::new(),
-            told: BTreeMap::new(),
+            outgoing: BTreeMap::new(),
         }
     }
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         loop {
-            self.driven.set_alarm();
+            self.runner.update_deadline();
             let mut completions = Vec::new();
             let (mut requests, mut peers) = (Vec::new(), Vec::new());
             tokio::select! {
                 biased;
-                reason = self.inbox.stopped.until(Option::is_some) => return self.end(reason),
-                Some(told) = self.inbox.told.recv() => self.handle(match told {
-                    Told::View(view) => ShardInput::Viewed(view),
-                    Told::Time(clock) => ShardInput::Timed(clock),
-                    Told::Asked { by, ask } => ShardInput::LogEndsAsked { by, ask },
+                reason = self.inbox.stopped.wait_for(Option::is_some) => return self.on_stop(reason),
+                Some(told) = self.inbox.control.recv() => self.handle(match told {
+                    ControlUpdate::View(view) => ShardInput::Viewed(view),
+                    ControlUpdate::Time(clock) => ShardInput::Timed(clock),
+                    ControlUpdate::LogEndsRequest { by, ask } => ShardInput::LogEndsAsked { by, ask },
                 }),
                 _ = self.inbox.completions.recv_many(&mut completions, INPUTS_MAX) => {}
-                Some((from, message)) = self.inbox.neighbours.recv() => {
+                Some((from, message)) = self.inbox.local_messages.recv() => {
                     self.handle(ShardInput::Received { from, message });
                 }
                 space = self.writer.space.changed() => self.handle(ShardInput::DiskSpace(space)),
@@ -179,100 +179,100 @@ where
                         return;
                     }
                 }
-                Some(said) = self.inbox.replicas.recv() => self.replicated(said),
-                Some(asked) = self.inbox.peers.recv() => peers.push(asked),
-                () = &mut self.driven.alarm => {}
+                Some(batch) = self.inbox.replicas.recv() => self.on_replica_batch(batch),
+                Some(pending) = self.inbox.peers.recv() => peers.push(pending),
+                () = &mut self.runner.deadline => {}
             }
-            let began = self.driven.clock.now().since_start;
+            let started_at = self.runner.clock.now().since_start;
             // Also drain queued inputs, so that their effects share a batch.
             while requests.len() < INPUTS_MAX
-                && let Ok(asked) = self.inbox.requests.try_recv()
+                && let Ok(pending) = self.inbox.requests.try_recv()
             {
-                requests.push(asked);
+                requests.push(pending);
             }
-            completions.into_iter().for_each(|completion| self.complete(completion));
-            while let Ok((from, message)) = self.inbox.neighbours.try_recv() {
+            completions.into_iter().for_each(|completion| self.on_completion(completion));
+            while let Ok((from, message)) = self.inbox.local_messages.try_recv() {
                 self.handle(ShardInput::Received { from, message });
             }
             for _ in 0..INPUTS_MAX {
-                let Ok(said) = self.inbox.replicas.try_recv() else { break };
-                self.replicated(said);
+                let Ok(batch) = self.inbox.replicas.try_recv() else { break };
+                self.on_replica_batch(batch);
             }
-            for Asked { request, answer } in requests {
-                self.requested(request, answer);
+            for Call { request, reply } in requests {
+                self.on_request(request, reply);
             }
             while peers.len() < INPUTS_MAX
-                && let Ok(asked) = self.inbox.peers.try_recv()
+                && let Ok(pending) = self.inbox.peers.try_recv()
             {
-                peers.push(asked);
+                peers.push(pending);
             }
-            for FromPeer { from, ask, answer } in peers {
-                let id = self.awaited_by_peers.insert(answer);
+            for PeerCall { from, request: ask, responder: reply } in peers {
+                let id = self.peer_responders.insert(reply);
                 self.handle(ShardInput::Asked { id, from, ask });
             }
-            self.driven.wake_if_due(ShardInput::Woke);
-            self.perform().await;
-            let worked = self.driven.clock.now().since_start.since(began);
-            self.outbox.gauge.note(worked, self.driven.machine.waiting_bytes() as u64);
+            self.runner.wake_if_due(ShardInput::Woke);
+            self.perform_effects().await;
+            let worked = self.runner.clock.now().since_start.since(started_at);
+            self.outbox.gauge.record(worked, self.runner.machine.waiting_bytes() as u64);
         }
     }
 
-    fn requested(&mut self, request: Request, answer: oneshot::Sender<Response>) {
-        let mut pulls = None;
+    fn on_request(&mut self, request: Request, reply: oneshot::Sender<Response>) {
+        let mut pulled_subscription = None;
         if let Request::Pull { subscription, .. } = &request {
-            pulls = Some(subscription.clone());
+            pulled_subscription = Some(subscription.clone());
         }
-        let id = self.awaited.insert(Asker { answer, pulls });
+        let id = self.clients.insert(WaitingClient { reply, pulled_subscription });
         self.handle(ShardInput::Requested { id, request });
     }
 
     /// Sends a response to a client. If the client has gone, its pulled messages are released.
     fn reply(&mut self, id: RequestId, response: Response) {
-        let Asker { answer, pulls } = self.awaited.take(id);
-        if let Err(Response::Pulled(unheard)) = answer.send(response)
-            && let Some(subscription) = pulls.filter(|_| !unheard.is_empty())
+        let WaitingClient { reply, pulled_subscription } = self.clients.take(id);
+        if let Err(Response::Pulled(undelivered)) = reply.send(response)
+            && let Some(subscription) = pulled_subscription.filter(|_| !undelivered.is_empty())
         {
-            let tokens = unheard.into_iter().map(|message| message.token).collect();
+            let tokens = undelivered.into_iter().map(|message| message.token).collect();
             // This loop holds the receiver.
-            let _ = self.outbox.completions.send(Completion::Unheard(subscription, tokens));
+            let _ = self.outbox.completions.send(Completion::Undelivered(subscription, tokens));
         }
     }
 
     fn handle(&mut self, input: ShardInput) {
-        let now = self.driven.clock.now();
-        self.driven.handle(now, input);
+        let now = self.runner.clock.now();
+        self.runner.handle(now, input);
     }
 
-    fn complete(&mut self, completion: Completion) {
+    fn on_completion(&mut self, completion: Completion) {
         match completion {
             Completion::Stored(parts) => self.handle(ShardInput::Stored(parts)),
             Completion::Read(read, result) => {
                 self.handle(ShardInput::ReadDone { read, result });
             }
-            Completion::Sought(read, result) => {
+            Completion::Seek(read, result) => {
                 self.handle(ShardInput::Sought { read, result });
             }
             Completion::Called(call, result) => self.handle(ShardInput::Called { call, result }),
             Completion::Archived(partition, number, result) => {
                 self.handle(ShardInput::Archived { partition, number, result });
             }
-            Completion::Unheard(subscription, tokens) => {
-                let (verdict, (nobody, _)) = (Verdict::Release, oneshot::channel());
-                self.requested(Request::Settle { subscription, tokens, verdict }, nobody);
+            Completion::Undelivered(subscription, tokens) => {
+                let (verdict, (discarded_reply, _)) = (Settlement::Release, oneshot::channel());
+                self.on_request(Request::Settle { subscription, tokens, verdict }, discarded_reply);
             }
         }
     }
 
     /// Reports a disk failure to the state machine when the node stops. No further effects are
     /// performed.
-    fn end(mut self, reason: Option<Ended>) {
-        if let Some(Ended::DiskFailed(_)) = reason {
+    fn on_stop(mut self, reason: Option<ExitReason>) {
+        if let Some(ExitReason::DiskFailed(_)) = reason {
             self.handle(ShardInput::DiskFailed);
         }
     }
 
-    async fn perform(&mut self) {
-        let effects = std::mem::take(&mut self.driven.effects);
+    async fn perform_effects(&mut self) {
+        let effects = std::mem::take(&mut self.runner.effects);
         for effect in effects {
             match effect {
                 ShardEffect::Store(store) => {
@@ -284,7 +284,7 @@ where
                     self.stores.push(store);
                 }
                 ShardEffect::Tell { to, address, partition, message } => {
-                    self.tell((address, to), partition, message);
+                    self.send_replica_message((address, to), partition, message);
                 }
                 ShardEffect::Scan { read, partition, from, bytes_max } => {
                     self.scan(read, partition, from, bytes_max);
@@ -300,15 +300,15 @@ where
                     self.archive((cluster, partition), number, work);
                 }
                 ShardEffect::Recall { read, partition, home, segment, wanted } => {
-                    self.recall((read, partition), Place { home, segment }, wanted);
+                    self.read_remote((read, partition), SegmentLocation { home, segment }, wanted);
                 }
                 ShardEffect::Erase { partition } => self.erased.push(partition),
                 ShardEffect::Send { to, message } => {
-                    self.reach.transport.send(self.me, to, message);
+                    self.links.transport.send(self.me, to, message);
                 }
                 ShardEffect::Reply { id, response } => self.reply(id, response),
-                ShardEffect::Answer { id, answer } => {
-                    self.awaited_by_peers.take(id).answer(wire::encode_answer(&answer));
+                ShardEffect::Answer { id, answer: reply } => {
+                    self.peer_responders.take(id).answer(wire::encode_response(&reply));
                 }
                 ShardEffect::Call { call, to, address, ask, wait } => {
                     self.call(call, (address, to), &ask, wait);
@@ -319,8 +319,8 @@ where
                 }
             }
         }
-        for (to, words) in std::mem::take(&mut self.told) {
-            self.reach.network.tell(to, Lane::Replica, frame::encode(words.messages));
+        for (to, batch) in std::mem::take(&mut self.outgoing) {
+            self.links.network.tell(to, Lane::Replica, frame::encode(batch.messages));
         }
         self.flush().await;
     }
@@ -335,19 +335,24 @@ where
         }
     }
 
-    fn replicated(&mut self, said: FromReplicas) {
-        let FromReplicas { from, messages, .. } = said;
+    fn on_replica_batch(&mut self, batch: ReplicaBatch) {
+        let ReplicaBatch { from, messages, .. } = batch;
         self.handle(ShardInput::Replicated { from, messages });
     }
 
     /// Buffers a replication message, and sends the node's buffer once it fills a frame.
-    fn tell(&mut self, to: (SocketAddr, DiskId), partition: PartitionId, message: ReplicaMessage) {
-        let words = self.told.entry(to).or_default();
-        words.bytes += frame::bytes_about(&message);
-        words.messages.push((partition, message));
-        if words.bytes >= frame::FRAME_BYTES {
-            let Words { messages, .. } = std::mem::take(words);
-            self.reach.network.tell(to, Lane::Replica, frame::encode(messages));
+    fn send_replica_message(
+        &mut self,
+        to: (SocketAddr, DiskId),
+        partition: PartitionId,
+        message: ReplicaMessage,
+    ) {
+        let batch = self.outgoing.entry(to).or_default();
+        batch.bytes += frame::bytes_about(&message);
+        batch.messages.push((partition, message));
+        if batch.bytes >= frame::FRAME_BYTES {
+            let OutgoingBatch { messages, .. } = std::mem::take(batch);
+            self.links.network.tell(to, Lane::Replica, frame::encode(messages));
         }
     }
 
@@ -361,22 +366,22 @@ where
             let _ = completions.send(Completion::Stored(numbers.into_iter().collect()));
         });
         // The writer stops only after a disk failure. Nothing is acknowledged then.
-        self.writer.take(Job::stores(stores, done)).await;
+        self.writer.submit(Job::stores(stores, done)).await;
     }
 
     async fn erase(&mut self) {
-        self.writer.take(Job::erases(std::mem::take(&mut self.erased))).await;
+        self.writer.submit(Job::erases(std::mem::take(&mut self.erased))).await;
     }
 
     /// Sends a request to another node.
-    fn call(&self, call: RequestId, to: (SocketAddr, DiskId), ask: &Ask, wait: Duration) {
-        let (traffic, completions) = (self.reach.traffic.clone(), self.outbox.completions.clone());
+    fn call(&self, call: RequestId, to: (SocketAddr, DiskId), ask: &PeerRequest, wait: Duration) {
+        let (traffic, completions) = (self.links.traffic.clone(), self.outbox.completions.clone());
         // Enqueue the request here to preserve order: spawned tasks run in any order.
-        let asked = self.reach.network.call(to, Lane::Data, wire::encode_ask(ask), wait);
+        let pending = self.links.network.call(to, Lane::Data, wire::encode_request(ask), wait);
         tokio::spawn(async move {
-            let result = match asked.await {
-                Ok(answer) => wire::decode_answer(answer).map_err(|error| {
-                    traffic.not_understood.more();
+            let result = match pending.await {
+                Ok(reply) => wire::decode_response(reply).map_err(|error| {
+                    traffic.not_understood.increment();
                     tracing::debug!(%error, node = %to.1, "failed to decode a peer response");
                     CallFailed::Unknown
                 }),
@@ -398,7 +403,7 @@ where
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
             let result = storage.read(range).await;
-            let result = result.map_err(|error| unreadable(range.partition, error));
+            let result = result.map_err(|error| read_failure(range.partition, error));
             // The shard stops only when the node does.
             let _ = completions.send(Completion::Read(read, result));
         });
@@ -407,11 +412,13 @@ where
     /// Runs an object store operation in the background.
     fn archive(&self, place: (ClusterId, PartitionId), number: u64, work: ArchiveWork) {
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
-        let archivist = self.archivist.clone();
+        let archive_client = self.archive_client.clone();
         tokio::spawn(async move {
-            let result = match archivist {
-                Some(archivist) => archivist.work(&storage, place, (number, work)).await,
-                None => Err(NO_OBJECTS.to_owned()),
+            let result = match archive_client {
+                Some(archive_client) => {
+                    archive_client.execute(&storage, place, (number, work)).await
+                }
+                None => Err(NO_OBJECT_STORE.to_owned()),
             };
             if let Err(error) = &result {
                 tracing::warn!(%error, partition = %place.1, "object store operation failed; will retry");
@@ -422,28 +429,35 @@ where
     }
 
     /// Reads evicted messages from the object store.
-    fn recall(&self, (read, partition): (ReadId, PartitionId), place: Place, wanted: Recalled) {
-        let (archivist, completions) = (self.archivist.clone(), self.outbox.completions.clone());
+    fn read_remote(
+        &self,
+        (read, partition): (ReadId, PartitionId),
+        place: SegmentLocation,
+        wanted: RemoteRead,
+    ) {
+        let (archive_client, completions) =
+            (self.archive_client.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
-            let unread = |reason| Unreadable { partition, index: EntryIndex(0), reason };
-            let none = || Err(unread(NO_OBJECTS.to_owned()));
-            let done = match (wanted, archivist) {
-                (Recalled::Messages { from, count_max, bytes_max }, Some(archivist)) => {
-                    let found = archivist.recall(&place, from, (count_max, bytes_max)).await;
+            let failure = |reason| ReadFailure { partition, index: EntryIndex(0), reason };
+            let none = || Err(failure(NO_OBJECT_STORE.to_owned()));
+            let done = match (wanted, archive_client) {
+                (RemoteRead::Messages { from, count_max, bytes_max }, Some(archive_client)) => {
+                    let found =
+                        archive_client.read_messages(&place, from, (count_max, bytes_max)).await;
                     let is_own = place.home.partition == partition;
                     let found = found.map(|records| match is_own {
                         true => records,
                         false => records.iter().map(|one| one.moved_to(partition)).collect(),
                     });
-                    Completion::Read(read, found.map_err(unread))
+                    Completion::Read(read, found.map_err(failure))
                 }
-                (Recalled::Since(at), Some(archivist)) => {
-                    let found = archivist.recall_since(&place, at).await;
-                    Completion::Sought(read, found.map_err(unread))
+                (RemoteRead::Since(at), Some(archive_client)) => {
+                    let found = archive_client.seek_time(&place, at).await;
+                    Completion::Seek(read, found.map_err(failure))
                 }
-                (Recalled::Messages { .. }, None) => Completion::Read(read, none()),
-                (Recalled::Since(_), None) => {
-                    Completion::Sought(read, Err(unread(NO_OBJECTS.to_owned())))
+                (RemoteRead::Messages { .. }, None) => Completion::Read(read, none()),
+                (RemoteRead::Since(_), None) => {
+                    Completion::Seek(read, Err(failure(NO_OBJECT_STORE.to_owned())))
                 }
             };
             // The shard stops only when the node does.
@@ -456,8 +470,8 @@ where
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
             let result = storage.scan(partition, from, bytes_max).await;
-            let result = result.map_err(|error| unreadable(partition, error));
-            let result = result.and_then(|entries| whole(partition, entries));
+            let result = result.map_err(|error| read_failure(partition, error));
+            let result = result.and_then(|entries| valid_prefix(partition, entries));
             // The shard stops only when the node does.
             let _ = completions.send(Completion::Read(read, result));
         });
@@ -473,18 +487,18 @@ where
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
             let result = storage.seek(partition, at, first, below).await;
-            let result = result.map_err(|error| unreadable(partition, error));
+            let result = result.map_err(|error| read_failure(partition, error));
             // The shard stops only when the node does.
-            let _ = completions.send(Completion::Sought(read, result));
+            let _ = completions.send(Completion::Seek(read, result));
         });
     }
 }
 
 /// Decodes entries up to the first corrupt one. Fails only if the very first entry is corrupt.
-fn whole(
+fn valid_prefix(
     partition: PartitionId,
     entries: Vec<(EntryIndex, Bytes)>,
-) -> Result<Vec<Record>, Unreadable> {
+) -> Result<Vec<Record>, ReadFailure> {
     let mut records = Vec::with_capacity(entries.len());
     for (index, bytes) in entries {
         let reason = match Record::open(partition, bytes) {
@@ -496,7 +510,7 @@ fn whole(
             Err(error) => error.to_string(),
         };
         return match records.is_empty() {
-            true => Err(Unreadable { partition, index, reason }),
+            true => Err(ReadFailure { partition, index, reason }),
             false => Ok(records),
         };
     }
@@ -504,33 +518,35 @@ fn whole(
 }
 
 /// Converts a read error for the core, which treats an I/O failure like corruption.
-fn unreadable(partition: PartitionId, error: ReadError) -> Unreadable {
+fn read_failure(partition: PartitionId, error: ReadError) -> ReadFailure {
     match error {
         ReadError::Unreadable(unreadable) => unreadable,
-        ReadError::Failed(reason) => Unreadable { partition, index: EntryIndex(0), reason },
+        ReadError::Failed(reason) => ReadFailure { partition, index: EntryIndex(0), reason },
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::log::{Body, Header, Note, Timing};
+    use sprawl_core::broker::log::{Body, ControlRecord, Header, Timing};
     use sprawl_core::ids::Epoch;
 
     use super::*;
 
     #[test]
-    fn a_damaged_entry_ends_the_read_before_it() {
+    fn read_stops_before_a_corrupt_entry() {
         let partition = PartitionId(1);
         let entry = |index: u64| {
             let (epoch, index, offset) = (Epoch(1), EntryIndex(index), Offset(0));
             let (time, timing) = (WallTime(1), Timing::default());
             let header = Header { epoch, index, offset, time, is_message: false, timing };
-            let body = Body::Note(Note::Trim { below: Offset(0) });
+            let body = Body::Note(ControlRecord::Trim { below: Offset(0) });
             (index, Record::seal(partition, header, &body).bytes().clone())
         };
         let (first, misplaced) = (entry(1), (EntryIndex(2), entry(3).1));
         let read = |entries: Vec<(EntryIndex, Bytes)>| {
-            whole(partition, entries).map(|records| records.len()).map_err(|damage| damage.index)
+            valid_prefix(partition, entries)
+                .map(|records| records.len())
+                .map_err(|damage| damage.index)
         };
         assert_eq!(read(vec![first.clone(), entry(2), entry(3)]), Ok(3));
         assert_eq!(read(vec![first.clone(), misplaced.clone(), entry(3)]), Ok(1));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::dice::Dice;
+use super::rng::SharedRng;
 
 /// A delay that doubles up to a maximum.
 pub(super) struct Backoff {
@@ -19,10 +19,10 @@ impl Backoff {
 
     /// Returns the next delay. Jitter keeps nodes that lost the same peer from reconnecting
     /// simultaneously.
-    pub(super) fn wait(&mut self, dice: &Dice) -> Duration {
-        let span = self.next;
-        self.next = (span * 2).min(self.max);
-        dice.about(span).min(self.max)
+    pub(super) fn next_delay(&mut self, rng: &SharedRng) -> Duration {
+        let base = self.next;
+        self.next = (base * 2).min(self.max);
+        rng.jitter(base).min(self.max)
     }
 
     /// Resets the delay to the minimum. Call it after a connection that stayed up.
@@ -36,14 +36,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_the_bound_and_begin_again() {
+    fn delay_doubles_up_to_the_maximum_and_resets() {
         let (min, max) = (Duration::from_millis(50), Duration::from_secs(1));
-        let (dice, mut backoff) = (Dice::new([1; 32]), Backoff::new(min, max));
+        let (rng, mut backoff) = (SharedRng::new([1; 32]), Backoff::new(min, max));
         for round in 0..2 {
             for doublings in 0..10 {
-                let span = (min * (1 << doublings)).min(max);
-                let wait = backoff.wait(&dice);
-                let fits = span / 2..=(span * 3 / 2).min(max);
+                let base = (min * (1 << doublings)).min(max);
+                let wait = backoff.next_delay(&rng);
+                let fits = base / 2..=(base * 3 / 2).min(max);
                 assert!(fits.contains(&wait), "round {round}, {doublings}: {wait:?}");
             }
             backoff.reset();

@@ -14,15 +14,15 @@ pub(super) const CALLS_MAX: usize = 16_384;
 /// The result of a call.
 pub(super) type Outcome = Result<Bytes, CallError>;
 
-struct Call {
-    tell: oneshot::Sender<Outcome>,
+struct PendingCall {
+    outcome_sender: oneshot::Sender<Outcome>,
     sent: bool,
 }
 
 #[derive(Default)]
 struct Table {
-    calls: BTreeMap<u64, Call>,
-    last: u64,
+    calls: BTreeMap<u64, PendingCall>,
+    last_id: u64,
 }
 
 /// The outstanding requests of one connection.
@@ -32,21 +32,21 @@ pub(super) struct Calls(Mutex<Table>);
 impl Calls {
     /// Registers a request, and returns its id and the receiver of its outcome. Returns `None` at
     /// `CALLS_MAX`.
-    pub(super) fn enter(&self) -> Option<(u64, oneshot::Receiver<Outcome>)> {
+    pub(super) fn register(&self) -> Option<(u64, oneshot::Receiver<Outcome>)> {
         let mut table = lock(&self.0);
         if table.calls.len() >= CALLS_MAX {
             return None;
         }
-        table.last += 1;
-        let (tell, told) = oneshot::channel();
-        let id = table.last;
-        table.calls.insert(id, Call { tell, sent: false });
-        Some((id, told))
+        table.last_id += 1;
+        let (sender, receiver) = oneshot::channel();
+        let id = table.last_id;
+        table.calls.insert(id, PendingCall { outcome_sender: sender, sent: false });
+        Some((id, receiver))
     }
 
     /// Marks a request as sent, just before it is written. Returns whether its caller is still
     /// waiting.
-    pub(super) fn sending(&self, id: u64) -> bool {
+    pub(super) fn mark_sent(&self, id: u64) -> bool {
         let mut table = lock(&self.0);
         table.calls.get_mut(&id).map(|call| call.sent = true).is_some()
     }
@@ -55,25 +55,25 @@ impl Calls {
     pub(super) fn resolve(&self, id: u64, outcome: Outcome) -> bool {
         let call = lock(&self.0).calls.remove(&id);
         // The caller may have just given up.
-        call.is_some_and(|call| call.tell.send(outcome).is_ok())
+        call.is_some_and(|call| call.outcome_sender.send(outcome).is_ok())
     }
 
     /// Removes a request whose caller stopped waiting. The error says whether it may have been
     /// sent.
-    pub(super) fn give_up(&self, id: u64) -> CallError {
+    pub(super) fn cancel(&self, id: u64) -> CallError {
         match lock(&self.0).calls.remove(&id) {
-            Some(Call { sent: false, .. }) => NotDelivered::Expired.into(),
-            Some(Call { sent: true, .. }) | None => Unknown::TimedOut.into(),
+            Some(PendingCall { sent: false, .. }) => NotDelivered::Expired.into(),
+            Some(PendingCall { sent: true, .. }) | None => Unknown::TimedOut.into(),
         }
     }
 
     /// Fails all sent requests with an unknown outcome, after the connection broke.
-    pub(super) fn broken(&self) {
+    pub(super) fn on_disconnect(&self) {
         let mut table = lock(&self.0);
         let unsent = table.calls.split_off(&0).into_iter().filter_map(|(id, call)| {
             if call.sent {
                 // The caller may have just given up.
-                let _ = call.tell.send(Err(Unknown::Broken.into()));
+                let _ = call.outcome_sender.send(Err(Unknown::Broken.into()));
                 return None;
             }
             Some((id, call))

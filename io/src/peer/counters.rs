@@ -81,21 +81,21 @@ impl Counter {
         self.0.fetch_add(count as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn more(&self) {
+    pub(crate) fn increment(&self) {
         self.add(1);
     }
 
     /// Increments the counter until the returned guard is dropped.
-    pub(super) fn held(&self) -> Held<'_> {
-        self.more();
-        Held(self)
+    pub(super) fn increment_scoped(&self) -> CounterGuard<'_> {
+        self.increment();
+        CounterGuard(self)
     }
 }
 
 /// Decrements its counter on drop.
-pub(super) struct Held<'a>(&'a Counter);
+pub(super) struct CounterGuard<'a>(&'a Counter);
 
-impl Drop for Held<'_> {
+impl Drop for CounterGuard<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -17,6 +17,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Lane;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::peer::frame::*;
 
 /// Size of a frame header in bytes.
 pub const HEADER_BYTES: usize = 24;
@@ -24,9 +27,9 @@ pub const HEADER_BYTES: usize = 24;
 const SMALL_BYTES_MAX: usize = 4 << 10;
 const CHECKED_BYTES: usize = HEADER_BYTES - 4;
 /// Minimum body size for compression.
-const PACKED_BYTES_MIN: usize = 1 << 10;
+const COMPRESS_BYTES_MIN: usize = 1 << 10;
 /// The zstd compression level, chosen for speed.
-const PACKED_LEVEL: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +122,10 @@ impl Frame {
     pub fn put_header(&self, packed: Option<&Bytes>, to: &mut BytesMut) {
         let body = packed.unwrap_or(&self.body);
         let length = body.len();
-        assert!(length <= self.lane.body_bytes_max(), "body of {length} bytes exceeds the lane's limit");
+        assert!(
+            length <= self.lane.body_bytes_max(),
+            "body of {length} bytes exceeds the lane's limit"
+        );
         let start = to.len();
         to.put_u32_le(length as u32);
         to.put_u8(self.kind as u8);
@@ -134,24 +140,24 @@ impl Frame {
 }
 
 /// Compresses frame bodies for low-bandwidth links, reusing one zstd context.
-pub struct Packer(zstd_safe::CCtx<'static>);
+pub struct FrameCompressor(zstd_safe::CCtx<'static>);
 
-impl Default for Packer {
+impl Default for FrameCompressor {
     fn default() -> Self {
         Self(zstd_safe::CCtx::create())
     }
 }
 
-impl Packer {
+impl FrameCompressor {
     /// Compresses a frame's body. Returns `None` if it is short, or shrinks by an eighth or less.
     pub fn pack(&mut self, frame: &Frame) -> Option<Bytes> {
         let length = frame.body.len();
-        if length < PACKED_BYTES_MIN {
+        if length < COMPRESS_BYTES_MIN {
             return None;
         }
         let mut packed = vec![0; 4 + zstd_safe::compress_bound(length)];
         packed[..4].copy_from_slice(&(length as u32).to_le_bytes());
-        let bytes = self.0.compress(&mut packed[4..], &frame.body, PACKED_LEVEL).ok()?;
+        let bytes = self.0.compress(&mut packed[4..], &frame.body, COMPRESSION_LEVEL).ok()?;
         packed.truncate(4 + bytes);
         (packed.len() < length - length / 8).then(|| packed.into())
     }
@@ -162,8 +168,8 @@ impl Packer {
 pub fn wanted_bytes(read: &[u8]) -> Option<usize> {
     let header = read.first_chunk::<HEADER_BYTES>()?;
     let (checked, mut checksum) = header.split_at(CHECKED_BYTES);
-    let right = crc32c::crc32c(checked) == checksum.get_u32_le();
-    right.then(|| HEADER_BYTES + (&checked[..]).get_u32_le() as usize)
+    let is_valid = crc32c::crc32c(checked) == checksum.get_u32_le();
+    is_valid.then(|| HEADER_BYTES + (&checked[..]).get_u32_le() as usize)
 }
 
 /// Removes the first frame from the read buffer. Returns `None` if it is incomplete.
@@ -200,11 +206,11 @@ pub fn take(read: &mut BytesMut) -> Result<Option<Frame>, BadFrame> {
     if crc32c::crc32c(&body) != body_checksum {
         return Err(BadFrame::Body);
     }
-    let body = if is_packed { unpack(&body, lane)? } else { body };
+    let body = if is_packed { decompress_body(&body, lane)? } else { body };
     Ok(Some(Frame { kind, lane, id, body }))
 }
 
-fn unpack(packed: &[u8], lane: Lane) -> Result<Bytes, BadFrame> {
+fn decompress_body(packed: &[u8], lane: Lane) -> Result<Bytes, BadFrame> {
     let (length, packed) = packed.split_first_chunk::<4>().ok_or(BadFrame::Packed)?;
     let length = u32::from_le_bytes(*length) as usize;
     if length > lane.body_bytes_max() {

@@ -10,13 +10,13 @@ use sprawl_core::wire;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::Class;
-use super::dice::NONCE_BYTES;
-use super::key::SEAL_BYTES;
+use super::key::MAC_BYTES;
+use super::rng::NONCE_BYTES;
 
 /// The prefix of the first message on a connection.
 const MAGIC: [u8; 8] = *b"sprawl\0p";
 /// Maximum size of a handshake message in bytes.
-pub(super) const PARCEL_BYTES_MAX: usize = 4 << 10;
+pub(super) const MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// Size of a message header: the length of the body and its CRC32C.
 const HEAD_BYTES: usize = 8;
 /// Maximum size of a node name in a handshake, in bytes.
@@ -82,20 +82,24 @@ impl std::fmt::Display for Refusal {
         match self {
             Self::NoCommonVersion { min, max } => write!(
                 f,
-                "no common protocol version: the refusing node supports {min} to {max}; upgrade the older node"
+                "no common protocol version: the refusing node supports {min} to {max}; upgrade \
+                 the older node"
             ),
             Self::WrongKey => f.write_str(
-                "the cluster keys differ, or only one node has a key; set the same --cluster-key on all nodes",
+                "the cluster keys differ, or only one node has a key; set the same --cluster-key \
+                 on all nodes",
             ),
             Self::OtherCluster(cluster) => {
                 write!(f, "the refusing node belongs to another cluster ({cluster}); check --seeds")
             }
             Self::StaleBoot { known } => write!(
                 f,
-                "this data directory was copied or rolled back: the cluster has registered a later boot ({known}); start with an empty data directory"
+                "this data directory was copied or rolled back: the cluster has registered a \
+                 later boot ({known}); start with an empty data directory"
             ),
             Self::Twin => f.write_str(
-                "this data directory was copied or rolled back: the cluster has registered another process with the same boot number; start with an empty data directory",
+                "this data directory was copied or rolled back: the cluster has registered \
+                 another process with the same boot number; start with an empty data directory",
             ),
             Self::Full => f.write_str("the refusing node has too many connections"),
         }
@@ -126,18 +130,18 @@ pub(super) enum Reply {
 
 /// The reason why a handshake failed.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum HandshakeError {
     /// The connection broke, or could not be established.
     Io(io::Error),
     /// The peer violated the handshake protocol.
-    Nonsense(&'static str),
+    Protocol(&'static str),
     /// The peer refused this node.
-    Refused(Refusal),
+    RefusedByPeer(Refusal),
     /// This node refused the peer.
-    SentAway(Refusal),
+    RefusedLocally(Refusal),
 }
 
-impl From<io::Error> for Failed {
+impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
@@ -146,61 +150,69 @@ impl From<io::Error> for Failed {
 /// Encodes the first message. The magic and version range have the same position in every protocol
 /// version.
 pub(super) fn write_hello(hello: &Hello, versions: (u16, u16)) -> Vec<u8> {
-    let mut parcel = MAGIC.to_vec();
-    parcel.put_u16_le(versions.0);
-    parcel.put_u16_le(versions.1);
-    parcel.extend(wire::encode(hello));
-    parcel
+    let mut message = MAGIC.to_vec();
+    message.put_u16_le(versions.0);
+    message.put_u16_le(versions.1);
+    message.extend(wire::encode(hello));
+    message
 }
 
 /// Splits the first message into the offered version range and the remaining bytes.
-pub(super) fn read_versions(parcel: &[u8]) -> Result<((u16, u16), &[u8]), Failed> {
-    let rest = parcel.strip_prefix(&MAGIC).ok_or(Failed::Nonsense("not a sprawl peer handshake"))?;
+pub(super) fn read_versions(message: &[u8]) -> Result<((u16, u16), &[u8]), HandshakeError> {
+    let rest = message
+        .strip_prefix(&MAGIC)
+        .ok_or(HandshakeError::Protocol("not a sprawl peer handshake"))?;
     let Some((mut versions, rest)) = rest.split_at_checked(4) else {
-        return Err(Failed::Nonsense("Hello message has no version range"));
+        return Err(HandshakeError::Protocol("Hello message has no version range"));
     };
     Ok(((versions.get_u16_le(), versions.get_u16_le()), rest))
 }
 
 /// Decodes the part of the first message after the version range.
-pub(super) fn read_hello(rest: &[u8]) -> Result<Hello, Failed> {
-    let hello: Hello = wire::decode(rest).map_err(|_| Failed::Nonsense("malformed Hello message"))?;
-    plausible(&hello.me)?;
+pub(super) fn read_hello(rest: &[u8]) -> Result<Hello, HandshakeError> {
+    let hello: Hello =
+        wire::decode(rest).map_err(|_| HandshakeError::Protocol("malformed Hello message"))?;
+    validate_identity(&hello.me)?;
     Ok(hello)
 }
 
 /// Splits a later message into the decoded reply, the authenticated bytes and the MAC.
-pub(super) fn read_reply(parcel: &[u8]) -> Result<(Reply, &[u8], &[u8]), Failed> {
-    let split = parcel.len().checked_sub(SEAL_BYTES).map(|at| parcel.split_at(at));
-    let (said, seal) = split.ok_or(Failed::Nonsense("handshake reply has no MAC"))?;
-    let reply: Reply = wire::decode(said).map_err(|_| Failed::Nonsense("malformed handshake reply"))?;
+pub(super) fn read_reply(message: &[u8]) -> Result<(Reply, &[u8], &[u8]), HandshakeError> {
+    let split = message.len().checked_sub(MAC_BYTES).map(|at| message.split_at(at));
+    let (payload, mac) = split.ok_or(HandshakeError::Protocol("handshake reply has no MAC"))?;
+    let reply: Reply =
+        wire::decode(payload).map_err(|_| HandshakeError::Protocol("malformed handshake reply"))?;
     if let Reply::Welcome { me, .. } = &reply {
-        plausible(me)?;
+        validate_identity(me)?;
     }
-    Ok((reply, said, seal))
+    Ok((reply, payload, mac))
 }
 
-fn plausible(peer: &PeerIdentity) -> Result<(), Failed> {
+fn validate_identity(peer: &PeerIdentity) -> Result<(), HandshakeError> {
     let fits = peer.name.len() <= NAME_BYTES_MAX;
-    if fits { Ok(()) } else { Err(Failed::Nonsense("node name is too long")) }
+    if fits { Ok(()) } else { Err(HandshakeError::Protocol("node name is too long")) }
 }
 
 /// Sends a handshake message in one write.
-pub(super) async fn send<W>(to: &mut W, parcel: &[u8]) -> io::Result<()>
+pub(super) async fn send<W>(to: &mut W, message: &[u8]) -> io::Result<()>
 where
     W: AsyncWrite + Unpin,
 {
-    assert!(parcel.len() <= PARCEL_BYTES_MAX, "handshake message of {} bytes is too long", parcel.len());
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + parcel.len());
-    bytes.put_u32_le(parcel.len() as u32);
-    bytes.put_u32_le(crc32c::crc32c(parcel));
-    bytes.extend_from_slice(parcel);
+    assert!(
+        message.len() <= MESSAGE_BYTES_MAX,
+        "handshake message of {} bytes is too long",
+        message.len()
+    );
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + message.len());
+    bytes.put_u32_le(message.len() as u32);
+    bytes.put_u32_le(crc32c::crc32c(message));
+    bytes.extend_from_slice(message);
     to.write_all(&bytes).await?;
     to.flush().await
 }
 
 /// Receives one handshake message, without reading past its end.
-pub(super) async fn receive<R>(from: &mut R) -> Result<Vec<u8>, Failed>
+pub(super) async fn receive<R>(from: &mut R) -> Result<Vec<u8>, HandshakeError>
 where
     R: AsyncRead + Unpin,
 {
@@ -208,15 +220,17 @@ where
     from.read_exact(&mut head).await?;
     let mut fields = &head[..];
     let (length, checksum) = (fields.get_u32_le() as usize, fields.get_u32_le());
-    if length > PARCEL_BYTES_MAX {
-        return Err(Failed::Nonsense("not a sprawl peer handshake: invalid message length"));
+    if length > MESSAGE_BYTES_MAX {
+        return Err(HandshakeError::Protocol(
+            "not a sprawl peer handshake: invalid message length",
+        ));
     }
-    let mut parcel = vec![0; length];
-    from.read_exact(&mut parcel).await?;
-    if crc32c::crc32c(&parcel) != checksum {
-        return Err(Failed::Nonsense("handshake message checksum mismatch"));
+    let mut message = vec![0; length];
+    from.read_exact(&mut message).await?;
+    if crc32c::crc32c(&message) != checksum {
+        return Err(HandshakeError::Protocol("handshake message checksum mismatch"));
     }
-    Ok(parcel)
+    Ok(message)
 }
 
 #[cfg(test)]
@@ -246,47 +260,47 @@ mod tests {
     }
 
     fn reply(reply: &Reply) -> Vec<u8> {
-        let mut parcel = wire::encode(reply);
-        parcel.extend([7; SEAL_BYTES]);
-        parcel
+        let mut message = wire::encode(reply);
+        message.extend([7; MAC_BYTES]);
+        message
     }
 
     #[test]
-    fn parcels_are_read_as_they_were_written() {
-        let parcel = write_hello(&hello(), (2, 5));
-        let (versions, rest) = read_versions(&parcel).expect("the versions decode");
+    fn messages_round_trip() {
+        let message = write_hello(&hello(), (2, 5));
+        let (versions, rest) = read_versions(&message).expect("the versions decode");
         assert_eq!(versions, (2, 5));
         assert_eq!(read_hello(rest).expect("the hello decodes"), hello());
         let (me, nonce) = (identity(), [1; NONCE_BYTES]);
-        for said in [
+        for payload in [
             Reply::Refused(Refusal::StaleBoot { known: Boot(4) }),
             Reply::Welcome { me, version: 1, nonce },
             Reply::Proof,
             Reply::Accepted,
         ] {
-            let parcel = reply(&said);
-            let (read, sealed, seal) = read_reply(&parcel).expect("the reply decodes");
-            assert_eq!((read, sealed.len() + seal.len()), (said, parcel.len()));
-            assert_eq!(seal, [7; SEAL_BYTES]);
+            let message = reply(&payload);
+            let (read, sealed, mac) = read_reply(&message).expect("the reply decodes");
+            assert_eq!((read, sealed.len() + mac.len()), (payload, message.len()));
+            assert_eq!(mac, [7; MAC_BYTES]);
         }
     }
 
     #[test]
-    fn the_longest_parcel_fits() {
+    fn longest_name_fits_and_longer_is_rejected() {
         let name = "n".repeat(NAME_BYTES_MAX);
         let long = Hello { me: PeerIdentity { name, ..identity() }, ..hello() };
-        assert!(write_hello(&long, (1, 1)).len() <= PARCEL_BYTES_MAX);
+        assert!(write_hello(&long, (1, 1)).len() <= MESSAGE_BYTES_MAX);
         let longer = PeerIdentity { name: "n".repeat(NAME_BYTES_MAX + 1), ..identity() };
-        let parcel = write_hello(&Hello { me: longer, ..hello() }, (1, 1));
-        let read = read_versions(&parcel).and_then(|(_, rest)| read_hello(rest));
-        assert!(matches!(read, Err(Failed::Nonsense(_))), "{read:?}");
+        let message = write_hello(&Hello { me: longer, ..hello() }, (1, 1));
+        let read = read_versions(&message).and_then(|(_, rest)| read_hello(rest));
+        assert!(matches!(read, Err(HandshakeError::Protocol(_))), "{read:?}");
     }
 
     proptest! {
         #![proptest_config(config())]
 
         #[test]
-        fn no_bytes_panic(
+        fn arbitrary_input_never_panics(
             bytes in prop::collection::vec(any::<u8>(), 0..300),
             which in 0..3_usize,
             at in any::<prop::sample::Index>(),
@@ -294,15 +308,15 @@ mod tests {
         ) {
             // Arbitrary bytes, or a valid message with one byte changed.
             let welcome = Reply::Welcome { me: identity(), version: 1, nonce: [1; NONCE_BYTES] };
-            let mut parcel =
+            let mut message =
                 vec![bytes, write_hello(&hello(), (1, 1)), reply(&welcome)].swap_remove(which);
-            if !parcel.is_empty() {
-                let at = at.index(parcel.len());
-                parcel[at] = byte;
+            if !message.is_empty() {
+                let at = at.index(message.len());
+                message[at] = byte;
             }
-            let hello = read_versions(&parcel).and_then(|(_, rest)| read_hello(rest));
+            let hello = read_versions(&message).and_then(|(_, rest)| read_hello(rest));
             prop_assert!(hello.is_err() || which == 1);
-            let reply = read_reply(&parcel);
+            let reply = read_reply(&message);
             prop_assert!(reply.is_err() || which != 1);
         }
     }

@@ -8,135 +8,142 @@ use bytes::Bytes;
 use sprawl_core::ids::{ClusterId, DiskId};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::answer::Datagram;
+use super::acceptor::InboundConnections;
 use super::counters::Counters;
-use super::dice::Dice;
-use super::handshake::Side;
+use super::dialer::Link;
+use super::handshake::Handshaker;
 use super::hello::NAME_BYTES_MAX;
 use super::inbox::{Inbound, Inboxes};
-use super::link::Link;
+use super::incoming::Datagram;
 use super::location::Location;
-use super::visitor::Visitors;
+use super::rng::SharedRng;
 use super::{
-    Class, ClusterKey, DATAGRAM_BYTES_MAX, NotDelivered, Options, Pace, Peer, PeerIdentity,
-    Refusal, Runs, Sockets, lock,
+    Class, ClusterKey, DATAGRAM_BYTES_MAX, KnownBoots, NotDelivered, Options, Peer, PeerIdentity,
+    Refusal, Sockets, Timeouts, lock,
 };
-use crate::sync::watch::Signal;
+use crate::sync::watch::WatchSender;
 
 /// Maximum number of outbound connections.
 const LINKS_MAX: usize = 4_096;
 /// Maximum number of inbound connections.
 const INBOUND_MAX: usize = 4_096;
 /// Maximum number of inbound connections that are still in the handshake.
-const GREETINGS_MAX: usize = 256;
+const HANDSHAKES_MAX: usize = 256;
 /// Maximum number of remembered warnings about inbound connections. Each is logged once.
-const COMPLAINTS_MAX: usize = 256;
+const LOGGED_WARNINGS_MAX: usize = 256;
 
 /// New links that need a task. Bounded by [`LINKS_MAX`].
-pub(super) type Openings = mpsc::UnboundedReceiver<Arc<Link>>;
+pub(super) type NewLinks = mpsc::UnboundedReceiver<Arc<Link>>;
 
 /// The shared state of one node's peer network.
 pub(super) struct Hub<S> {
     pub(super) sockets: S,
-    pub(super) pace: Pace,
+    pub(super) timeouts: Timeouts,
     /// Whether large frames are compressed.
-    pub(super) packs: bool,
+    pub(super) compress: bool,
     pub(super) counters: Arc<Counters>,
-    pub(super) dice: Dice,
+    pub(super) rng: SharedRng,
     pub(super) inboxes: Inboxes,
-    pub(super) visitors: Visitors,
+    pub(super) connections: InboundConnections,
     /// Set when the network closes.
-    pub(super) stop: Signal<bool>,
+    pub(super) stop: WatchSender<bool>,
     /// This node's identity. Outbound connections are re-established when it changes.
-    pub(super) me: Signal<PeerIdentity>,
+    pub(super) me: WatchSender<PeerIdentity>,
     /// Permits for inbound connections.
-    pub(super) room: Arc<Semaphore>,
+    pub(super) connection_permits: Arc<Semaphore>,
     /// Permits for inbound handshakes in progress.
-    pub(super) greetings: Arc<Semaphore>,
+    pub(super) handshake_permits: Arc<Semaphore>,
     /// A copy of `me.cluster`, which is read for every inbound message.
     cluster: Mutex<Option<ClusterId>>,
     key: Option<ClusterKey>,
     versions: (u16, u16),
     /// The boots that are registered in the metadata.
-    runs: Mutex<Arc<Runs>>,
+    known_boots: Mutex<Arc<KnownBoots>>,
     /// The new addresses of members that have moved and have not registered yet.
     relocated: Mutex<BTreeMap<DiskId, Location>>,
     /// Set when another node reports that this boot is stale or a copy.
-    pub(super) fenced: Signal<Option<Refusal>>,
+    pub(super) fenced: WatchSender<Option<Refusal>>,
     links: Mutex<BTreeMap<(SocketAddr, Class), Arc<Link>>>,
-    openings: mpsc::UnboundedSender<Arc<Link>>,
-    complaints: Mutex<BTreeSet<(IpAddr, String)>>,
+    new_links: mpsc::UnboundedSender<Arc<Link>>,
+    logged_warnings: Mutex<BTreeSet<(IpAddr, String)>>,
 }
 
 impl<S: Sockets> Hub<S> {
-    pub(super) fn new(sockets: S, options: Options) -> (Self, Inbound, Openings) {
+    pub(super) fn new(sockets: S, options: Options) -> (Self, Inbound, NewLinks) {
         let Options { disk, boot, run, mut name, address, cluster, .. } = options;
         let Options { key, entropy, pace, packs, versions, .. } = options;
-        let dice = Dice::new(entropy);
+        let rng = SharedRng::new(entropy);
         while name.len() > NAME_BYTES_MAX {
             name.pop();
         }
         let me = PeerIdentity { disk, boot, run, address, name, cluster };
         let (inboxes, inbound) = Inboxes::new();
-        let (openings, opened) = mpsc::unbounded_channel();
+        let (new_links, new_link_receiver) = mpsc::unbounded_channel();
         let hub = Self {
             sockets,
-            pace,
-            packs,
+            timeouts: pace,
+            compress: packs,
             counters: Arc::default(),
-            dice,
+            rng,
             inboxes,
-            visitors: Visitors::default(),
-            stop: Signal::new(false),
+            connections: InboundConnections::default(),
+            stop: WatchSender::new(false),
             cluster: Mutex::new(me.cluster),
-            me: Signal::new(me),
-            room: Arc::new(Semaphore::new(INBOUND_MAX)),
-            greetings: Arc::new(Semaphore::new(GREETINGS_MAX)),
+            me: WatchSender::new(me),
+            connection_permits: Arc::new(Semaphore::new(INBOUND_MAX)),
+            handshake_permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             key,
             versions,
-            runs: Mutex::default(),
+            known_boots: Mutex::default(),
             relocated: Mutex::default(),
-            fenced: Signal::new(None),
+            fenced: WatchSender::new(None),
             links: Mutex::default(),
-            openings,
-            complaints: Mutex::default(),
+            new_links,
+            logged_warnings: Mutex::default(),
         };
-        (hub, inbound, opened)
+        (hub, inbound, new_link_receiver)
     }
 
     /// Returns this node's parameters for a handshake.
-    pub(super) fn side(&self) -> Side<'_> {
+    pub(super) fn handshaker(&self) -> Handshaker<'_> {
         let (key, versions) = (self.key.as_ref(), self.versions);
-        Side { me: self.me.follow().get(), key, versions, runs: self.runs(), dice: &self.dice }
+        Handshaker {
+            me: self.me.subscribe().get(),
+            key,
+            versions,
+            known_boots: self.known_boots(),
+            rng: &self.rng,
+        }
     }
 
     /// Returns the boots that are registered in the metadata.
-    pub(super) fn runs(&self) -> Arc<Runs> {
-        lock(&self.runs).clone()
+    pub(super) fn known_boots(&self) -> Arc<KnownBoots> {
+        lock(&self.known_boots).clone()
     }
 
     /// Replaces the registered boots, and closes connections from superseded or decommissioned
     /// ones.
-    pub(super) fn know(&self, runs: Runs) {
-        let runs = Arc::new(runs);
-        *lock(&self.runs) = runs.clone();
+    pub(super) fn set_known_boots(&self, known_boots: KnownBoots) {
+        let known_boots = Arc::new(known_boots);
+        *lock(&self.known_boots) = known_boots.clone();
         // A decommissioned node must reconnect, and is then limited to the lanes that it may still
         // use.
-        let is_out = |peer: &PeerIdentity| runs.retired.contains(&peer.disk);
-        self.visitors.dismiss(|peer| runs.judge(peer).is_err() || is_out(peer));
+        let is_decommissioned = |peer: &PeerIdentity| known_boots.retired.contains(&peer.disk);
+        self.connections
+            .close_where(|peer| known_boots.check(peer).is_err() || is_decommissioned(peer));
     }
 
     /// Resolves the current address of a peer.
-    pub(super) fn whereabouts(&self, peer: Peer) -> Peer {
+    pub(super) fn resolve(&self, peer: Peer) -> Peer {
         let relocated = |disk| lock(&self.relocated).get(&disk).copied();
         let location = peer.disk.filter(|_| peer.moves).and_then(relocated);
-        let runs = lock(&self.runs);
+        let known_boots = lock(&self.known_boots);
         let is_unregistered = |location: &Location| {
-            runs.registered.get(&location.disk).is_none_or(|(boot, _)| *boot < location.boot)
+            known_boots.registered.get(&location.disk).is_none_or(|(boot, _)| *boot < location.boot)
         };
         match location.filter(is_unregistered) {
             Some(Location { address, .. }) => Peer { address, ..peer },
-            None => runs.whereabouts(peer),
+            None => known_boots.resolve(peer),
         }
     }
 
@@ -152,7 +159,7 @@ impl<S: Sockets> Hub<S> {
     /// Records a peer's refusal of this node, if the refusal is permanent.
     pub(super) fn fence(&self, refusal: Refusal) {
         if refusal.is_final() {
-            self.fenced.set_where(Option::is_none, Some(refusal));
+            self.fenced.set_if(Option::is_none, Some(refusal));
         }
     }
 
@@ -161,10 +168,10 @@ impl<S: Sockets> Hub<S> {
     }
 
     /// Sets this node's cluster id.
-    pub(super) fn belong(&self, cluster: ClusterId) {
+    pub(super) fn set_cluster(&self, cluster: ClusterId) {
         let mut mine = lock(&self.cluster);
         *mine = Some(cluster);
-        let me = self.me.follow().get();
+        let me = self.me.subscribe().get();
         self.me.set(PeerIdentity { cluster: *mine, ..me });
     }
 
@@ -175,7 +182,7 @@ impl<S: Sockets> Hub<S> {
         class: Class,
     ) -> Result<Arc<Link>, NotDelivered> {
         let mut links = lock(&self.links);
-        if self.stop.follow().get() {
+        if self.stop.subscribe().get() {
             return Err(NotDelivered::Closed);
         }
         if let Some(link) = links.get(&(address, class)) {
@@ -187,76 +194,76 @@ impl<S: Sockets> Hub<S> {
         let link = Arc::new(Link::new(address, class));
         links.insert((address, class), link.clone());
         // The receiver is gone if the network has just closed.
-        self.openings.send(link.clone()).map_err(|_| NotDelivered::Closed)?;
+        self.new_links.send(link.clone()).map_err(|_| NotDelivered::Closed)?;
         Ok(link)
     }
 
     /// Wakes the links to `address` from their backoff, because its node has just connected to this
     /// one.
-    pub(super) fn comes(&self, address: SocketAddr) {
+    pub(super) fn on_peer_connected(&self, address: SocketAddr) {
         let links = lock(&self.links);
         let own = links.range((address, Class::Raft)..).take_while(|((to, _), _)| *to == address);
-        own.for_each(|(_, link)| link.comes());
+        own.for_each(|(_, link)| link.on_peer_connected());
     }
 
     /// Removes a link if its queue is empty. Returns whether it was removed.
-    pub(super) fn retire(&self, link: &Link) -> bool {
+    pub(super) fn remove_if_idle(&self, link: &Link) -> bool {
         let mut links = lock(&self.links);
-        let retired = link.outbox.close_if_empty();
-        if retired {
+        let is_removed = link.outbox.close_if_empty();
+        if is_removed {
             links.remove(&(link.address, link.class));
         }
-        retired
+        is_removed
     }
 
     /// Closes all links. Queued frames are not delivered.
-    pub(super) fn end_links(&self) {
+    pub(super) fn close_links(&self) {
         let links = std::mem::take(&mut *lock(&self.links));
-        links.values().for_each(|link| link.end());
+        links.values().for_each(|link| link.close());
     }
 
     /// Records a warning about an address. Returns whether it is new and should be logged.
-    pub(super) fn complain(&self, about: IpAddr, what: &str) -> bool {
-        let mut complaints = lock(&self.complaints);
-        if complaints.len() >= COMPLAINTS_MAX {
-            complaints.clear();
+    pub(super) fn should_warn(&self, about: IpAddr, what: &str) -> bool {
+        let mut warnings = lock(&self.logged_warnings);
+        if warnings.len() >= LOGGED_WARNINGS_MAX {
+            warnings.clear();
         }
-        complaints.insert((about, what.to_owned()))
+        warnings.insert((about, what.to_owned()))
     }
 
     /// Forgets the warnings about an address after a successful handshake.
-    pub(super) fn content(&self, with: IpAddr) {
-        lock(&self.complaints).retain(|(about, _)| *about != with);
+    pub(super) fn clear_warnings(&self, address: IpAddr) {
+        lock(&self.logged_warnings).retain(|(about, _)| *about != address);
     }
 
     pub(super) fn send_datagram(&self, to: SocketAddr, message: &[u8]) {
         let fits = message.len() <= DATAGRAM_BYTES_MAX;
         if fits && self.sockets.send_datagram(to, message).is_ok() {
-            self.counters.datagrams_sent.more();
+            self.counters.datagrams_sent.increment();
         } else {
-            self.counters.datagrams_dropped.more();
+            self.counters.datagrams_dropped.increment();
         }
     }
 
     /// Receives and delivers datagrams until the network closes.
     pub(super) async fn receive_datagrams(self: Arc<Self>) {
-        let mut stopped = self.stop.follow();
+        let mut stopped = self.stop.subscribe();
         // One extra byte, to detect oversized datagrams.
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX + 1];
         loop {
             let received = tokio::select! {
                 biased;
-                _ = stopped.until(|stop| *stop) => return,
+                _ = stopped.wait_for(|stop| *stop) => return,
                 received = self.sockets.receive_datagram(&mut buffer) => received,
             };
             // An error here concerns an earlier send, so ignore it.
             let Ok((length, from)) = received else { continue };
-            self.counters.datagrams_received.more();
+            self.counters.datagrams_received.increment();
             let body = Bytes::copy_from_slice(&buffer[..length]);
             if length > DATAGRAM_BYTES_MAX
                 || !self.inboxes.deliver_datagram(Datagram { from, body })
             {
-                self.counters.datagrams_dropped.more();
+                self.counters.datagrams_dropped.increment();
             }
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::answer::{Answerer, Datagram, Incoming};
+use super::incoming::{Datagram, Incoming, Responder};
 use super::{Lane, PeerIdentity};
 
 /// Maximum number of queued messages per lane.
@@ -44,7 +44,7 @@ impl Inbound {
 struct Inbox {
     sender: mpsc::Sender<Incoming>,
     /// One permit per byte.
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// The senders of all lanes.
@@ -59,19 +59,19 @@ impl Inboxes {
         let lanes = Lane::ALL.map(|lane| {
             let (sender, receiver) = mpsc::channel(INBOX_FRAMES_MAX);
             receivers[usize::from(lane.number())] = Some(receiver);
-            Inbox { sender, room: Arc::new(Semaphore::new(lane.inbox_bytes_max())) }
+            Inbox { sender, permits: Arc::new(Semaphore::new(lane.inbox_bytes_max())) }
         });
         let (datagrams, received) = mpsc::channel(DATAGRAMS_MAX);
         (Self { lanes, datagrams }, Inbound { lanes: receivers, datagrams: Some(received) })
     }
 
-    fn of(&self, lane: Lane) -> &Inbox {
+    fn inbox(&self, lane: Lane) -> &Inbox {
         &self.lanes[usize::from(lane.number())]
     }
 
     /// Whether the lane has a receiver.
-    pub(super) fn is_heard(&self, lane: Lane) -> bool {
-        !self.of(lane).sender.is_closed()
+    pub(super) fn has_receiver(&self, lane: Lane) -> bool {
+        !self.inbox(lane).sender.is_closed()
     }
 
     /// Delivers a message, waiting for space in the inbox. If the receiver is dropped meanwhile, a
@@ -81,14 +81,14 @@ impl Inboxes {
         lane: Lane,
         from: Arc<PeerIdentity>,
         body: Bytes,
-        answer: Option<Answerer>,
+        answer: Option<Responder>,
     ) {
-        let inbox = self.of(lane);
+        let inbox = self.inbox(lane);
         let bytes = u32::try_from(body.len()).expect("a frame's length fits in u32");
-        let room = inbox.room.clone().acquire_many_owned(bytes).await;
-        let _room = room.expect("the semaphore is never closed");
+        let permit = inbox.permits.clone().acquire_many_owned(bytes).await;
+        let _permit = permit.expect("the semaphore is never closed");
         // On error the message is dropped, and its responder notifies the requester.
-        let _ = inbox.sender.send(Incoming { from, lane, body, answer, _room }).await;
+        let _ = inbox.sender.send(Incoming { from, lane, body, answer, _permit }).await;
     }
 
     /// Delivers a datagram without waiting. Returns whether it was accepted.

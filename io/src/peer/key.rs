@@ -8,7 +8,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 /// MAC length in bytes.
-pub(super) const SEAL_BYTES: usize = 32;
+pub(super) const MAC_BYTES: usize = 32;
 
 /// The secret of a cluster. It is never printed.
 #[derive(Clone)]
@@ -27,23 +27,24 @@ impl ClusterKey {
     }
 
     /// Computes HMAC-SHA-256 (RFC 2104) over the sender's role, the transcript and the new message.
-    fn mac(&self, speaker: Speaker, before: &[u8], now: &[u8]) -> Hmac<Sha256> {
-        let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(&self.0).expect("HMAC accepts keys of any length");
+    fn mac(&self, role: Role, transcript: &[u8], message: &[u8]) -> Hmac<Sha256> {
+        let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(&self.0)
+            .expect("HMAC accepts keys of any length");
         // The role prevents an attacker without the key from reflecting a node's own messages.
-        mac.update(&[speaker as u8]);
-        mac.update(&(before.len() as u64).to_le_bytes());
-        mac.update(before);
-        mac.update(now);
+        mac.update(&[role as u8]);
+        mac.update(&(transcript.len() as u64).to_le_bytes());
+        mac.update(transcript);
+        mac.update(message);
         mac
     }
 
-    pub(super) fn seal(&self, speaker: Speaker, before: &[u8], now: &[u8]) -> [u8; SEAL_BYTES] {
-        self.mac(speaker, before, now).finalize().into_bytes().into()
+    pub(super) fn sign(&self, role: Role, transcript: &[u8], message: &[u8]) -> [u8; MAC_BYTES] {
+        self.mac(role, transcript, message).finalize().into_bytes().into()
     }
 
     /// Verifies a MAC in constant time.
-    pub(super) fn fits(&self, speaker: Speaker, before: &[u8], now: &[u8], seal: &[u8]) -> bool {
-        self.mac(speaker, before, now).verify_slice(seal).is_ok()
+    pub(super) fn verify(&self, role: Role, transcript: &[u8], message: &[u8], tag: &[u8]) -> bool {
+        self.mac(role, transcript, message).verify_slice(tag).is_ok()
     }
 }
 
@@ -55,12 +56,12 @@ impl fmt::Debug for ClusterKey {
 
 /// The side of a connection that sends a handshake message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Speaker {
+pub(super) enum Role {
     Dialer = 1,
     Acceptor = 2,
 }
 
-impl Speaker {
+impl Role {
     pub(super) fn other(self) -> Self {
         match self {
             Self::Dialer => Self::Acceptor,

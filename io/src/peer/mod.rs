@@ -13,44 +13,44 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::ids::{ClusterId, DiskId};
 
-mod answer;
+mod acceptor;
 mod backoff;
+mod boots;
 mod calls;
 mod counters;
-mod dice;
+mod dialer;
 pub mod frame;
+mod framed;
 mod handshake;
 mod hello;
 mod hub;
 mod inbox;
+mod incoming;
 mod key;
 mod lane;
-mod link;
 mod location;
 mod options;
 mod outbox;
 mod peers;
-mod pump;
-mod runs;
+mod rng;
 mod sockets;
 #[cfg(not(madsim))]
 pub mod tcp;
-mod visitor;
 
-pub use answer::{Answerer, Datagram, Incoming};
-pub use counters::{Counter, Counters};
-pub use hello::{PeerIdentity, Refusal};
-pub use inbox::Inbound;
-pub use key::ClusterKey;
-pub use lane::{Class, Lane};
-pub(crate) use location::Location;
-pub use options::{Options, Pace};
-pub use peers::Peers;
-pub use runs::Runs;
-pub use sockets::{Halves, Sockets};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::peer::*;
+pub use boots::KnownBoots;
+pub use counters::{Counter, Counters};
+pub use hello::{PeerIdentity, Refusal};
+pub use inbox::Inbound;
+pub use incoming::{Datagram, Incoming, Responder};
+pub use key::ClusterKey;
+pub use lane::{Class, Lane};
+pub(crate) use location::Location;
+pub use options::{Options, Timeouts};
+pub use peers::Peers;
+pub use sockets::{Halves, Sockets};
 
 /// Maximum datagram size in bytes, chosen to fit in one packet on common networks.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;
@@ -118,7 +118,7 @@ pub trait Network: Clone + Send + Sync + 'static {
 
     /// Sets the boots that are registered in the metadata. Connections from superseded boots are
     /// closed, and new ones are rejected.
-    fn know(&self, runs: Runs);
+    fn know(&self, runs: KnownBoots);
 }
 
 /// The reason why a call returned no response.

@@ -9,7 +9,7 @@ use super::{ClusterKey, VERSIONS};
 
 /// The timeouts and intervals of the peer network.
 #[derive(Clone, Debug)]
-pub struct Pace {
+pub struct Timeouts {
     /// Timeout for connecting and the handshake together.
     pub connect_max: Duration,
     /// A keepalive is sent after this long without an outgoing frame.
@@ -24,7 +24,7 @@ pub struct Pace {
     pub retry_delay_max: Duration,
 }
 
-impl Default for Pace {
+impl Default for Timeouts {
     fn default() -> Self {
         Self {
             connect_max: Duration::from_secs(2),
@@ -58,7 +58,7 @@ pub struct Options {
     /// The seed for nonces and jitter.
     pub entropy: [u8; 32],
     /// Timeouts and intervals.
-    pub pace: Pace,
+    pub pace: Timeouts,
     /// Whether to compress large frames. Useful on slow or metered links.
     pub packs: bool,
     /// The oldest and newest supported protocol versions.
@@ -78,7 +78,7 @@ impl Options {
             cluster: None,
             key: None,
             entropy,
-            pace: Pace::default(),
+            pace: Timeouts::default(),
             packs: false,
             versions: VERSIONS,
         }

@@ -14,21 +14,21 @@ pub(super) const FRAMES_MAX: usize = 8_192;
 
 /// A queued frame.
 #[derive(Debug)]
-pub(super) struct Item {
+pub(super) struct QueuedFrame {
     pub(super) frame: Frame,
     /// If set, the frame is sent only to the node with this disk id.
-    pub(super) only: Option<DiskId>,
+    pub(super) required_disk: Option<DiskId>,
 }
 
 /// The reason why a frame was not enqueued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NotTaken {
+pub(super) enum PushError {
     Full,
     Closed,
 }
 
 struct Queue {
-    items: VecDeque<Item>,
+    items: VecDeque<QueuedFrame>,
     bytes: usize,
     closed: bool,
     /// The task that is waiting for a frame.
@@ -47,14 +47,14 @@ impl Outbox {
         Self { queue: Mutex::new(queue), bytes_max }
     }
 
-    pub(super) fn push(&self, item: Item) -> Result<(), NotTaken> {
+    pub(super) fn push(&self, item: QueuedFrame) -> Result<(), PushError> {
         let mut queue = lock(&self.queue);
         let bytes = queue.bytes + item.frame.wire_bytes();
         if queue.closed {
-            return Err(NotTaken::Closed);
+            return Err(PushError::Closed);
         }
         if bytes > self.bytes_max || queue.items.len() >= FRAMES_MAX {
-            return Err(NotTaken::Full);
+            return Err(PushError::Full);
         }
         queue.bytes = bytes;
         queue.items.push_back(item);
@@ -65,7 +65,7 @@ impl Outbox {
     }
 
     /// Moves about `bytes_max` bytes of frames from the front of the queue to `batch`.
-    pub(super) fn take(&self, bytes_max: usize, batch: &mut Vec<Item>) {
+    pub(super) fn take(&self, bytes_max: usize, batch: &mut Vec<QueuedFrame>) {
         let mut queue = lock(&self.queue);
         let mut bytes = 0;
         while bytes < bytes_max
@@ -75,11 +75,15 @@ impl Outbox {
             batch.push(item);
         }
         queue.bytes -= bytes;
-        assert!(queue.bytes == 0 || !queue.items.is_empty(), "the queue is empty but accounts for {} bytes", queue.bytes);
+        assert!(
+            queue.bytes == 0 || !queue.items.is_empty(),
+            "the queue is empty but accounts for {} bytes",
+            queue.bytes
+        );
     }
 
     /// Removes and returns all queued frames.
-    pub(super) fn drain(&self) -> Vec<Item> {
+    pub(super) fn drain(&self) -> Vec<QueuedFrame> {
         let mut all = Vec::new();
         self.take(usize::MAX, &mut all);
         all
@@ -88,8 +92,8 @@ impl Outbox {
     /// Removes a request whose caller stopped waiting.
     pub(super) fn withdraw(&self, id: u64) {
         let mut queue = lock(&self.queue);
-        let asks = |item: &Item| item.frame.kind == Kind::Ask && item.frame.id == id;
-        if let Some(at) = queue.items.iter().position(asks)
+        let is_match = |item: &QueuedFrame| item.frame.kind == Kind::Ask && item.frame.id == id;
+        if let Some(at) = queue.items.iter().position(is_match)
             && let Some(item) = queue.items.remove(at)
         {
             queue.bytes -= item.frame.wire_bytes();
@@ -104,13 +108,13 @@ impl Outbox {
     }
 
     /// Closes the queue, and returns the frames still in it.
-    pub(super) fn close(&self) -> Vec<Item> {
+    pub(super) fn close(&self) -> Vec<QueuedFrame> {
         lock(&self.queue).closed = true;
         self.drain()
     }
 
     /// Waits until the queue is not empty. Only one task may wait at a time.
-    pub(super) async fn filled(&self) {
+    pub(super) async fn wait_for_frame(&self) {
         let filled = std::future::poll_fn(|context| {
             let mut queue = lock(&self.queue);
             if !queue.items.is_empty() {
@@ -130,35 +134,38 @@ mod tests {
     use super::*;
     use crate::peer::Lane;
 
-    fn ask(id: u64, bytes: usize) -> Item {
+    fn request(id: u64, bytes: usize) -> QueuedFrame {
         let body = vec![0; bytes].into();
-        Item { frame: Frame { kind: Kind::Ask, lane: Lane::Data, id, body }, only: None }
+        QueuedFrame {
+            frame: Frame { kind: Kind::Ask, lane: Lane::Data, id, body },
+            required_disk: None,
+        }
     }
 
     #[test]
     fn bytes_and_frames_are_bounded() {
         let outbox = Outbox::new(300);
-        assert_eq!(outbox.push(ask(1, 100)), Ok(()));
-        assert_eq!(outbox.push(ask(2, 300)), Err(NotTaken::Full));
-        assert_eq!(outbox.push(ask(3, 100)), Ok(()));
-        assert_eq!(outbox.push(ask(4, 100)), Err(NotTaken::Full));
+        assert_eq!(outbox.push(request(1, 100)), Ok(()));
+        assert_eq!(outbox.push(request(2, 300)), Err(PushError::Full));
+        assert_eq!(outbox.push(request(3, 100)), Ok(()));
+        assert_eq!(outbox.push(request(4, 100)), Err(PushError::Full));
         outbox.withdraw(1);
-        assert_eq!(outbox.push(ask(5, 100)), Ok(()));
+        assert_eq!(outbox.push(request(5, 100)), Ok(()));
         let ids: Vec<_> = outbox.drain().iter().map(|item| item.frame.id).collect();
         assert_eq!(ids, [3, 5]);
         let many = Outbox::new(usize::MAX);
         for id in 0..FRAMES_MAX as u64 {
-            assert_eq!(many.push(ask(id, 0)), Ok(()));
+            assert_eq!(many.push(request(id, 0)), Ok(()));
         }
-        assert_eq!(many.push(ask(0, 0)), Err(NotTaken::Full));
+        assert_eq!(many.push(request(0, 0)), Err(PushError::Full));
     }
 
     #[test]
-    fn a_closed_one_takes_nothing() {
+    fn closed_outbox_rejects_frames() {
         let outbox = Outbox::new(300);
-        assert_eq!(outbox.push(ask(1, 1)), Ok(()));
+        assert_eq!(outbox.push(request(1, 1)), Ok(()));
         assert!(!outbox.close_if_empty(), "a frame is queued");
         assert_eq!(outbox.close().len(), 1);
-        assert_eq!(outbox.push(ask(1, 1)), Err(NotTaken::Closed));
+        assert_eq!(outbox.push(request(1, 1)), Err(PushError::Closed));
     }
 }

@@ -8,20 +8,20 @@ use bytes::Bytes;
 use sprawl_core::ids::{ClusterId, DiskId};
 use tokio::time::timeout;
 
-use super::hub::{Hub, Openings};
+use super::dialer::Link;
+use super::hub::{Hub, NewLinks};
 use super::inbox::Inbound;
-use super::link::Link;
 use super::location::Location;
 use super::options::Options;
-use super::outbox::NotTaken;
+use super::outbox::PushError;
 use super::{
-    CallError, Counters, Lane, Network, NotDelivered, Peer, PeerIdentity, Refusal, Runs, Sockets,
-    Unknown, link, visitor,
+    CallError, Counters, KnownBoots, Lane, Network, NotDelivered, Peer, PeerIdentity, Refusal,
+    Sockets, Unknown, acceptor, dialer,
 };
-use crate::sync::watch::Follower;
+use crate::sync::watch::WatchReceiver;
 
 /// Maximum attempts to enqueue on a link. An idle link may close just after it is looked up.
-const LOOKS_MAX: usize = 3;
+const ENQUEUE_ATTEMPTS_MAX: usize = 3;
 
 /// A [`Network`] over a [`Sockets`] implementation. Clones share the same network.
 pub struct Peers<S> {
@@ -44,12 +44,15 @@ impl<S: Sockets> Peers<S> {
     #[must_use]
     pub fn start(sockets: S, options: Options) -> (Self, Inbound) {
         let pace = &options.pace;
-        assert!(pace.alive_every * 2 <= pace.silence_max, "alive_every must be at most half of silence_max: {pace:?}");
-        let (hub, inbound, openings) = Hub::new(sockets, options);
+        assert!(
+            pace.alive_every * 2 <= pace.silence_max,
+            "alive_every must be at most half of silence_max: {pace:?}"
+        );
+        let (hub, inbound, new_links) = Hub::new(sockets, options);
         let hub = Arc::new(hub);
-        tokio::spawn(visitor::receive(hub.clone()));
+        tokio::spawn(acceptor::accept_loop(hub.clone()));
         tokio::spawn(hub.clone().receive_datagrams());
-        tokio::spawn(serve_links(hub.clone(), openings));
+        tokio::spawn(serve_links(hub.clone(), new_links));
         (Self { hub }, inbound)
     }
 
@@ -66,14 +69,14 @@ impl<S: Sockets> Peers<S> {
     }
 
     /// Watches this node's peer identity, including its cluster once it has one.
-    pub(crate) fn identity(&self) -> Follower<PeerIdentity> {
-        self.hub.me.follow()
+    pub(crate) fn identity(&self) -> WatchReceiver<PeerIdentity> {
+        self.hub.me.subscribe()
     }
 
     /// Watches for a permanent refusal: a peer's report that this data directory is stale or a
     /// copy.
-    pub(crate) fn fenced(&self) -> Follower<Option<Refusal>> {
-        self.hub.fenced.follow()
+    pub(crate) fn fenced(&self) -> WatchReceiver<Option<Refusal>> {
+        self.hub.fenced.subscribe()
     }
 
     /// Sets or clears the address at which a member is reached until it has registered. It applies
@@ -86,27 +89,27 @@ impl<S: Sockets> Peers<S> {
     /// unknown outcome.
     pub fn close(&self) {
         self.hub.stop.set(true);
-        self.hub.end_links();
+        self.hub.close_links();
     }
 
     /// Checks the message size, looks up the link to a peer and calls `push` on it.
-    fn hand<T>(
+    fn enqueue<T>(
         &self,
         to: SocketAddr,
         lane: Lane,
         message: &Bytes,
-        hand: impl Fn(&Link) -> Result<T, NotTaken>,
+        push: impl Fn(&Link) -> Result<T, PushError>,
     ) -> Result<(T, Arc<Link>), NotDelivered> {
         let (bytes, bytes_max) = (message.len(), lane.body_bytes_max());
         if bytes > bytes_max {
             return Err(NotDelivered::TooLong { bytes, bytes_max });
         }
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..ENQUEUE_ATTEMPTS_MAX {
             let link = self.hub.link(to, lane.class())?;
-            match hand(&link) {
-                Ok(handed) => return Ok((handed, link)),
-                Err(NotTaken::Full) => return Err(NotDelivered::Full),
-                Err(NotTaken::Closed) => {}
+            match push(&link) {
+                Ok(pushed) => return Ok((pushed, link)),
+                Err(PushError::Full) => return Err(NotDelivered::Full),
+                Err(PushError::Closed) => {}
             }
         }
         Err(NotDelivered::Closed)
@@ -115,27 +118,27 @@ impl<S: Sockets> Peers<S> {
 
 /// An outstanding request. Dropping the guard removes the request from the queue if it is still
 /// unsent.
-struct Asking {
+struct CallGuard {
     link: Arc<Link>,
     id: u64,
-    over: bool,
+    is_finished: bool,
 }
 
-impl Asking {
-    fn give_up(&mut self) -> CallError {
-        self.over = true;
-        let known = self.link.calls.give_up(self.id);
-        if matches!(known, CallError::NotDelivered(_)) {
+impl CallGuard {
+    fn cancel(&mut self) -> CallError {
+        self.is_finished = true;
+        let error = self.link.calls.cancel(self.id);
+        if matches!(error, CallError::NotDelivered(_)) {
             self.link.outbox.withdraw(self.id);
         }
-        known
+        error
     }
 }
 
-impl Drop for Asking {
+impl Drop for CallGuard {
     fn drop(&mut self) {
-        if !self.over {
-            self.give_up();
+        if !self.is_finished {
+            self.cancel();
         }
     }
 }
@@ -148,30 +151,31 @@ impl<S: Sockets> Network for Peers<S> {
         request: Bytes,
         wait: Duration,
     ) -> impl Future<Output = Result<Bytes, CallError>> + Send + 'static {
-        let to = self.hub.whereabouts(to.into());
-        let ask = |link: &Link| link.ask(lane, request.clone(), to.disk);
-        let asked = self.hand(to.address, lane, &request, ask);
-        let asked = asked.map(|((id, told), link)| (Asking { link, id, over: false }, told));
+        let to = self.hub.resolve(to.into());
+        let push = |link: &Link| link.enqueue_request(lane, request.clone(), to.disk);
+        let enqueued = self.enqueue(to.address, lane, &request, push);
+        let enqueued = enqueued
+            .map(|((id, receiver), link)| (CallGuard { link, id, is_finished: false }, receiver));
         async move {
-            let (mut asking, told) = asked?;
-            match timeout(wait, told).await {
+            let (mut guard, receiver) = enqueued?;
+            match timeout(wait, receiver).await {
                 Ok(outcome) => {
-                    asking.over = true;
+                    guard.is_finished = true;
                     // The link holds the sender for as long as it exists.
                     outcome.unwrap_or(Err(Unknown::Broken.into()))
                 }
-                Err(_) => Err(asking.give_up()),
+                Err(_) => Err(guard.cancel()),
             }
         }
     }
 
     fn tell(&self, to: impl Into<Peer> + Send, lane: Lane, message: Bytes) {
-        let to = self.hub.whereabouts(to.into());
-        let tell = |link: &Link| link.tell(lane, message.clone(), to.disk);
-        match self.hand(to.address, lane, &message, tell) {
+        let to = self.hub.resolve(to.into());
+        let push = |link: &Link| link.enqueue_message(lane, message.clone(), to.disk);
+        match self.enqueue(to.address, lane, &message, push) {
             Ok(_) => {}
-            Err(NotDelivered::Closed) => self.hub.counters.dropped_unreachable.more(),
-            Err(_) => self.hub.counters.dropped_full.more(),
+            Err(NotDelivered::Closed) => self.hub.counters.dropped_unreachable.increment(),
+            Err(_) => self.hub.counters.dropped_full.increment(),
         }
     }
 
@@ -180,26 +184,26 @@ impl<S: Sockets> Network for Peers<S> {
     }
 
     fn belong(&self, cluster: ClusterId) {
-        self.hub.belong(cluster);
+        self.hub.set_cluster(cluster);
     }
 
-    fn know(&self, runs: Runs) {
-        self.hub.know(runs);
+    fn know(&self, runs: KnownBoots) {
+        self.hub.set_known_boots(runs);
     }
 }
 
 /// Spawns a task for each new link, until the network closes.
-async fn serve_links<S: Sockets>(hub: Arc<Hub<S>>, mut openings: Openings) {
-    let mut stopped = hub.stop.follow();
+async fn serve_links<S: Sockets>(hub: Arc<Hub<S>>, mut new_links: NewLinks) {
+    let mut stopped = hub.stop.subscribe();
     loop {
         let opened = tokio::select! {
             biased;
-            _ = stopped.until(|stop| *stop) => return,
-            opened = openings.recv() => opened,
+            _ = stopped.wait_for(|stop| *stop) => return,
+            opened = new_links.recv() => opened,
         };
         match opened {
             Some(link) => {
-                tokio::spawn(link::serve(hub.clone(), link));
+                tokio::spawn(dialer::serve(hub.clone(), link));
             }
             None => return,
         }

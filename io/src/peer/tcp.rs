@@ -18,11 +18,11 @@ const ACCEPT_QUEUE_MAX: u32 = 1_024;
 /// A TCP listener and a UDP socket on the same port.
 #[derive(Clone, Debug)]
 pub struct TcpSockets {
-    shared: Arc<Bound>,
+    shared: Arc<BoundSockets>,
 }
 
 #[derive(Debug)]
-struct Bound {
+struct BoundSockets {
     listener: TcpListener,
     datagrams: UdpSocket,
     local: SocketAddr,
@@ -47,7 +47,7 @@ impl TcpSockets {
     }
 }
 
-async fn bind_once(at: SocketAddr) -> io::Result<Bound> {
+async fn bind_once(at: SocketAddr) -> io::Result<BoundSockets> {
     let socket = if at.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // Connections of the previous process may still be in TIME_WAIT.
     socket.set_reuseaddr(true)?;
@@ -57,7 +57,7 @@ async fn bind_once(at: SocketAddr) -> io::Result<Bound> {
     let datagrams = UdpSocket::bind(local).await?;
     // `try_send_to` fails until the runtime has seen the socket become writable.
     datagrams.writable().await?;
-    Ok(Bound { listener, datagrams, local })
+    Ok(BoundSockets { listener, datagrams, local })
 }
 
 fn halves(stream: TcpStream) -> io::Result<Halves<TcpSockets>> {

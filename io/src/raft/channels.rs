@@ -92,9 +92,9 @@ impl<T: OptionalSend> oneshot::OneshotSender<T> for OnceSender<T> {
 }
 
 /// An async mutex.
-pub(crate) struct Guarded<T>(tokio::sync::Mutex<T>);
+pub(crate) struct AsyncMutex<T>(tokio::sync::Mutex<T>);
 
-impl<T: OptionalSend + 'static> mutex::Mutex<T> for Guarded<T> {
+impl<T: OptionalSend + 'static> mutex::Mutex<T> for AsyncMutex<T> {
     type Guard<'a> = tokio::sync::MutexGuard<'a, T>;
 
     fn new(value: T) -> Self {

@@ -13,7 +13,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use openraft::errors::RPCError;
 use openraft::raft::AppendEntriesResponse;
 
-use super::kinds::{HEARTBEAT_MS, Kinds, LogId, Vote};
+use super::type_config::{HEARTBEAT_MS, LogId, TypeConfig, Vote};
 
 /// The timeout of one heartbeat. It bounds the age of a response that renews the lease, and the
 /// number of heartbeats in flight.
@@ -21,7 +21,7 @@ pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest wait for a response before the next heartbeat may be sent.
 const RESPONSE_WAIT: Duration = Duration::from_millis(HEARTBEAT_MS * 4 / 5);
 
-type Response = Result<AppendEntriesResponse<Kinds>, RPCError<Kinds>>;
+type Response = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
 /// A heartbeat's vote and previous log id.
 type Heartbeat = (Vote, Option<LogId>);
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     /// Answers a first heartbeat late, and returns what is reported for the second one.
-    async fn reported(response: AppendEntriesResponse<Kinds>, second: Heartbeat) -> bool {
+    async fn reported(response: AppendEntriesResponse<TypeConfig>, second: Heartbeat) -> bool {
         let mut heartbeats = Heartbeats::default();
         let (respond, late) = oneshot::channel();
         let call = async { Ok(late.await.expect("the response is sent")) };

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
+use sprawl_core::cluster::bootstrap::{SeedRequest, SeedResponse};
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
-use sprawl_core::cluster::founding::{SeedAnswer, SeedQuestion};
-use sprawl_core::cluster::message::JoinRefused;
+use sprawl_core::cluster::message::JoinError;
 use sprawl_core::ids::{ChangeIndex, NodeId};
 use sprawl_core::testing::raft_model::{RaftEvent, Recovered};
 use sprawl_core::time::Time;
@@ -20,57 +20,57 @@ use sprawl_core::wire;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::entry::{FOUNDER, Newcomer, turned_away};
-use super::kinds::{Kinds, LogId, Place};
-use super::log::{Disk, Log};
-use super::machine::Metadata;
-use super::network::Routes;
-use super::observed::Observed;
+use super::bootstrap::{BOOTSTRAP_NODE_ID, Joiner, wait_for_refusal};
+use super::events::EventReporter;
+use super::log::{LogStore, MetadataWriter};
+use super::network::ClientFactory;
 use super::proposals::Proposals;
-use super::rivals::Rivals;
-use super::serving::Serving;
+use super::rpc_server::RpcServer;
+use super::state_machine::MetadataStateMachine;
 use super::stored::Membership;
 use super::ticks::Ticks;
+use super::tie_breaker::TieBreaker;
+use super::type_config::{LogId, RaftNode, TypeConfig};
 use super::watch::Watcher;
 use super::{
-    Applied, BadMetadata, CHANGES_MAX, Group, PROPOSALS_MAX, Raft, Search, Stored, VISITORS_MAX,
-    Visitor, kinds, stored,
+    AppliedState, BadMetadata, BootstrapConfig, CHANGES_MAX, JOIN_REQUESTS_MAX, PROPOSALS_MAX,
+    PendingJoin, Raft, RaftHandle, StoredState, stored, type_config,
 };
-use crate::call::Ended;
+use crate::call::ExitReason;
 use crate::clock::Clock;
-use crate::join::DoorAsk;
+use crate::join::JoinRequest;
 use crate::peer::{Inbound, Incoming, Lane, Network};
 use crate::storage::Cell;
-use crate::sync::watch::{Follower, Signal};
+use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::writer::WriterHandle;
 
 /// Timeout of the request that a moved node sends to its previous address.
-const LOOK_WAIT: Duration = Duration::from_secs(3);
+const PREVIOUS_ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Granularity of the last quorum acknowledgement time, in microseconds. It is far finer than
 /// needed. Rounding avoids sending the control loop a new status for every acknowledgement.
-const QUORUM_GRAIN: u64 = 50_000;
+const QUORUM_ACK_GRANULARITY: u64 = 50_000;
 
 /// The network, and the inbound lanes that the Raft member serves.
-pub(crate) struct Reached<N> {
+pub(crate) struct RaftLanes<N> {
     network: N,
-    door: mpsc::Receiver<Incoming>,
+    join_lane: mpsc::Receiver<Incoming>,
     requests: mpsc::Receiver<Incoming>,
-    pieces: mpsc::Receiver<Incoming>,
+    snapshot_chunks: mpsc::Receiver<Incoming>,
 }
 
-impl<N> Reached<N> {
+impl<N> RaftLanes<N> {
     pub(crate) fn new(network: N, inbound: &mut Inbound) -> Self {
         Self {
             network,
-            door: inbound.lane(Lane::Join),
+            join_lane: inbound.lane(Lane::Join),
             requests: inbound.lane(Lane::Raft),
-            pieces: inbound.lane(Lane::Snapshot),
+            snapshot_chunks: inbound.lane(Lane::Snapshot),
         }
     }
 }
 
 /// This node's member of the metadata Raft group.
-pub(crate) struct Member<N, C> {
+pub(crate) struct RaftMember<N, C> {
     membership: Option<Membership>,
     /// Whether this node is the only voter, and so can elect itself immediately.
     is_alone: bool,
@@ -78,82 +78,83 @@ pub(crate) struct Member<N, C> {
     moved_from: Option<SocketAddr>,
     /// Whether the committed metadata on disk lists any nodes.
     knows_others: bool,
-    search: Search,
+    bootstrap: BootstrapConfig,
     clock: C,
-    log: Log,
-    metadata: Metadata,
-    disk: Disk,
-    observed: Observed,
+    log: LogStore,
+    metadata: MetadataStateMachine,
+    writer: MetadataWriter,
+    events: EventReporter,
     /// The Raft state found on disk at the start, for the observer.
     recovered: Recovered,
-    reached: Reached<N>,
+    lanes: RaftLanes<N>,
     proposals: Proposals,
     changes: mpsc::Receiver<RaftChange>,
-    visitors: mpsc::Sender<Visitor>,
-    status: Signal<RaftStatus>,
-    waits: Signal<Option<String>>,
-    stop: Signal<Option<Ended>>,
-    stopped: Follower<Option<Ended>>,
+    join_requests: mpsc::Sender<PendingJoin>,
+    status: WatchSender<RaftStatus>,
+    wait_reason: WatchSender<Option<String>>,
+    stop: WatchSender<Option<ExitReason>>,
+    stopped: WatchReceiver<Option<ExitReason>>,
 }
 
-impl<N: Network, C: Clock> Member<N, C> {
+impl<N: Network, C: Clock> RaftMember<N, C> {
     /// Creates the member from its stored state, along with the control loop's handle to it.
     pub(crate) fn new(
-        mut stored: Stored,
-        applied: Applied,
-        search: Search,
-        reached: Reached<N>,
-        (clock, writer, observed): (C, WriterHandle, Observed),
-        stop: Signal<Option<Ended>>,
-    ) -> Result<(Self, Group), BadMetadata> {
+        mut stored: StoredState,
+        applied: AppliedState,
+        bootstrap: BootstrapConfig,
+        lanes: RaftLanes<N>,
+        (clock, writer, events): (C, WriterHandle, EventReporter),
+        stop: WatchSender<Option<ExitReason>>,
+    ) -> Result<(Self, RaftHandle), BadMetadata> {
         // Bounded by the changes that the disk can commit while the control loop is busy.
         let (decide, decisions) = mpsc::unbounded_channel();
         let (propose, proposed) = mpsc::channel(PROPOSALS_MAX);
         let (change, changes) = mpsc::channel(CHANGES_MAX);
-        let (visit, visitors) = mpsc::channel(VISITORS_MAX);
+        let (join_sender, join_requests) = mpsc::channel(JOIN_REQUESTS_MAX);
         let membership = stored.membership;
-        let all = stored.all()?;
+        let all = stored.apply_all()?;
         let is_alone = membership.is_some_and(|me| all.voters().eq([me.node]));
-        let disk = Disk::new(writer);
-        let said = &search.said;
+        let disk = MetadataWriter::new(writer);
+        let registration = &bootstrap.registration;
         // The stored commit index lags, so the last registration may lie beyond it.
-        let registered_at = all.view.nodes.get(&said.disk).map(|node| node.address);
-        let moved_from = registered_at.filter(|address| *address != said.address);
+        let registered_at = all.view.nodes.get(&registration.disk).map(|node| node.address);
+        let moved_from = registered_at.filter(|address| *address != registration.address);
         let knows_others = !applied.view.nodes.is_empty();
-        let recovered = observed.recovered(&stored);
+        let recovered = events.recovered(&stored);
         let snapshot = stored.snapshot.take();
-        let log = Log::new(&mut stored, disk.clone(), observed.clone());
+        let log = LogStore::new(&mut stored, disk.clone(), events.clone());
         let version = applied.view.version;
-        let metadata = Metadata::new(applied, snapshot, decide, (disk.clone(), observed.clone()));
-        let status = Signal::new(RaftStatus { applied: version, ..RaftStatus::default() });
-        let waits = Signal::new(Some("the node has just started".to_owned()));
-        let group = Group {
+        let metadata =
+            MetadataStateMachine::new(applied, snapshot, decide, (disk.clone(), events.clone()));
+        let status = WatchSender::new(RaftStatus { applied: version, ..RaftStatus::default() });
+        let wait_reason = WatchSender::new(Some("the node has just started".to_owned()));
+        let group = RaftHandle {
             proposals: propose,
             changes: change,
             decisions,
-            visitors,
-            status: status.follow(),
-            waits: waits.follow(),
+            join_requests,
+            status: status.subscribe(),
+            wait_reason: wait_reason.subscribe(),
         };
         let member = Self {
             membership,
             is_alone,
             moved_from,
             knows_others,
-            search,
+            bootstrap,
             clock,
             log,
             metadata,
-            disk,
-            observed,
+            writer: disk,
+            events,
             recovered,
-            reached,
+            lanes,
             proposals: Proposals::new(proposed),
             changes,
-            visitors: visit,
+            join_requests: join_sender,
             status,
-            waits,
-            stopped: stop.follow(),
+            wait_reason,
+            stopped: stop.subscribe(),
             stop,
         };
         Ok((member, group))
@@ -161,67 +162,68 @@ impl<N: Network, C: Clock> Member<N, C> {
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        if let Err(why) = self.take_part().await
+        if let Err(why) = self.run_raft().await
             // An earlier reason, such as a disk failure, takes precedence.
-            && self.stop.set_where(Option::is_none, Some(Ended::Halted(why.clone())))
+            && self.stop.set_if(Option::is_none, Some(ExitReason::Halted(why.clone())))
         {
             tracing::error!(why, "halting the node");
         }
     }
 
-    async fn take_part(&mut self) -> Result<(), String> {
-        let mut stopped = self.stop.follow();
+    async fn run_raft(&mut self) -> Result<(), String> {
+        let mut stopped = self.stop.subscribe();
         let membership = tokio::select! {
             biased;
             // Joining can wait forever, so it is cancelled on stop. The later steps are not
             // cancelled: openraft must be shut down, or tasks that wait for it would hang.
-            _ = stopped.until(Option::is_some) => return Ok(()),
-            membership = self.belong() => membership?,
+            _ = stopped.wait_for(Option::is_some) => return Ok(()),
+            membership = self.ensure_cluster() => membership?,
         };
-        let turned_away = self.turned_away(membership);
-        tokio::pin!(turned_away);
-        let rivals = Rivals::default();
-        let raft = self.start(membership, rivals.clone()).await?;
-        self.waits.set(None);
-        let mut shown = Shown { group: raft.server_metrics(), log: raft.data_metrics() };
-        let mut serving = Serving::new(raft.clone(), self.observed.clone(), rivals);
+        let refusal = self.refusal(membership);
+        tokio::pin!(refusal);
+        let tie_breaker = TieBreaker::default();
+        let raft = self.start(membership, tie_breaker.clone()).await?;
+        self.wait_reason.set(None);
+        let mut metrics =
+            MetricsWatchers { group: raft.server_metrics(), log: raft.data_metrics() };
+        let mut rpc_server = RpcServer::new(raft.clone(), self.events.clone(), tie_breaker);
         let (mut changing, mut resigned): (Option<JoinHandle<()>>, _) = (None, 0);
         let (mut outcome, mut ticks) = (Ok(()), Ticks::default());
         loop {
-            let status = self.seen(&shown, membership);
+            let status = self.current_status(&metrics, membership);
             let is_changing = changing.as_ref().is_some_and(|change| !change.is_finished());
-            if status.is_leader_ready && !is_changing && shown.is_half_changed() {
+            if status.is_leader_ready && !is_changing && metrics.is_in_joint_config() {
                 changing = Some(finish_change(&raft));
             }
-            let votes = status.voters.contains(&NodeId(membership.node));
-            if status.is_leader_ready && !status.is_joint && !votes && resigned < status.term {
+            let is_voter = status.voters.contains(&NodeId(membership.node));
+            if status.is_leader_ready && !status.is_joint && !is_voter && resigned < status.term {
                 resigned = status.term;
-                tokio::spawn(hand_over(raft.clone()));
+                tokio::spawn(transfer_leadership(raft.clone()));
             }
             raft.runtime_config().tick(ticks.are_needed(&status));
-            let leader = shown.leader();
+            let leader = metrics.leader();
             self.status.set(status);
             tokio::select! {
                 biased;
-                _ = self.stopped.until(Option::is_some) => break,
-                () = ticks.miss() => {}
-                Some(incoming) = self.reached.requests.recv() => {
-                    serving.request(incoming).into_iter().for_each(|leader| ticks.hear(leader));
+                _ = self.stopped.wait_for(Option::is_some) => break,
+                () = ticks.wait_for_expiry() => {}
+                Some(incoming) = self.lanes.requests.recv() => {
+                    rpc_server.on_request(incoming).into_iter().for_each(|leader| ticks.on_leader_message(leader));
                 }
-                Some(incoming) = self.reached.pieces.recv() => serving.piece(incoming),
-                Some(incoming) = self.reached.door.recv() => self.open(incoming, membership),
+                Some(incoming) = self.lanes.snapshot_chunks.recv() => rpc_server.on_snapshot_message(incoming),
+                Some(incoming) = self.lanes.join_lane.recv() => self.on_join_request(incoming, membership),
                 Some(proposal) = self.proposals.next(), if leader.is_some() => {
                     if let Some(leader) = leader {
-                        self.proposals.hand_on(proposal, leader, &raft, &self.reached.network);
+                        self.proposals.submit(proposal, leader, &raft, &self.lanes.network);
                     }
                 }
                 Some(change) = self.changes.recv() => changing = Some(reconfigure(&raft, change)),
-                why = &mut turned_away => {
+                why = &mut refusal => {
                     outcome = Err(why);
                     break;
                 }
-                changed = shown.group.changed() => changed.map_err(|_| fate(&raft))?,
-                changed = shown.log.changed() => changed.map_err(|_| fate(&raft))?,
+                changed = metrics.group.changed() => changed.map_err(|_| failure_reason(&raft))?,
+                changed = metrics.log.changed() => changed.map_err(|_| failure_reason(&raft))?,
             }
         }
         raft.shutdown().await.map_err(|error| error.to_string())?;
@@ -230,41 +232,44 @@ impl<N: Network, C: Clock> Member<N, C> {
 
     /// Resolves with a reason if the cluster refuses this boot. Applies only to a node that knows
     /// no members, and so can learn this only from its seeds.
-    fn turned_away(&self, membership: Membership) -> impl Future<Output = String> + use<N, C> {
-        let asks = self.membership.is_some() && !self.knows_others && membership.node != FOUNDER;
-        let Search { said, seeds, .. } = self.search.clone();
-        let network = self.reached.network.clone();
+    fn refusal(&self, membership: Membership) -> impl Future<Output = String> + use<N, C> {
+        let needs_seeds =
+            self.membership.is_some() && !self.knows_others && membership.node != BOOTSTRAP_NODE_ID;
+        let BootstrapConfig { registration, seeds, .. } = self.bootstrap.clone();
+        let network = self.lanes.network.clone();
         async move {
-            match asks {
-                true => turned_away(network, said, seeds).await,
+            match needs_seeds {
+                true => wait_for_refusal(network, registration, seeds).await,
                 false => std::future::pending().await,
             }
         }
     }
 
     /// Returns the stored cluster membership, or else bootstraps or joins a cluster and stores it.
-    async fn belong(&mut self) -> Result<Membership, String> {
+    async fn ensure_cluster(&mut self) -> Result<Membership, String> {
         let membership = match self.membership {
             Some(membership) => membership,
             None => {
-                let Search { said, seeds, founds, fresh, .. } = self.search.clone();
-                let newcomer = Newcomer {
-                    network: &self.reached.network,
-                    door: &mut self.reached.door,
-                    said,
+                let BootstrapConfig {
+                    registration, seeds, force_bootstrap, new_cluster_id, ..
+                } = self.bootstrap.clone();
+                let joiner = Joiner {
+                    network: &self.lanes.network,
+                    join_lane: &mut self.lanes.join_lane,
+                    registration,
                     seeds,
-                    founds,
-                    fresh,
-                    waits: &self.waits,
+                    force_bootstrap,
+                    new_cluster_id,
+                    wait_reason: &self.wait_reason,
                 };
-                let membership = newcomer.enter().await?;
+                let membership = joiner.run().await?;
                 let cell = stored::write_cell(Cell::Membership, &membership);
-                self.disk.sync(vec![cell]).await.map_err(|error| error.to_string())?;
+                self.writer.sync(vec![cell]).await.map_err(|error| error.to_string())?;
                 membership
             }
         };
-        self.reached.network.belong(membership.cluster);
-        self.look_for_original().await?;
+        self.lanes.network.belong(membership.cluster);
+        self.check_previous_address().await?;
         Ok(membership)
     }
 
@@ -272,41 +277,53 @@ impl<N: Network, C: Clock> Member<N, C> {
     ///
     /// A copy has its original's vote, and no other node would refuse the copy of a sole voter. So
     /// a node that has moved checks its previous address itself.
-    async fn look_for_original(&self) -> Result<(), String> {
+    async fn check_previous_address(&self) -> Result<(), String> {
         let Some(address) = self.moved_from else {
             return Ok(());
         };
-        let disk = self.search.said.disk;
-        let ask = Bytes::from(wire::encode(&DoorAsk::Seed(SeedQuestion { disk })));
-        let asked = self.reached.network.call((address, disk), Lane::Join, ask, LOOK_WAIT).await;
-        match asked {
-            Ok(_) => Err(JoinRefused::Copied(address).to_string()),
+        let disk = self.bootstrap.registration.disk;
+        let request = Bytes::from(wire::encode(&JoinRequest::Seed(SeedRequest { disk })));
+        let result = self
+            .lanes
+            .network
+            .call((address, disk), Lane::Join, request, PREVIOUS_ADDRESS_TIMEOUT)
+            .await;
+        match result {
+            Ok(_) => Err(JoinError::Copied(address).to_string()),
             Err(error) => {
-                tracing::info!(%address, %error, "node address changed; no response at the previous address");
+                tracing::info!(%address, %error, "node address changed; no response at the \
+                     previous address");
                 Ok(())
             }
         }
     }
 
-    fn place(&self) -> Place {
-        Place { disk: self.search.said.disk, address: self.search.said.address }
+    fn raft_node(&self) -> RaftNode {
+        RaftNode {
+            disk: self.bootstrap.registration.disk,
+            address: self.bootstrap.registration.address,
+        }
     }
 
-    async fn start(&mut self, membership: Membership, rivals: Rivals) -> Result<Raft, String> {
-        self.observed.is_member(membership.node);
+    async fn start(
+        &mut self,
+        membership: Membership,
+        tie_breaker: TieBreaker,
+    ) -> Result<Raft, String> {
+        self.events.set_member_id(membership.node);
         let recovered = std::mem::take(&mut self.recovered);
-        self.observed.tell(|| RaftEvent::Started);
-        self.observed.tell(|| RaftEvent::Recovered(recovered));
-        let config = kinds::config(self.search.snapshot_entries)
+        self.events.emit(|| RaftEvent::Started);
+        self.events.emit(|| RaftEvent::Recovered(recovered));
+        let config = type_config::config(self.bootstrap.snapshot_entries)
             .validate()
             .map_err(|error| error.to_string())?;
         let (log, metadata) = (self.log.clone(), self.metadata.clone());
-        let routes = Routes { network: self.reached.network.clone(), rivals };
-        let raft = Raft::new(membership.node, Arc::new(config), routes, log, metadata);
+        let network_factory = ClientFactory { network: self.lanes.network.clone(), tie_breaker };
+        let raft = Raft::new(membership.node, Arc::new(config), network_factory, log, metadata);
         let raft = raft.await.map_err(|error| error.to_string())?;
         let initialized = raft.is_initialized().await.map_err(|error| error.to_string())?;
-        if membership.node == FOUNDER && !initialized {
-            let members = BTreeMap::from([(membership.node, self.place())]);
+        if membership.node == BOOTSTRAP_NODE_ID && !initialized {
+            let members = BTreeMap::from([(membership.node, self.raft_node())]);
             raft.initialize(members).await.map_err(|error| error.to_string())?;
         } else if self.is_alone {
             raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
@@ -315,32 +332,36 @@ impl<N: Network, C: Clock> Member<N, C> {
     }
 
     /// Handles a request on the join lane.
-    fn open(&self, incoming: Incoming, membership: Membership) {
-        let (ask, Some(answer)) = (wire::decode(&incoming.body), incoming.answer) else {
+    fn on_join_request(&self, incoming: Incoming, membership: Membership) {
+        let (request, Some(answer)) = (wire::decode(&incoming.body), incoming.answer) else {
             return;
         };
-        match ask {
-            Ok(DoorAsk::Seed(_)) => {
-                let disk = self.search.said.disk;
-                let told = SeedAnswer { disk, cluster: Some(membership.cluster), set: None };
-                answer.answer(wire::encode(&told).into());
+        match request {
+            Ok(JoinRequest::Seed(_)) => {
+                let disk = self.bootstrap.registration.disk;
+                let response = SeedResponse { disk, cluster: Some(membership.cluster), set: None };
+                answer.answer(wire::encode(&response).into());
             }
-            Ok(DoorAsk::Locate) => answer.answer(self.search.discovery.on_locate(&incoming.from)),
+            Ok(JoinRequest::Locate) => {
+                answer.answer(self.bootstrap.discovery.on_locate(&incoming.from))
+            }
             // If the queue is full, the joining node retries.
-            Ok(DoorAsk::Join(said)) => drop(self.visitors.try_send(Visitor { said, answer })),
+            Ok(JoinRequest::Join(registration)) => {
+                drop(self.join_requests.try_send(PendingJoin { registration, responder: answer }))
+            }
             Err(error) => tracing::debug!(%error, "failed to decode a request on the join lane"),
         }
     }
 
     /// Builds the Raft status from openraft's metrics.
-    fn seen(&self, shown: &Shown, membership: Membership) -> RaftStatus {
-        let (group, log) = shown.borrow();
+    fn current_status(&self, metrics: &MetricsWatchers, membership: Membership) -> RaftStatus {
+        let (group, log) = metrics.borrow();
         let members = group.membership_config.membership();
         let voters: BTreeSet<_> = members.voter_ids().map(NodeId).collect();
         let sets = members.get_joint_config();
         let is_undecided = |id: &&NodeId| !sets.iter().all(|set| set.contains(&id.0));
         let undecided = voters.iter().filter(is_undecided).copied().collect();
-        let leads = group.state.is_leader();
+        let is_leader = group.state.is_leader();
         let term = |id: LogId| id.committed_leader_id().term;
         // A leader may append to the log before its own vote is durable.
         let current = group.vote.leader_id.term.max(log.last_log.map_or(0, term));
@@ -350,16 +371,16 @@ impl<N: Network, C: Clock> Member<N, C> {
         };
         // A sole voter needs no acknowledgements.
         let alone = voters.len() == 1 && voters.contains(&NodeId(membership.node));
-        let acked = log.last_quorum_acked.filter(|_| leads && !alone);
+        let acked = log.last_quorum_acked.filter(|_| is_leader && !alone);
         let quorum_acked = acked.map(|at| {
             let now = self.clock.now().since_start;
             let acked = now.0.saturating_sub(at.elapsed().as_micros() as u64);
-            Time(acked - acked % QUORUM_GRAIN)
+            Time(acked - acked % QUORUM_ACK_GRANULARITY)
         });
         RaftStatus {
             leader: group.current_leader.map(NodeId),
             term: current,
-            is_leader_ready: leads && log.last_applied.is_some_and(|id| term(id) == current),
+            is_leader_ready: is_leader && log.last_applied.is_some_and(|id| term(id) == current),
             quorum_acked,
             is_joint: sets.len() > 1 || *group.membership_config.log_id() > log.last_applied,
             learners: members
@@ -377,35 +398,36 @@ type Borrowed<'a, T> = RwLockReadGuard<'a, T>;
 
 /// Openraft's server metrics (membership, leader) and data metrics (log progress). These notify
 /// only on change, whereas `Raft::metrics` notifies on every pass of openraft's loop.
-struct Shown {
-    group: Watcher<RaftServerMetrics<Kinds>>,
-    log: Watcher<RaftDataMetrics<Kinds>>,
+struct MetricsWatchers {
+    group: Watcher<RaftServerMetrics<TypeConfig>>,
+    log: Watcher<RaftDataMetrics<TypeConfig>>,
 }
 
-impl Shown {
+impl MetricsWatchers {
     /// Borrows both. The log metrics are at least as new as the server metrics, because openraft
     /// publishes them first.
     fn borrow(
         &self,
-    ) -> (Borrowed<'_, RaftServerMetrics<Kinds>>, Borrowed<'_, RaftDataMetrics<Kinds>>) {
+    ) -> (Borrowed<'_, RaftServerMetrics<TypeConfig>>, Borrowed<'_, RaftDataMetrics<TypeConfig>>)
+    {
         let group = self.group.borrow_watched();
         (group, self.log.borrow_watched())
     }
 
     /// The destination of proposals: `None` if the leader is unknown, and `Some(None)` if it is
     /// this node.
-    fn leader(&self) -> Option<Option<Place>> {
+    fn leader(&self) -> Option<Option<RaftNode>> {
         let group = self.group.borrow_watched();
         let leader = group.current_leader?;
         if leader == group.id {
             return Some(None);
         }
-        let place = group.membership_config.membership().get_node(&leader).copied();
-        place.map(Some)
+        let node = group.membership_config.membership().get_node(&leader).copied();
+        node.map(Some)
     }
 
     /// Whether a joint configuration is committed and the step to the final one has not begun.
-    fn is_half_changed(&self) -> bool {
+    fn is_in_joint_config(&self) -> bool {
         let (group, log) = self.borrow();
         let members = &group.membership_config;
         members.membership().get_joint_config().len() > 1 && *members.log_id() <= log.last_applied
@@ -419,10 +441,12 @@ fn finish_change(raft: &Raft) -> JoinHandle<()> {
     let raft = raft.clone();
     tokio::spawn(async move {
         // With an empty change, openraft performs just the remaining step.
-        let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
-        match raft.change_membership(nobody, true).await {
+        let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
+        match raft.change_membership(no_change, true).await {
             Ok(_) => tracing::info!("completed an interrupted Raft voter change"),
-            Err(error) => tracing::debug!(%error, "failed to complete an interrupted Raft voter change"),
+            Err(error) => {
+                tracing::debug!(%error, "failed to complete an interrupted Raft voter change")
+            }
         }
     })
 }
@@ -432,7 +456,7 @@ fn finish_change(raft: &Raft) -> JoinHandle<()> {
 /// Used when this node is about to stop or is no longer a voter: openraft keeps a leader that was
 /// demoted by a change that another leader began, and that leader receives no heartbeats. If the
 /// transfer is lost, the voters time out and elect a new leader.
-async fn hand_over(raft: Raft) {
+async fn transfer_leadership(raft: Raft) {
     let successor = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -454,7 +478,7 @@ fn reconfigure(raft: &Raft, change: RaftChange) -> JoinHandle<()> {
     tokio::spawn(async move {
         let changed = match change.clone() {
             RaftChange::AddLearner { node, disk, address } => {
-                raft.add_learner(node.0, Place { disk, address }, false).await
+                raft.add_learner(node.0, RaftNode { disk, address }, false).await
             }
             RaftChange::Voters(voters) => {
                 let voters = voters.into_iter().map(|node| node.0).collect();
@@ -464,7 +488,7 @@ fn reconfigure(raft: &Raft, change: RaftChange) -> JoinHandle<()> {
                 let nodes = [node.0].into();
                 raft.change_membership(ChangeMembers::RemoveNodes(nodes), true).await
             }
-            RaftChange::HandOver => return hand_over(raft).await,
+            RaftChange::HandOver => return transfer_leadership(raft).await,
         };
         match changed {
             Ok(_) => tracing::info!(?change, "Raft membership changed"),
@@ -474,7 +498,7 @@ fn reconfigure(raft: &Raft, change: RaftChange) -> JoinHandle<()> {
 }
 
 /// Describes why openraft stopped.
-fn fate(raft: &Raft) -> String {
+fn failure_reason(raft: &Raft) -> String {
     let why = match &raft.metrics().borrow_watched().running_state {
         Ok(()) => "Raft stopped without an error".to_owned(),
         Err(fatal) => fatal.to_string(),

@@ -5,22 +5,22 @@
 //! committed changes, in the same order on every node. A node without a cluster first bootstraps or
 //! joins one.
 
+mod bootstrap;
 mod channels;
-mod entry;
+mod events;
 mod heartbeats;
-mod kinds;
 mod log;
-mod machine;
 mod member;
 mod network;
-mod observed;
 mod proposals;
 pub mod recover;
-mod rivals;
+mod rpc_server;
 mod runtime;
-mod serving;
+mod state_machine;
 mod stored;
 mod ticks;
+mod tie_breaker;
+mod type_config;
 mod watch;
 
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
@@ -28,38 +28,41 @@ use sprawl_core::cluster::metadata::{Change, Registration};
 use sprawl_core::ids::ClusterId;
 use tokio::sync::mpsc;
 
-use self::kinds::Kinds;
-pub use self::kinds::SNAPSHOT_ENTRIES;
-pub(crate) use self::machine::Decision;
-use self::machine::Metadata;
-pub(crate) use self::member::{Member, Reached};
-pub(crate) use self::observed::Observed;
-pub use self::observed::{Pending, pending, synced};
-pub use self::stored::BadMetadata;
-pub(crate) use self::stored::{Applied, Stored};
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::raft::*;
 use crate::discovery::Discovery;
-use crate::peer::Answerer;
+use crate::peer::Responder;
 use crate::seeds::Seeds;
-use crate::sync::watch::Follower;
+use crate::sync::watch::WatchReceiver;
+pub(crate) use events::EventReporter;
+pub use events::{PendingEffects, pending, synced};
+pub(crate) use member::{RaftLanes, RaftMember};
+pub(crate) use state_machine::Decision;
+use state_machine::MetadataStateMachine;
+pub use stored::BadMetadata;
+pub(crate) use stored::{AppliedState, StoredState};
+pub use type_config::SNAPSHOT_ENTRIES;
+use type_config::TypeConfig;
 
 /// Maximum number of proposals queued while there is no leader.
 const PROPOSALS_MAX: usize = 4_096;
 /// Maximum number of queued membership changes.
 const CHANGES_MAX: usize = 16;
 /// Maximum number of queued join requests.
-const VISITORS_MAX: usize = 64;
+const JOIN_REQUESTS_MAX: usize = 64;
 
-type Raft = openraft::Raft<Kinds, Metadata>;
+type Raft = openraft::Raft<TypeConfig, MetadataStateMachine>;
 
 /// The inputs that a node needs to bootstrap or join a cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Search {
-    pub(crate) said: Registration,
+pub(crate) struct BootstrapConfig {
+    pub(crate) registration: Registration,
     pub(crate) seeds: Seeds,
     pub(crate) discovery: Discovery,
-    pub(crate) founds: bool,
+    pub(crate) force_bootstrap: bool,
     /// The cluster id to use if this node bootstraps the cluster.
-    pub(crate) fresh: ClusterId,
+    pub(crate) new_cluster_id: ClusterId,
     /// The number of log entries between metadata snapshots.
     pub(crate) snapshot_entries: u64,
 }
@@ -69,32 +72,32 @@ pub(crate) struct Search {
 struct Proposal {
     change: Change,
     /// If set, the proposal is valid only while this node is the leader, and is never forwarded.
-    only_here: bool,
+    leader_only: bool,
 }
 
 /// A node's registration request, with its responder.
 #[derive(Debug)]
-pub(crate) struct Visitor {
-    pub(crate) said: Registration,
-    pub(crate) answer: Answerer,
+pub(crate) struct PendingJoin {
+    pub(crate) registration: Registration,
+    pub(crate) responder: Responder,
 }
 
 /// The control loop's handle to the metadata Raft group.
-pub(crate) struct Group {
+pub(crate) struct RaftHandle {
     proposals: mpsc::Sender<Proposal>,
     changes: mpsc::Sender<RaftChange>,
     /// Committed changes, in log order.
     pub(crate) decisions: mpsc::UnboundedReceiver<Decision>,
-    pub(crate) visitors: mpsc::Receiver<Visitor>,
-    pub(crate) status: Follower<RaftStatus>,
+    pub(crate) join_requests: mpsc::Receiver<PendingJoin>,
+    pub(crate) status: WatchReceiver<RaftStatus>,
     /// The reason why this node has not joined a cluster yet, or `None` once it has.
-    pub(crate) waits: Follower<Option<String>>,
+    pub(crate) wait_reason: WatchReceiver<Option<String>>,
 }
 
-impl Group {
+impl RaftHandle {
     /// Proposes a change. It either appears in `decisions` or is silently lost.
-    pub(crate) fn propose(&self, change: Change, only_here: bool) {
-        if self.proposals.try_send(Proposal { change, only_here }).is_err() {
+    pub(crate) fn propose(&self, change: Change, leader_only: bool) {
+        if self.proposals.try_send(Proposal { change, leader_only }).is_err() {
             tracing::warn!("dropped a metadata change: too many are waiting for a Raft leader");
         }
     }

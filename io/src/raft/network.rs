@@ -24,35 +24,37 @@ use sprawl_core::zoo::{Bug, planted};
 use tokio::time::Instant;
 
 use super::heartbeats::{HEARTBEAT_TIMEOUT, Heartbeats};
-use super::kinds::{Agreed, Entry, Kinds, LogId, Place, RPC_TIMEOUT, Snapshot, SnapshotMeta, Vote};
-use super::rivals::{Rivals, rank};
+use super::tie_breaker::{TieBreaker, rank};
+use super::type_config::{
+    Command, Entry, LogId, RPC_TIMEOUT, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote,
+};
 use crate::peer::{CallError, Lane, Network, Peer};
 
 /// Size of a snapshot chunk in bytes.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Timeout for one snapshot chunk.
-const PIECE_WAIT: Duration = Duration::from_secs(5);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum bytes of entries per request. A single larger entry is still sent.
 const ENTRIES_BYTES_MAX: usize = Lane::Raft.body_bytes_max() / 2;
 
-const _: () = assert!(PIECE_BYTES * 2 < Lane::Snapshot.body_bytes_max());
+const _: () = assert!(CHUNK_BYTES * 2 < Lane::Snapshot.body_bytes_max());
 
 /// A request between Raft members.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Ask {
-    Append(AppendEntriesRequest<Kinds>),
-    Vote(VoteRequest<Kinds>),
-    PreVote(VoteRequest<Kinds>),
-    Lead(TransferLeaderRequest<Kinds>),
+pub(super) enum RaftRequest {
+    Append(AppendEntriesRequest<TypeConfig>),
+    Vote(VoteRequest<TypeConfig>),
+    PreVote(VoteRequest<TypeConfig>),
+    Lead(TransferLeaderRequest<TypeConfig>),
     /// A proposal forwarded to the leader.
-    Propose(Agreed),
-    Piece(Piece),
+    Propose(Command),
+    Piece(SnapshotChunk),
 }
 
 /// A chunk of a snapshot. The response to the last chunk is sent after the snapshot is installed.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Piece {
+pub(super) struct SnapshotChunk {
     pub(super) vote: Vote,
     pub(super) meta: SnapshotMeta,
     /// The chunk's byte offset in the snapshot.
@@ -63,11 +65,11 @@ pub(super) struct Piece {
 }
 
 /// The response to a `RaftRequest`, or an error message.
-pub(super) type Told<T> = Result<T, String>;
+pub(super) type RaftResponse<T> = Result<T, String>;
 
 /// The outcome of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Proposed {
+pub(super) enum ProposalOutcome {
     /// The proposal was committed.
     Agreed,
     /// The proposal was rejected because the node is not the leader. It will never be committed.
@@ -77,56 +79,64 @@ pub(super) enum Proposed {
 }
 
 /// Creates openraft's clients for the other members.
-pub(super) struct Routes<N> {
+pub(super) struct ClientFactory<N> {
     pub(super) network: N,
-    pub(super) rivals: Rivals,
+    pub(super) tie_breaker: TieBreaker,
 }
 
 /// Openraft's client for one member.
-pub(super) struct Route<N> {
+pub(super) struct MemberClient<N> {
     network: N,
     target: u64,
     peer: Peer,
-    rivals: Rivals,
+    tie_breaker: TieBreaker,
     /// Set on the client that sends only heartbeats.
     heartbeats: Option<Heartbeats>,
 }
 
-impl<N: Network> RaftNetworkFactory<Kinds> for Routes<N> {
-    type Network = Route<N>;
+impl<N: Network> RaftNetworkFactory<TypeConfig> for ClientFactory<N> {
+    type Network = MemberClient<N>;
 
-    async fn new_client(&mut self, target: u64, place: &Place) -> Route<N> {
-        let (network, rivals) = (self.network.clone(), self.rivals.clone());
-        Route { network, target, peer: place.peer(), rivals, heartbeats: None }
+    async fn new_client(&mut self, target: u64, node: &RaftNode) -> MemberClient<N> {
+        let (network, tie_breaker) = (self.network.clone(), self.tie_breaker.clone());
+        MemberClient { network, target, peer: node.peer(), tie_breaker, heartbeats: None }
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, place: &Place) -> Route<N> {
-        Route { heartbeats: Some(Heartbeats::default()), ..self.new_client(target, place).await }
+    async fn new_heartbeat_client(&mut self, target: u64, node: &RaftNode) -> MemberClient<N> {
+        MemberClient {
+            heartbeats: Some(Heartbeats::default()),
+            ..self.new_client(target, node).await
+        }
     }
 }
 
-impl<N: Network> Route<N> {
-    fn ask<T: DeserializeOwned>(
+impl<N: Network> MemberClient<N> {
+    fn call<T: DeserializeOwned>(
         &self,
         lane: Lane,
-        ask: &Ask,
+        rpc: &RaftRequest,
         wait: Duration,
         action: RPCTypes,
-    ) -> impl Future<Output = Result<T, RPCError<Kinds>>> + Send + use<T, N> {
-        let request = Bytes::from(wire::encode(ask));
+    ) -> impl Future<Output = Result<T, RPCError<TypeConfig>>> + Send + use<T, N> {
+        let request = Bytes::from(wire::encode(rpc));
         let (network, peer, target) = (self.network.clone(), self.peer, self.target);
         async move {
-            let told = network.call(peer, lane, request, wait).await;
-            let answer = told.map_err(|error| failed(&error, target, wait, action))?;
-            let broken = |why: String| RPCError::Network(NetworkError::from_string(why));
-            let told: Told<T> = wire::decode(&answer).map_err(|error| broken(error.to_string()))?;
-            told.map_err(broken)
+            let result = network.call(peer, lane, request, wait).await;
+            let answer = result.map_err(|error| rpc_error(&error, target, wait, action))?;
+            let network_error = |why: String| RPCError::Network(NetworkError::from_string(why));
+            let result: RaftResponse<T> =
+                wire::decode(&answer).map_err(|error| network_error(error.to_string()))?;
+            result.map_err(network_error)
         }
     }
 
     /// Sends a vote or pre-vote request.
-    async fn canvass(&self, vote: Vote, ask: &Ask) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
-        match self.ask(Lane::Raft, ask, RPC_TIMEOUT, RPCTypes::Vote).await {
+    async fn request_vote(
+        &self,
+        vote: Vote,
+        rpc: &RaftRequest,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        match self.call(Lane::Raft, rpc, RPC_TIMEOUT, RPCTypes::Vote).await {
             Err(_) if planted(Bug::SilenceGrantsVote) => Ok(VoteResponse::new(vote, None, true)),
             answer => answer,
         }
@@ -134,25 +144,31 @@ impl<N: Network> Route<N> {
 }
 
 /// Converts a call error. Openraft treats an unreachable peer differently from a timeout.
-fn failed(error: &CallError, target: u64, timeout: Duration, action: RPCTypes) -> RPCError<Kinds> {
+fn rpc_error(
+    error: &CallError,
+    target: u64,
+    timeout: Duration,
+    action: RPCTypes,
+) -> RPCError<TypeConfig> {
     match error {
         CallError::NotDelivered(_) => RPCError::Unreachable(Unreachable::new(error)),
         CallError::Unknown(_) => RPCError::Timeout(Timeout { action, id: target, target, timeout }),
     }
 }
 
-impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
+impl<N: Network> RaftNetworkV2<TypeConfig> for MemberClient<N> {
     type SnapshotData = Bytes;
 
     async fn append_entries(
         &mut self,
-        mut request: AppendEntriesRequest<Kinds>,
+        mut request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Kinds>, RPCError<Kinds>> {
-        let last = leave_out(&mut request.entries);
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let last = truncate_to_frame(&mut request.entries);
         let heartbeat = (request.vote, request.prev_log_id);
         let wait = if self.heartbeats.is_some() { HEARTBEAT_TIMEOUT } else { RPC_TIMEOUT };
-        let call = self.ask(Lane::Raft, &Ask::Append(request), wait, RPCTypes::AppendEntries);
+        let call =
+            self.call(Lane::Raft, &RaftRequest::Append(request), wait, RPCTypes::AppendEntries);
         let response = match &mut self.heartbeats {
             Some(heartbeats) => heartbeats.send(heartbeat, call).await.unwrap_or_else(|| {
                 Err(RPCError::Network(NetworkError::from_string("no response yet")))
@@ -170,23 +186,25 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<Kinds>,
+        request: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
-        self.canvass(request.vote, &Ask::Vote(request)).await
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(request.vote, &RaftRequest::Vote(request)).await
     }
 
     /// An unreachable peer grants no pre-vote. Openraft's default implementation would count it as
     /// granted.
     async fn pre_vote(
         &mut self,
-        request: VoteRequest<Kinds>,
+        request: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<VoteResponse<Kinds>, RPCError<Kinds>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let (own, sent) = (rank(&request), Instant::now());
-        let response = self.canvass(request.vote, &Ask::PreVote(request)).await?;
-        if response.vote_granted && self.rivals.should_yield(own, sent, Instant::now()) {
-            return Err(RPCError::Network(NetworkError::from_string("yielding to a better candidate")));
+        let response = self.request_vote(request.vote, &RaftRequest::PreVote(request)).await?;
+        if response.vote_granted && self.tie_breaker.should_yield(own, sent, Instant::now()) {
+            return Err(RPCError::Network(NetworkError::from_string(
+                "yielding to a better candidate",
+            )));
         }
         Ok(response)
     }
@@ -197,8 +215,8 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<Kinds>, StreamingError<Kinds>> {
-        let sent = self.send_pieces(vote, snapshot);
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let sent = self.send_chunks(vote, snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
@@ -208,33 +226,34 @@ impl<N: Network> RaftNetworkV2<Kinds> for Route<N> {
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<Kinds>,
+        request: TransferLeaderRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<TransferLeaderResponse<Kinds>, RPCError<Kinds>> {
-        self.ask(Lane::Raft, &Ask::Lead(request), RPC_TIMEOUT, RPCTypes::TransferLeader).await
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.call(Lane::Raft, &RaftRequest::Lead(request), RPC_TIMEOUT, RPCTypes::TransferLeader)
+            .await
     }
 }
 
-impl<N: Network> Route<N> {
-    async fn send_pieces(
+impl<N: Network> MemberClient<N> {
+    async fn send_chunks(
         &self,
         vote: Vote,
         snapshot: Snapshot,
-    ) -> Result<SnapshotResponse<Kinds>, RPCError<Kinds>> {
-        let (meta, whole) = (snapshot.meta, snapshot.snapshot);
-        let total = whole.len() as u64;
+    ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let (meta, data) = (snapshot.meta, snapshot.snapshot);
+        let total = data.len() as u64;
         let mut at = 0;
         loop {
-            let end = (at + PIECE_BYTES).min(whole.len());
-            let bytes = whole.slice(at..end);
-            let piece = Piece { vote, meta: meta.clone(), at: at as u64, total, bytes };
-            let ask = Ask::Piece(piece);
+            let end = (at + CHUNK_BYTES).min(data.len());
+            let bytes = data.slice(at..end);
+            let chunk = SnapshotChunk { vote, meta: meta.clone(), at: at as u64, total, bytes };
+            let rpc = RaftRequest::Piece(chunk);
             let action = RPCTypes::InstallSnapshot;
-            let answer: Option<SnapshotResponse<Kinds>> =
-                self.ask(Lane::Snapshot, &ask, PIECE_WAIT, action).await?;
+            let answer: Option<SnapshotResponse<TypeConfig>> =
+                self.call(Lane::Snapshot, &rpc, CHUNK_TIMEOUT, action).await?;
             match answer {
                 Some(answer) => return Ok(answer),
-                None if end == whole.len() => {
+                None if end == data.len() => {
                     let why = "the peer expected more data after the last snapshot chunk";
                     return Err(RPCError::Network(NetworkError::from_string(why)));
                 }
@@ -246,40 +265,45 @@ impl<N: Network> Route<N> {
 
 /// Removes the entries that do not fit in a frame; a later request sends them. If any were removed,
 /// returns the id of the last remaining entry.
-fn leave_out(entries: &mut Vec<Entry>) -> Option<LogId> {
+fn truncate_to_frame(entries: &mut Vec<Entry>) -> Option<LogId> {
     let mut bytes = 0;
-    let has_room = |entry: &&Entry| {
+    let fits = |entry: &&Entry| {
         bytes += wire::length(entry);
         bytes <= ENTRIES_BYTES_MAX
     };
-    let room = entries.iter().take_while(has_room).count().max(1);
-    let is_too_much = room < entries.len();
-    entries.truncate(room);
-    entries.last().map(|entry| entry.log_id).filter(|_| is_too_much)
+    let count = entries.iter().take_while(fits).count().max(1);
+    let is_truncated = count < entries.len();
+    entries.truncate(count);
+    entries.last().map(|entry| entry.log_id).filter(|_| is_truncated)
 }
 
 /// Reassembles a snapshot from its chunks.
 #[derive(Default)]
-pub(super) struct Arriving {
-    of: Option<(Vote, SnapshotMeta, u64)>,
+pub(super) struct SnapshotAssembler {
+    current: Option<(Vote, SnapshotMeta, u64)>,
     bytes: Vec<u8>,
 }
 
 /// Maximum size of a received snapshot in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
-impl Arriving {
+impl SnapshotAssembler {
     /// Adds a chunk, and returns the snapshot once it is complete. A chunk at offset 0 starts a new
     /// snapshot. Any other unexpected chunk is rejected, and the sender starts over.
-    pub(super) fn take(&mut self, piece: Piece) -> Told<Option<(Vote, Snapshot)>> {
-        let Piece { vote, meta, at, total, bytes } = piece;
+    pub(super) fn add_chunk(
+        &mut self,
+        chunk: SnapshotChunk,
+    ) -> RaftResponse<Option<(Vote, Snapshot)>> {
+        let SnapshotChunk { vote, meta, at, total, bytes } = chunk;
         if total > SNAPSHOT_BYTES_MAX {
-            return Err(format!("snapshot of {total} bytes exceeds the limit of {SNAPSHOT_BYTES_MAX}"));
+            return Err(format!(
+                "snapshot of {total} bytes exceeds the limit of {SNAPSHOT_BYTES_MAX}"
+            ));
         }
-        let of = Some((vote, meta.clone(), total));
+        let snapshot_id = Some((vote, meta.clone(), total));
         if at == 0 {
-            *self = Self { of, bytes: Vec::new() };
-        } else if self.of != of || self.bytes.len() as u64 != at {
+            *self = Self { current: snapshot_id, bytes: Vec::new() };
+        } else if self.current != snapshot_id || self.bytes.len() as u64 != at {
             return Err("snapshot chunk is out of sequence".to_owned());
         }
         if self.bytes.len() as u64 + bytes.len() as u64 > total {
@@ -289,14 +313,14 @@ impl Arriving {
         if (self.bytes.len() as u64) < total {
             return Ok(None);
         }
-        let whole = Bytes::from(std::mem::take(&mut self.bytes));
+        let data = Bytes::from(std::mem::take(&mut self.bytes));
         *self = Self::default();
-        Ok(Some((vote, Snapshot { meta, snapshot: whole })))
+        Ok(Some((vote, Snapshot { meta, snapshot: data })))
     }
 }
 
 /// Encodes a result as a `RaftResponse`.
-pub(super) fn told<T: Serialize, E: ToString>(told: Result<T, E>) -> Bytes {
-    let told: Told<T> = told.map_err(|error| error.to_string());
-    Bytes::from(wire::encode(&told))
+pub(super) fn encode_response<T: Serialize, E: ToString>(result: Result<T, E>) -> Bytes {
+    let result: RaftResponse<T> = result.map_err(|error| error.to_string());
+    Bytes::from(wire::encode(&result))
 }

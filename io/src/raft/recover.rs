@@ -12,13 +12,16 @@ use openraft::entry::RaftEntry as _;
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::ids::{ClusterId, DiskId, NodeId, TopicName};
 
-use super::kinds::{Agreed, Entry, Kinds, LogId, Place, Vote};
-use super::stored::{BadMetadata, Membership, Stored, write_cell, write_entry};
+use super::stored::{BadMetadata, Membership, StoredState, write_cell, write_entry};
+use super::type_config::{Command, Entry, LogId, RaftNode, TypeConfig, Vote};
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::raft::recover::*;
 use crate::storage::{Batch, Cell, CommitError, Disk, MetadataWrite, OpenError, Storage as _};
 
 /// The effect of recovering a cluster from one node's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remains {
+pub struct RecoveryReport {
     /// The name of the recovering node.
     pub node: String,
     /// The cluster.
@@ -58,7 +61,8 @@ pub enum RecoverError {
     NothingLost,
     /// The remaining nodes still have a quorum.
     #[error(
-        "the remaining nodes still have a majority of the votes ({alive} of {voters}); start them normally, and remove lost nodes with: sprawlctl cluster decommission NODE"
+        "the remaining nodes still have a majority of the votes ({alive} of {voters}); start \
+         them normally, and remove lost nodes with: sprawlctl cluster decommission NODE"
     )]
     Majority {
         /// The number of remaining voters.
@@ -76,9 +80,9 @@ pub enum RecoverError {
 /// # Errors
 ///
 /// Returns a [`RecoverError`] if recovery is impossible or unnecessary.
-pub async fn survey<D: Disk>(disk: &D, kept: &[String]) -> Result<Remains, RecoverError> {
+pub async fn survey<D: Disk>(disk: &D, kept: &[String]) -> Result<RecoveryReport, RecoverError> {
     let storage = disk.open().await?;
-    let planned = plan(&Stored::load(&storage).await?, kept);
+    let planned = plan(&StoredState::load(&storage).await?, kept);
     storage.close().await;
     Ok(planned?.0)
 }
@@ -89,100 +93,106 @@ pub async fn survey<D: Disk>(disk: &D, kept: &[String]) -> Result<Remains, Recov
 /// # Errors
 ///
 /// Returns a [`RecoverError`] if recovery is impossible or unnecessary, or the write fails.
-pub async fn recover<D: Disk>(disk: &D, kept: &[String]) -> Result<Remains, RecoverError> {
+pub async fn recover<D: Disk>(disk: &D, kept: &[String]) -> Result<RecoveryReport, RecoverError> {
     let storage = disk.open().await?;
     let done = async {
-        let (remains, metadata) = plan(&Stored::load(&storage).await?, kept)?;
+        let (report, metadata) = plan(&StoredState::load(&storage).await?, kept)?;
         storage.commit(&Batch { metadata, ..Batch::default() }).await?;
-        Ok(remains)
+        Ok(report)
     };
     let done = done.await;
     storage.close().await;
     done
 }
 
-fn plan(stored: &Stored, kept: &[String]) -> Result<(Remains, Vec<MetadataWrite>), RecoverError> {
+fn plan(
+    stored: &StoredState,
+    kept: &[String],
+) -> Result<(RecoveryReport, Vec<MetadataWrite>), RecoverError> {
     let Membership { node: me, cluster } = stored.membership.ok_or(RecoverError::NoCluster)?;
-    let all = stored.all()?;
+    let all = stored.apply_all()?;
     let view = &all.view;
     let own = view.disk_of(NodeId(me)).and_then(|disk| Some((disk, view.nodes.get(&disk)?)));
     let (disk, node) = own.ok_or(RecoverError::Retired)?;
-    let mut stay = BTreeSet::from([disk]);
+    let mut survivors = BTreeSet::from([disk]);
     for name in kept {
-        stay.insert(view.named(name).ok_or_else(|| RecoverError::Nobody(name.clone()))?);
+        survivors.insert(view.named(name).ok_or_else(|| RecoverError::Nobody(name.clone()))?);
     }
-    let is_left = |id: &u64| view.disk_of(NodeId(*id)).is_some_and(|disk| stay.contains(&disk));
+    let survives =
+        |id: &u64| view.disk_of(NodeId(*id)).is_some_and(|disk| survivors.contains(&disk));
     // A joint configuration needs a majority of each voter set.
-    let counts =
-        all.voter_sets().iter().map(|set| (set.len(), set.iter().filter(|id| is_left(id)).count()));
+    let counts = all
+        .voter_sets()
+        .iter()
+        .map(|set| (set.len(), set.iter().filter(|id| survives(id)).count()));
     let (voters, alive) =
         counts.min_by_key(|(voters, alive)| 2 * alive > *voters).unwrap_or_default();
-    if stay.len() == view.nodes.len() {
+    if survivors.len() == view.nodes.len() {
         return Err(RecoverError::NothingLost);
     }
     if 2 * alive > voters {
         return Err(RecoverError::Majority { alive, voters });
     }
     let end = all.last.ok_or(RecoverError::NoCluster)?;
-    let names = |of_stay: bool| {
+    let names = |is_survivor: bool| {
         let nodes = view.nodes.iter().filter(move |(other, _)| **other != disk);
-        let some = nodes.filter(|(other, _)| stay.contains(*other) == of_stay);
+        let some = nodes.filter(|(other, _)| survivors.contains(*other) == is_survivor);
         some.map(|(_, node)| node.name.clone()).collect()
     };
-    let remains = Remains {
+    let report = RecoveryReport {
         node: node.name.clone(),
         cluster,
         end: (end.committed_leader_id().term, end.index),
         lost: names(false),
         kept: names(true),
-        topics: gone(view, &stay),
+        topics: lost_partitions(view, &survivors),
     };
-    Ok((remains, writes(stored, view, me, end, &stay)))
+    Ok((report, recovery_writes(stored, view, me, end, &survivors)))
 }
 
 /// Counts, per topic, the partitions whose committed data is only on lost nodes.
-fn gone(view: &View, stay: &BTreeSet<DiskId>) -> BTreeMap<TopicName, usize> {
-    let mut gone = BTreeMap::new();
+fn lost_partitions(view: &View, survivors: &BTreeSet<DiskId>) -> BTreeMap<TopicName, usize> {
+    let mut counts = BTreeMap::new();
     for partition in view.partitions.values() {
         // Other replicas may lack acknowledged entries.
         let holders = partition.in_sync.iter().filter(|member| member.holds_committed());
-        if !holders.map(|member| member.disk).any(|member| stay.contains(&member)) {
-            *gone.entry(partition.topic.clone()).or_default() += 1;
+        if !holders.map(|member| member.disk).any(|member| survivors.contains(&member)) {
+            *counts.entry(partition.topic.clone()).or_default() += 1;
         }
     }
-    gone
+    counts
 }
 
 /// The number of terms to skip, so as to pass any term that lost nodes may have led without this
 /// node's knowledge.
-const TERMS_PASSED: u64 = 1 << 20;
+const TERMS_SKIPPED: u64 = 1 << 20;
 
 /// Builds the writes that make this node the only voter and decommission the lost nodes, in a term
 /// that no other node has led.
-fn writes(
-    stored: &Stored,
+fn recovery_writes(
+    stored: &StoredState,
     view: &View,
     me: u64,
     end: LogId,
-    stay: &BTreeSet<DiskId>,
+    survivors: &BTreeSet<DiskId>,
 ) -> Vec<MetadataWrite> {
     let voted = stored.vote.as_ref().map_or(0, |vote| vote.leader_id.term);
-    let term = voted.max(end.committed_leader_id().term) + TERMS_PASSED;
+    let term = voted.max(end.committed_leader_id().term) + TERMS_SKIPPED;
     let mut index = end.index;
     let mut entry = |payload| {
         index += 1;
-        let leader = openraft::alias::CommittedLeaderIdOf::<Kinds>::new(term);
+        let leader = openraft::alias::CommittedLeaderIdOf::<TypeConfig>::new(term);
         write_entry(&Entry::new(LogId::new(leader, index), payload))
     };
-    let staying = view.nodes.iter().filter(|(disk, _)| stay.contains(disk));
-    let places: BTreeMap<u64, Place> = staying
-        .map(|(disk, node)| (node.id.0, Place { disk: *disk, address: node.address }))
+    let staying = view.nodes.iter().filter(|(disk, _)| survivors.contains(disk));
+    let members: BTreeMap<u64, RaftNode> = staying
+        .map(|(disk, node)| (node.id.0, RaftNode { disk: *disk, address: node.address }))
         .collect();
-    let group = openraft::Membership::new(vec![BTreeSet::from([me])], places);
+    let group = openraft::Membership::new(vec![BTreeSet::from([me])], members);
     let group = group.expect("the only voter is among the members");
     let mut writes = vec![entry(EntryPayload::Membership(group))];
-    let lost = view.nodes.keys().copied().filter(|disk| !stay.contains(disk)).collect();
-    writes.push(entry(EntryPayload::Normal(Agreed(Change::Succeed { lost }))));
+    let lost = view.nodes.keys().copied().filter(|disk| !survivors.contains(disk)).collect();
+    writes.push(entry(EntryPayload::Normal(Command(Change::Succeed { lost }))));
     writes.push(write_cell(Cell::Vote, &Vote::new(term, me)));
     writes
 }

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use openraft_rt::{AsyncRuntime, OptionalSend};
 
-use super::channels::{Guarded, Once, Queue};
-use super::kinds::RPC_TIMEOUT;
+use super::channels::{AsyncMutex, Once, Queue};
+use super::type_config::RPC_TIMEOUT;
 use super::watch::FifoWatch;
-use crate::sync::deadline::Alarm;
+use crate::sync::deadline::Deadline;
 
 /// The node's runtime, adapted for openraft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pin_project_lite::pin_project! {
         #[pin]
         future: F,
         #[pin]
-        sleep: Alarm,
+        sleep: Deadline,
     }
 }
 
@@ -46,7 +46,7 @@ impl<F: Future> Future for Timeout<F> {
 impl AsyncRuntime for Runtime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
-    type Sleep = Alarm;
+    type Sleep = Deadline;
     type Instant = Instant;
     type TimeoutError = Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
@@ -55,7 +55,7 @@ impl AsyncRuntime for Runtime {
     type Mpsc = Queue;
     type Watch = FifoWatch;
     type Oneshot = Once;
-    type Mutex<T: OptionalSend + 'static> = Guarded<T>;
+    type Mutex<T: OptionalSend + 'static> = AsyncMutex<T>;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
@@ -65,18 +65,21 @@ impl AsyncRuntime for Runtime {
         tokio::spawn(future)
     }
 
-    fn sleep(span: Duration) -> Self::Sleep {
-        Alarm::at(tokio::time::Instant::now() + span)
+    fn sleep(duration: Duration) -> Self::Sleep {
+        Deadline::at(tokio::time::Instant::now() + duration)
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {
-        Alarm::at(moment(deadline))
+        Deadline::at(moment(deadline))
     }
 
     /// Openraft wraps its RPCs in this, with the heartbeat interval or the minimum election timeout
     /// as the duration, and has no setting for it. Both are shorter than a slow round trip.
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(span: Duration, future: F) -> Timeout<F> {
-        Timeout { future, sleep: Self::sleep(span.max(RPC_TIMEOUT)) }
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Timeout<F> {
+        Timeout { future, sleep: Self::sleep(duration.max(RPC_TIMEOUT)) }
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
@@ -111,7 +114,7 @@ impl AsyncRuntime for Runtime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        apart(work).await
+        run_blocking(work).await
     }
 }
 
@@ -126,7 +129,7 @@ fn moment(at: Instant) -> tokio::time::Instant {
 }
 
 /// Runs slow work on the blocking pool, or inline in simulation.
-pub(super) async fn apart<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
     #[cfg(not(madsim))]

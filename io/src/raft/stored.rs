@@ -16,7 +16,7 @@ use sprawl_core::zoo::{Bug, planted};
 
 use openraft::EntryPayload;
 
-use super::kinds::{Agreed, Entry, LogId, Members, SnapshotMeta, Vote};
+use super::type_config::{Command, Entry, LogId, Members, SnapshotMeta, Vote};
 use crate::storage::{Cell, MetadataWrite, ReadError, Storage};
 
 /// Approximate number of log bytes read at a time.
@@ -32,7 +32,8 @@ pub enum BadMetadata {
     Read(#[from] ReadError),
     /// A value is corrupt or missing.
     #[error(
-        "the metadata are damaged: {what}: {why}. Nothing was changed. Replace a cluster node by starting it with an empty data directory; restore a single node from a backup"
+        "the metadata are damaged: {what}: {why}. Nothing was changed. Replace a cluster node by \
+         starting it with an empty data directory; restore a single node from a backup"
     )]
     Damaged {
         /// The affected value.
@@ -58,14 +59,14 @@ pub(super) struct StoredSnapshot {
 
 impl StoredSnapshot {
     /// Whether this snapshot covers more of the log than `other`.
-    pub(super) fn is_past(&self, other: &Self) -> bool {
+    pub(super) fn is_newer_than(&self, other: &Self) -> bool {
         self.meta.last_log_id > other.meta.last_log_id
     }
 }
 
 /// The complete persistent state of a Raft member.
 #[derive(Default)]
-pub(crate) struct Stored {
+pub(crate) struct StoredState {
     pub(crate) membership: Option<Membership>,
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
@@ -76,13 +77,13 @@ pub(crate) struct Stored {
 
 /// The state that results from applying log entries.
 #[derive(Clone, Default)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedState {
     pub(super) last: Option<LogId>,
     pub(super) members: Members,
     pub(crate) view: View,
 }
 
-impl Stored {
+impl StoredState {
     /// Loads and validates the stored state.
     pub(crate) async fn load<S: Storage>(storage: &S) -> Result<Self, BadMetadata> {
         let mut stored = Self {
@@ -121,7 +122,10 @@ impl Stored {
         }
         let end = covered.map_or(0, |covered| covered.index + 1).max(next);
         if self.committed.is_some_and(|committed| committed.index >= end) {
-            return Err(damaged("the log", &format!("it ends at index {end}, before the commit index")));
+            return Err(damaged(
+                "the log",
+                &format!("it ends at index {end}, before the commit index"),
+            ));
         }
         if self.membership.is_none() && (end > 0 || self.vote.is_some()) {
             return Err(damaged("the membership", "it is missing although a log or vote exists"));
@@ -135,24 +139,27 @@ impl Stored {
     }
 
     /// Applies the entries that are known to be committed.
-    pub(crate) fn applied(&self) -> Result<Applied, BadMetadata> {
+    pub(crate) fn applied(&self) -> Result<AppliedState, BadMetadata> {
         let committed = self.committed.map_or(0, |committed| committed.index + 1);
         self.applied_below(committed)
     }
 
     /// Applies the whole log, including entries that may be uncommitted. The result covers every
     /// change that this node can have seen committed.
-    pub(crate) fn all(&self) -> Result<Applied, BadMetadata> {
+    pub(crate) fn apply_all(&self) -> Result<AppliedState, BadMetadata> {
         self.applied_below(u64::MAX)
     }
 
-    fn applied_below(&self, below: u64) -> Result<Applied, BadMetadata> {
-        let mut applied = Applied::default();
+    fn applied_below(&self, below: u64) -> Result<AppliedState, BadMetadata> {
+        let mut applied = AppliedState::default();
         if let Some(StoredSnapshot { meta, view }) = &self.snapshot {
             let view = View::restore(view);
             let view = view.map_err(|error| damaged("the snapshot", &error.to_string()))?;
-            applied =
-                Applied { last: meta.last_log_id, members: meta.last_membership.clone(), view };
+            applied = AppliedState {
+                last: meta.last_log_id,
+                members: meta.last_membership.clone(),
+                view,
+            };
         }
         let next = applied.last.map_or(0, |last| last.index + 1);
         if next < below {
@@ -164,7 +171,7 @@ impl Stored {
     }
 }
 
-impl Applied {
+impl AppliedState {
     /// The ids of the voters.
     pub(super) fn voters(&self) -> impl Iterator<Item = u64> {
         self.members.membership().voter_ids()
@@ -176,13 +183,13 @@ impl Applied {
     }
 
     /// Applies the next entry. Returns its change, if it has one.
-    pub(super) fn apply<'a>(&mut self, entry: &'a Entry) -> Option<&'a Agreed> {
+    pub(super) fn apply<'a>(&mut self, entry: &'a Entry) -> Option<&'a Command> {
         self.last = Some(entry.log_id);
         match &entry.payload {
             EntryPayload::Blank => None,
-            EntryPayload::Normal(agreed) => {
-                self.view.apply(ChangeIndex(entry.log_id.index), &agreed.0);
-                Some(agreed)
+            EntryPayload::Normal(command) => {
+                self.view.apply(ChangeIndex(entry.log_id.index), &command.0);
+                Some(command)
             }
             EntryPayload::Membership(members) => {
                 self.members = Members::new(Some(entry.log_id), members.clone());
@@ -197,10 +204,10 @@ fn damaged(what: &str, why: &str) -> BadMetadata {
 }
 
 /// The checksum seed for a value of this kind and index.
-fn place(kind: u8, index: u64) -> u32 {
-    let mut place = [kind; 9];
-    place[1..].copy_from_slice(&index.to_le_bytes());
-    crc32c::crc32c(&place)
+fn checksum_seed(kind: u8, index: u64) -> u32 {
+    let mut seed = [kind; 9];
+    seed[1..].copy_from_slice(&index.to_le_bytes());
+    crc32c::crc32c(&seed)
 }
 
 const ENTRY: u8 = b'e';
@@ -215,18 +222,18 @@ fn kind(cell: Cell) -> u8 {
     }
 }
 
-fn seal(place: u32, frame: &[u8]) -> Bytes {
+fn add_checksum(seed: u32, frame: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(CHECKSUM_BYTES + frame.len());
-    bytes.put_u32_le(crc32c::crc32c_append(place, frame));
+    bytes.put_u32_le(crc32c::crc32c_append(seed, frame));
     bytes.put_slice(frame);
     bytes.freeze()
 }
 
 /// Verifies a value's checksum, and returns its frame.
-fn open(place: u32, bytes: &[u8]) -> Result<&[u8], String> {
+fn verify_checksum(seed: u32, bytes: &[u8]) -> Result<&[u8], String> {
     let (checksum, frame) =
         bytes.split_first_chunk::<CHECKSUM_BYTES>().ok_or("value is too short".to_owned())?;
-    if u32::from_le_bytes(*checksum) == crc32c::crc32c_append(place, frame) {
+    if u32::from_le_bytes(*checksum) == crc32c::crc32c_append(seed, frame) {
         Ok(frame)
     } else {
         Err("checksum mismatch".to_owned())
@@ -236,13 +243,13 @@ fn open(place: u32, bytes: &[u8]) -> Result<&[u8], String> {
 /// Encodes an entry as a write.
 pub(super) fn write_entry(entry: &Entry) -> MetadataWrite {
     let index = entry.log_id.index;
-    let bytes = seal(place(ENTRY, index), &wire::encode(entry));
+    let bytes = add_checksum(checksum_seed(ENTRY, index), &wire::encode(entry));
     MetadataWrite::Entry(ChangeIndex(index), bytes)
 }
 
 /// Encodes a cell's new value as a write.
 pub(super) fn write_cell<T: Serialize>(cell: Cell, value: &T) -> MetadataWrite {
-    MetadataWrite::Cell(cell, seal(place(kind(cell), 0), &wire::encode(value)))
+    MetadataWrite::Cell(cell, add_checksum(checksum_seed(kind(cell), 0), &wire::encode(value)))
 }
 
 /// Encodes a snapshot as a write, with its metadata and view in a single value.
@@ -252,12 +259,15 @@ pub(super) fn write_snapshot(StoredSnapshot { meta, view }: &StoredSnapshot) -> 
     bytes.put_u32_le(u32::try_from(head.len()).expect("a frame's length fits in u32"));
     bytes.put_slice(&head);
     bytes.put_slice(view);
-    MetadataWrite::Cell(Cell::Snapshot, seal(place(kind(Cell::Snapshot), 0), &bytes))
+    MetadataWrite::Cell(
+        Cell::Snapshot,
+        add_checksum(checksum_seed(kind(Cell::Snapshot), 0), &bytes),
+    )
 }
 
 /// Decodes the entry stored at an index.
 pub(super) fn read_entry(ChangeIndex(index): ChangeIndex, bytes: &[u8]) -> Result<Entry, String> {
-    let frame = open(place(ENTRY, index), bytes)?;
+    let frame = verify_checksum(checksum_seed(ENTRY, index), bytes)?;
     let entry: Entry = wire::decode(frame).map_err(|error| error.to_string())?;
     match entry.log_id.index {
         own if own == index => Ok(entry),
@@ -267,7 +277,7 @@ pub(super) fn read_entry(ChangeIndex(index): ChangeIndex, bytes: &[u8]) -> Resul
 
 /// Decodes a cell's value.
 pub(super) fn read_cell<T: DeserializeOwned>(cell: Cell, bytes: &[u8]) -> Result<T, String> {
-    let frame = open(place(kind(cell), 0), bytes)?;
+    let frame = verify_checksum(checksum_seed(kind(cell), 0), bytes)?;
     wire::decode(frame).map_err(|error| error.to_string())
 }
 
@@ -291,7 +301,7 @@ async fn snapshot<S: Storage>(storage: &S) -> Result<Option<StoredSnapshot>, Bad
 }
 
 fn read_snapshot(bytes: &Bytes) -> Result<StoredSnapshot, String> {
-    let body = open(place(kind(Cell::Snapshot), 0), bytes)?;
+    let body = verify_checksum(checksum_seed(kind(Cell::Snapshot), 0), bytes)?;
     let (length, rest) = body.split_first_chunk::<4>().ok_or("value is too short")?;
     let length = u32::from_le_bytes(*length) as usize;
     let (head, view) = rest.split_at_checked(length).ok_or("value is truncated")?;
@@ -303,7 +313,7 @@ impl Versioned for MetadataWrite {
     fn level(&self) -> u32 {
         match self {
             Self::Entry(index, bytes) => match read_entry(*index, bytes) {
-                Ok(Entry { payload: EntryPayload::Normal(Agreed(change)), .. }) => change.level(),
+                Ok(Entry { payload: EntryPayload::Normal(Command(change)), .. }) => change.level(),
                 Ok(_) | Err(_) => BASE_LEVEL,
             },
             Self::Cell(Cell::Snapshot, bytes) => {
@@ -334,38 +344,38 @@ async fn log<S: Storage>(storage: &S) -> Result<BTreeMap<u64, Entry>, BadMetadat
 mod tests {
     use openraft::entry::RaftEntry as _;
 
-    use crate::raft::kinds::Kinds;
+    use crate::raft::type_config::TypeConfig;
 
     use super::*;
 
-    fn place_of(index: u64) -> LogId {
-        LogId::new(openraft::alias::CommittedLeaderIdOf::<Kinds>::new(1), index)
+    fn log_id(index: u64) -> LogId {
+        LogId::new(openraft::alias::CommittedLeaderIdOf::<TypeConfig>::new(1), index)
     }
 
-    fn stored(log: std::ops::Range<u64>) -> Stored {
-        let entry = |index| (index, Entry::new_blank(place_of(index)));
+    fn stored(log: std::ops::Range<u64>) -> StoredState {
+        let entry = |index| (index, Entry::new_blank(log_id(index)));
         let membership = Some(Membership { node: 0, cluster: ClusterId(1) });
-        Stored { membership, log: log.map(entry).collect(), ..Stored::default() }
+        StoredState { membership, log: log.map(entry).collect(), ..StoredState::default() }
     }
 
     #[test]
-    fn parts_that_fit_are_taken() {
-        assert!(Stored::default().check().is_ok());
+    fn consistent_state_is_accepted() {
+        assert!(StoredState::default().check().is_ok());
         assert!(stored(0..5).check().is_ok());
-        let meta = SnapshotMeta { last_log_id: Some(place_of(7)), ..Default::default() };
+        let meta = SnapshotMeta { last_log_id: Some(log_id(7)), ..Default::default() };
         let snapshot = Some(StoredSnapshot { meta, view: Bytes::new() });
-        let purged = Some(place_of(4));
-        assert!(Stored { snapshot, purged, ..stored(5..9) }.check().is_ok());
+        let purged = Some(log_id(4));
+        assert!(StoredState { snapshot, purged, ..stored(5..9) }.check().is_ok());
     }
 
     #[test]
-    fn what_is_missing_is_damage_and_never_nothing() {
+    fn missing_parts_are_reported_as_corruption() {
         let mut hole = stored(0..5);
         hole.log.remove(&2);
         let no_beginning = stored(2..5);
-        let no_snapshot = Stored { purged: Some(place_of(4)), ..stored(5..9) };
-        let no_end = Stored { committed: Some(place_of(5)), ..stored(0..5) };
-        let no_member = Stored { membership: None, ..stored(0..1) };
+        let no_snapshot = StoredState { purged: Some(log_id(4)), ..stored(5..9) };
+        let no_end = StoredState { committed: Some(log_id(5)), ..stored(0..5) };
+        let no_member = StoredState { membership: None, ..stored(0..1) };
         for (what, damaged) in [
             ("a hole", hole),
             ("no beginning", no_beginning),
@@ -378,16 +388,25 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_good_in_its_place_only() {
-        let sealed = seal(place(ENTRY, 7), b"entry");
-        assert_eq!(open(place(ENTRY, 7), &sealed), Ok(&b"entry"[..]));
-        assert!(open(place(ENTRY, 8), &sealed).is_err(), "another index");
-        assert!(open(place(kind(Cell::Vote), 7), &sealed).is_err(), "another kind");
+    fn checksum_detects_misplaced_and_corrupt_values() {
+        let sealed = add_checksum(checksum_seed(ENTRY, 7), b"entry");
+        assert_eq!(verify_checksum(checksum_seed(ENTRY, 7), &sealed), Ok(&b"entry"[..]));
+        assert!(verify_checksum(checksum_seed(ENTRY, 8), &sealed).is_err(), "another index");
+        assert!(
+            verify_checksum(checksum_seed(kind(Cell::Vote), 7), &sealed).is_err(),
+            "another kind"
+        );
         for at in 0..sealed.len() {
             let mut bytes = sealed.to_vec();
             bytes[at] ^= 1;
-            assert!(open(place(ENTRY, 7), &bytes).is_err(), "bit flip at byte {at}");
-            assert!(open(place(ENTRY, 7), &sealed[..at]).is_err(), "truncated at byte {at}");
+            assert!(
+                verify_checksum(checksum_seed(ENTRY, 7), &bytes).is_err(),
+                "bit flip at byte {at}"
+            );
+            assert!(
+                verify_checksum(checksum_seed(ENTRY, 7), &sealed[..at]).is_err(),
+                "truncated at byte {at}"
+            );
         }
     }
 }

@@ -9,29 +9,29 @@ use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::ids::NodeId;
 use tokio::time::Instant;
 
-use super::kinds::{ELECTION_MS_MIN, Vote};
-use crate::sync::deadline::Alarm;
+use super::type_config::{ELECTION_MS_MIN, Vote};
+use crate::sync::deadline::Deadline;
 
 /// Tracks whether a member needs ticks.
 #[derive(Default)]
 pub(super) struct Ticks {
     /// The term and id of the last leader to make contact, while no election timeout can have
     /// expired.
-    heard: Option<(u64, NodeId)>,
+    recent_leader: Option<(u64, NodeId)>,
     /// The time at which `recent_leader` expires.
-    silent: Alarm,
+    expiry: Deadline,
 }
 
 impl Ticks {
     /// Records a message from a leader.
-    pub(super) fn hear(&mut self, leader: Vote) {
-        self.heard = Some((leader.leader_id.term, NodeId(leader.leader_id.voted_for)));
-        self.silent.set(Some(Instant::now() + Duration::from_millis(ELECTION_MS_MIN)));
+    pub(super) fn on_leader_message(&mut self, leader: Vote) {
+        self.recent_leader = Some((leader.leader_id.term, NodeId(leader.leader_id.voted_for)));
+        self.expiry.set(Some(Instant::now() + Duration::from_millis(ELECTION_MS_MIN)));
     }
 
     /// Waits until the leader has been silent for the minimum election timeout.
-    pub(super) async fn miss(&mut self) {
-        (&mut self.silent).await;
+    pub(super) async fn wait_for_expiry(&mut self) {
+        (&mut self.expiry).await;
         *self = Self::default();
     }
 
@@ -42,7 +42,7 @@ impl Ticks {
         if status.voters.len() == 1 {
             return !(status.is_leader_ready && status.learners.is_empty());
         }
-        status.leader.is_none_or(|leader| self.heard != Some((status.term, leader)))
+        status.leader.is_none_or(|leader| self.recent_leader != Some((status.term, leader)))
     }
 }
 
@@ -56,15 +56,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_who_has_just_heard_its_own_leader_needs_none() {
+    async fn ticks_pause_only_after_a_message_from_the_current_leader() {
         let mut ticks = Ticks::default();
         assert!(ticks.are_needed(&following(4, 2)));
-        ticks.hear(Vote::new_committed(4, 2));
+        ticks.on_leader_message(Vote::new_committed(4, 2));
         assert!(!ticks.are_needed(&following(4, 2)));
         assert!(ticks.are_needed(&following(5, 2)), "the message came from a deposed leader");
         assert!(ticks.are_needed(&RaftStatus { leader: None, ..following(4, 2) }));
         assert!(ticks.are_needed(&RaftStatus { voters: [NodeId(1)].into(), ..following(4, 2) }));
-        ticks.miss().await;
+        ticks.wait_for_expiry().await;
         assert!(ticks.are_needed(&following(4, 2)));
     }
 }

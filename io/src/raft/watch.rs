@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use openraft_rt::{OptionalSend, OptionalSync, watch};
 
-use crate::sync::notify::{Bell, Listener};
+use crate::sync::notify::{FifoNotify, Listener};
 
 /// Watch channels that wake receivers in FIFO order.
 #[derive(Clone, Copy, Debug)]
@@ -14,7 +14,7 @@ pub(crate) struct FifoWatch;
 struct Shared<T> {
     value: RwLock<T>,
     version: AtomicU64,
-    changed: Bell,
+    changed: FifoNotify,
     setters: AtomicUsize,
     watchers: AtomicUsize,
 }
@@ -34,9 +34,9 @@ impl<T> Shared<T> {
         self.value.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tell(&self) {
+    fn notify_changed(&self) {
         self.version.fetch_add(1, SeqCst);
-        self.changed.ring();
+        self.changed.notify_all();
     }
 }
 
@@ -50,7 +50,7 @@ impl<T> Clone for Setter<T> {
 impl<T> Drop for Setter<T> {
     fn drop(&mut self) {
         if self.0.setters.fetch_sub(1, SeqCst) == 1 {
-            self.0.changed.ring();
+            self.0.changed.notify_all();
         }
     }
 }
@@ -65,7 +65,7 @@ impl<T> Clone for Watcher<T> {
 impl<T> Drop for Watcher<T> {
     fn drop(&mut self) {
         self.shared.watchers.fetch_sub(1, SeqCst);
-        self.shared.changed.leave(&mut self.listener);
+        self.shared.changed.unregister(&mut self.listener);
     }
 }
 
@@ -78,7 +78,7 @@ impl watch::Watch for FifoWatch {
         let shared = Arc::new(Shared {
             value: RwLock::new(value),
             version: AtomicU64::new(0),
-            changed: Bell::default(),
+            changed: FifoNotify::default(),
             setters: AtomicUsize::new(1),
             watchers: AtomicUsize::new(1),
         });
@@ -92,14 +92,14 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<FifoWatch, T> for Setter
             return Err(watch::SendError(value));
         }
         *self.0.value.write().unwrap_or_else(PoisonError::into_inner) = value;
-        self.0.tell();
+        self.0.notify_changed();
         Ok(())
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
         let modified = modify(&mut self.0.value.write().unwrap_or_else(PoisonError::into_inner));
         if modified {
-            self.0.tell();
+            self.0.notify_changed();
         }
         modified
     }
@@ -121,7 +121,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<FifoWatch, T> for Setter
 impl<T: OptionalSend + OptionalSync> watch::WatchReceiver<FifoWatch, T> for Watcher<T> {
     async fn changed(&mut self) -> Result<(), watch::RecvError> {
         let Self { shared, seen, listener } = self;
-        let look = || {
+        let check = || {
             let version = shared.version.load(SeqCst);
             if version != *seen {
                 *seen = version;
@@ -129,7 +129,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchReceiver<FifoWatch, T> for Watc
             }
             (shared.setters.load(SeqCst) == 0).then_some(Err(watch::RecvError(())))
         };
-        shared.changed.until(listener, look).await
+        shared.changed.wait_until(listener, check).await
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {

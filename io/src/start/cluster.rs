@@ -7,13 +7,13 @@ use std::sync::Arc;
 use sprawl_core::cluster::metadata::{CAPACITY_NORMAL, FEATURE_LEVEL, Registration, View};
 use sprawl_core::ids::ClusterId;
 
-use crate::call::Ended;
+use crate::call::ExitReason;
 use crate::discovery::Discovery;
 use crate::peer::{ClusterKey, Location, Peers, Sockets};
-use crate::raft::{Group, SNAPSHOT_ENTRIES, Search};
+use crate::raft::{BootstrapConfig, RaftHandle, SNAPSHOT_ENTRIES};
 use crate::seeds::{SeedName, Seeds};
 use crate::spawn::spawn;
-use crate::sync::watch::Signal;
+use crate::sync::watch::WatchSender;
 
 /// A node's addresses, and its settings for joining a cluster.
 #[derive(Clone, Debug)]
@@ -72,15 +72,24 @@ impl Cluster {
 
     /// The inputs for finding the cluster. `fresh` is the cluster id to use if this node bootstraps
     /// it.
-    pub(super) fn search(&self, said: &Registration, view: &View, fresh: ClusterId) -> Search {
+    pub(super) fn bootstrap_config(
+        &self,
+        registration: &Registration,
+        view: &View,
+        fresh: ClusterId,
+    ) -> BootstrapConfig {
         let (addresses, names) = (self.seeds.clone(), self.seed_names.clone());
-        let me = Location { disk: said.disk, boot: said.boot, address: said.address };
-        Search {
-            said: said.clone(),
+        let me = Location {
+            disk: registration.disk,
+            boot: registration.boot,
+            address: registration.address,
+        };
+        BootstrapConfig {
+            registration: registration.clone(),
             seeds: Seeds { own: self.address, addresses, names },
             discovery: Discovery::new(me, Arc::new(view.clone())),
-            founds: self.founds,
-            fresh,
+            force_bootstrap: self.founds,
+            new_cluster_id: fresh,
             snapshot_entries: self.snapshot_entries,
         }
     }
@@ -88,20 +97,21 @@ impl Cluster {
 
 /// Runs discovery from the time the node takes part in Raft until it stops.
 pub(super) fn spawn_discovery<S: Sockets>(
-    Search { discovery, seeds, .. }: Search,
+    BootstrapConfig { discovery, seeds, .. }: BootstrapConfig,
     network: Peers<S>,
-    group: &Group,
-    stop: &Signal<Option<Ended>>,
+    group: &RaftHandle,
+    stop: &WatchSender<Option<ExitReason>>,
 ) -> std::io::Result<Discovery> {
-    let (mut waits, mut stopped, shared) = (group.waits.clone(), stop.follow(), discovery.clone());
+    let (mut wait_reason, mut stopped, shared) =
+        (group.wait_reason.clone(), stop.subscribe(), discovery.clone());
     spawn("sprawl-discovery".to_owned(), stop, async move {
         let run = async {
-            waits.until(Option::is_none).await;
+            wait_reason.wait_for(Option::is_none).await;
             discovery.run(&network, &seeds).await;
         };
         tokio::select! {
             biased;
-            _ = stopped.until(Option::is_some) => {}
+            _ = stopped.wait_for(Option::is_some) => {}
             () = run => {}
         }
     })?;

@@ -4,49 +4,49 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use sprawl_core::cluster::gossip::{Description, Gossip, GossipSeed, Members, Thresholds};
+use sprawl_core::cluster::gossip::{Description, Gossip, GossipInit, Members, Thresholds};
+use sprawl_core::cluster::liveness::LivenessMap;
 use sprawl_core::cluster::metadata::{Registration, View};
-use sprawl_core::cluster::verdicts::Verdicts;
 use sprawl_core::ids::{ClusterId, DiskId};
 use tokio::sync::oneshot;
 
 use super::{Options, StartError};
-use crate::call::Ended;
+use crate::call::ExitReason;
 use crate::clock::Clock;
 use crate::driver::{GossipLoop, gossip};
 use crate::load::Gauges;
 use crate::membership::Membership;
 use crate::peer::{Inbound, Lane, Peers, Sockets, VERSIONS};
 use crate::spawn::spawn;
-use crate::sync::watch::{Follower, Signal};
+use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::trace::Trace;
 
 /// The channels between the gossip loop and the rest of the node.
-pub(super) struct Gossiping {
-    pub(super) membership: Follower<Arc<Membership>>,
-    pub(super) verdicts: Follower<Arc<Verdicts>>,
+pub(super) struct GossipHandle {
+    pub(super) membership: WatchReceiver<Arc<Membership>>,
+    pub(super) verdicts: WatchReceiver<Arc<LivenessMap>>,
     /// Set by the control loop to the decommissioned nodes.
-    pub(super) retired: Signal<Arc<BTreeSet<DiskId>>>,
+    pub(super) retired: WatchSender<Arc<BTreeSet<DiskId>>>,
     /// Set by the control loop when this node leaves the cluster permanently.
-    pub(super) leaves: Signal<bool>,
+    pub(super) is_leaving: WatchSender<bool>,
     /// Set by the control loop when this boot is registered.
-    pub(super) registered: Signal<bool>,
+    pub(super) registered: WatchSender<bool>,
 }
 
 /// Builds the initial state of gossip. `others` are the addresses saved by an earlier boot.
-pub(super) fn seed(
-    said: &Registration,
+pub(super) fn gossip_init(
+    registration: &Registration,
     cluster: Option<ClusterId>,
     mut others: Vec<SocketAddr>,
     view: &View,
     options: &Options,
-) -> Result<GossipSeed, StartError> {
+) -> Result<GossipInit, StartError> {
     let about = Description {
-        name: said.name.clone(),
-        address: said.address,
-        http: said.http,
-        zone: said.zone.clone(),
-        capacity: said.capacity.into(),
+        name: registration.name.clone(),
+        address: registration.address,
+        http: registration.http,
+        zone: registration.zone.clone(),
+        capacity: registration.capacity.into(),
         version: VERSIONS.1,
     };
     if !about.is_plausible() {
@@ -54,19 +54,20 @@ pub(super) fn seed(
     }
     others.extend(&options.cluster.seeds);
     others.extend(view.nodes.values().map(|node| node.address));
-    others.retain(|address| *address != said.address);
+    others.retain(|address| *address != registration.address);
     let words = options.entropy.as_chunks::<8>().0;
-    let dice =
-        words.iter().fold(0, |dice: u64, word| dice.rotate_left(7) ^ u64::from_be_bytes(*word));
-    Ok(GossipSeed {
-        disk: said.disk,
-        boot: said.boot,
+    let rng_seed = words
+        .iter()
+        .fold(0, |rng_seed: u64, word| rng_seed.rotate_left(7) ^ u64::from_be_bytes(*word));
+    Ok(GossipInit {
+        disk: registration.disk,
+        boot: registration.boot,
         about,
         cluster,
         key: options.cluster.key.as_ref().map(|key| key.secret()),
         thresholds: Thresholds::default(),
         contacts: others,
-        dice,
+        dice: rng_seed,
     })
 }
 
@@ -74,48 +75,48 @@ pub(super) fn seed(
 ///
 /// A node that is `known` from an earlier boot does not gossip until this boot is registered:
 /// gossip trusts the higher boot number, which could belong to a copy.
-pub(super) fn begin<C: Clock, T: Trace<Gossip>, S: Sockets>(
-    seed: GossipSeed,
+pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
+    seed: GossipInit,
     (clock, trace, network): (C, T, Peers<S>),
     inbound: &mut Inbound,
-    (load, contacts): (Gauges, Follower<Vec<SocketAddr>>),
-    stop: &Signal<Option<Ended>>,
+    (load, contacts): (Gauges, WatchReceiver<Vec<SocketAddr>>),
+    stop: &WatchSender<Option<ExitReason>>,
     known: bool,
-) -> std::io::Result<(Gossiping, oneshot::Receiver<()>)> {
-    let nobody = Members { own: seed.disk, cluster: seed.cluster, all: Vec::new() };
-    let membership = Signal::new(Arc::new(Membership::nobody(nobody)));
-    let (verdicts, retired) = (Signal::new(Arc::default()), Signal::new(Arc::default()));
-    let (leaves, registered) = (Signal::new(false), Signal::new(false));
-    let (bye, farewell) = oneshot::channel();
-    let gossiping = Gossiping {
-        membership: membership.follow(),
-        verdicts: verdicts.follow(),
+) -> std::io::Result<(GossipHandle, oneshot::Receiver<()>)> {
+    let no_members = Members { own: seed.disk, cluster: seed.cluster, all: Vec::new() };
+    let membership = WatchSender::new(Arc::new(Membership::initial(no_members)));
+    let (verdicts, retired) = (WatchSender::new(Arc::default()), WatchSender::new(Arc::default()));
+    let (is_leaving, registered) = (WatchSender::new(false), WatchSender::new(false));
+    let (stopped_sender, gossip_stopped) = oneshot::channel();
+    let handle = GossipHandle {
+        membership: membership.subscribe(),
+        verdicts: verdicts.subscribe(),
         retired: retired.clone(),
-        leaves: leaves.clone(),
+        is_leaving: is_leaving.clone(),
         registered: registered.clone(),
     };
     let mut inbox = gossip::Inbox {
         datagrams: inbound.datagrams(),
-        asked: inbound.lane(Lane::Gossip),
+        requests: inbound.lane(Lane::Gossip),
         me: network.identity(),
         contacts,
-        retired: retired.follow(),
-        leaves: leaves.follow(),
+        retired: retired.subscribe(),
+        is_leaving: is_leaving.subscribe(),
         load,
-        stopped: stop.follow(),
+        stopped: stop.subscribe(),
     };
     let seeds = seed.contacts.clone();
-    let shown = gossip::Shown { membership, verdicts };
-    let hands = (clock, trace, network);
-    let mut may_speak = registered.follow();
+    let outputs = gossip::Outputs { membership, verdicts };
+    let io = (clock, trace, network);
+    let mut may_gossip = registered.subscribe();
     spawn("sprawl-gossip".to_owned(), stop, async move {
         if known {
-            inbox.keep_silent(&mut may_speak).await;
+            inbox.discard_until(&mut may_gossip).await;
         }
-        let gossip = Gossip::new(seed, hands.0.now());
-        GossipLoop::new(gossip, inbox, hands, seeds, shown).run().await;
+        let gossip = Gossip::new(seed, io.0.now());
+        GossipLoop::new(gossip, inbox, io, seeds, outputs).run().await;
         // Signals that the loop has stopped.
-        drop(bye);
+        drop(stopped_sender);
     })?;
-    Ok((gossiping, farewell))
+    Ok((handle, gossip_stopped))
 }

@@ -1,11 +1,11 @@
 //! Node start-up: loads the identity, opens the database, recovers the core and spawns the loops.
 
+mod channels;
 mod cluster;
 mod membership;
 // Excluded from unit tests, which start no node.
 #[cfg(not(any(madsim, test)))]
 mod real;
-mod ways;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use sprawl_core::broker::log::{Recovery, Replica};
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
 use sprawl_core::cluster::Control;
-use sprawl_core::cluster::control::ControlSeed;
+use sprawl_core::cluster::control::ControlInit;
 use sprawl_core::cluster::gossip::{MEMBER_NAME_BYTES_MAX, ZONE_BYTES_MAX};
 use sprawl_core::cluster::metadata::{Registration, View};
 use sprawl_core::cluster::time::{is_far_ahead, start_time};
@@ -23,32 +23,32 @@ use sprawl_core::time::{Now, WallTime};
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{mpsc, oneshot};
 
-pub use self::cluster::Cluster;
-use self::cluster::spawn_discovery;
-use self::membership::Gossiping;
-#[cfg(not(any(madsim, test)))]
-pub use self::real::start_here;
-use self::ways::Ways;
-use crate::archive::{Archive, Archivist, Copier};
-use crate::call::{Ended, Shards};
-use crate::census::Census;
+use crate::archive::{Archive, ArchiveClient, MetadataUploader};
+use crate::call::{ExitReason, ShardSenders};
 use crate::clock::Clock;
 use crate::data_dir::{Directory, Identity, IdentityError, Name};
 use crate::discovery::Discovery;
-use crate::driver::data::Arriving;
-use crate::driver::{ControlLoop, DataLoop, ShardLoop, control, shard};
+use crate::driver::inbound::InboundLanes;
+use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
 use crate::load::{Gauge, Gauges};
 use crate::membership::Membership;
+use crate::partition_stats::StatsCollector;
 use crate::peer::{Counters, Inbound, Incoming, Lane, Network, Peers, Refusal, Sockets};
-use crate::raft::{BadMetadata, Group, Member, Observed, Reached, Stored};
-use crate::spawn::{spawn, spawn_beside};
+use crate::raft::{BadMetadata, EventReporter, RaftHandle, RaftLanes, RaftMember, StoredState};
+use crate::spawn::{spawn, spawn_task};
 use crate::storage::{Disk, OpenError, ReadError, Storage};
-use crate::sync::watch::{Follower, Signal};
-use crate::trace::Witness;
-use crate::transport::Neighbours;
+use crate::sync::watch::{WatchReceiver, WatchSender};
+use crate::trace::NodeObserver;
+use crate::transport::LocalTransport;
 use crate::writer::{Job, Writer, WriterHandle};
 use crate::{contacts, peer};
+use channels::ShardChannels;
+pub use cluster::Cluster;
+use cluster::spawn_discovery;
+use membership::GossipHandle;
+#[cfg(not(any(madsim, test)))]
+pub use real::start_here;
 
 /// Approximate number of log bytes that recovery reads at a time.
 const RECOVERY_READ_BYTES: usize = 4 << 20;
@@ -94,7 +94,10 @@ pub enum StartError {
     #[error("cannot resolve seed {0}; all seeds must resolve until the node has joined a cluster")]
     LostSeed(String),
     /// The node name or zone is too long to send to other nodes.
-    #[error("node name or zone is too long; the limits are {MEMBER_NAME_BYTES_MAX} bytes for a name and {ZONE_BYTES_MAX} for a zone")]
+    #[error(
+        "node name or zone is too long; the limits are {MEMBER_NAME_BYTES_MAX} bytes for a name \
+         and {ZONE_BYTES_MAX} for a zone"
+    )]
     Texts,
     /// The number of shards is out of range.
     #[error("the number of shards must be 1 to {SHARDS_MAX}, not {0}")]
@@ -120,67 +123,91 @@ where
     D: Disk,
     C: Clock,
     S: Sockets,
-    T: Witness + Clone,
+    T: NodeObserver + Clone,
 {
     if !(1..=SHARDS_MAX).contains(&options.shards) {
         return Err(StartError::Shards(options.shards));
     }
     let origin = clock.now();
     let (fresh, cluster) = identities(&options.entropy);
-    let directory = Arc::new(Directory::enter(disk, &options.name, fresh).await?);
+    let directory = Arc::new(Directory::open(disk, &options.name, fresh).await?);
     let storage = directory.disk.open().await?;
-    let stored = Stored::load(&storage).await?;
+    let stored = StoredState::load(&storage).await?;
     let applied = stored.applied()?;
     let view = applied.view.clone();
-    let replicas = recover(&storage, &stored.all()?.view, options.shards).await?;
+    let replicas = recover(&storage, &stored.apply_all()?.view, options.shards).await?;
 
     let known = stored.cluster();
     check_seeds(&options.cluster.lost_seeds, known)?;
 
-    let stop = Signal::new(None);
+    let stop = WatchSender::new(None);
     let (writer, syncer, to_writer) = Writer::new(storage.clone(), directory.clone(), &stop);
     let (finished, closed) = oneshot::channel();
     spawn("sprawl-syncer".to_owned(), &stop, syncer.run())?;
     spawn("sprawl-writer".to_owned(), &stop, writer.run(finished))?;
-    let said = registration(&directory.identity, &options);
-    let (network, mut inbound) = Peers::start(sockets, peers(&said, known, &options));
-    let search = options.cluster.search(&said, &view, cluster);
-    let reached = Reached::new(network.clone(), &mut inbound);
-    let hands = (clock.clone(), to_writer.clone(), Observed::new(trace.raft()));
+    let own_registration = registration(&directory.identity, &options);
+    let (network, mut inbound) =
+        Peers::start(sockets, peer_options(&own_registration, known, &options));
+    let search = options.cluster.bootstrap_config(&own_registration, &view, cluster);
+    let raft_io = RaftLanes::new(network.clone(), &mut inbound);
+    let io = (clock.clone(), to_writer.clone(), EventReporter::new(trace.raft()));
     let (member, group) =
-        Member::new(stored, applied, search.clone(), reached, hands, stop.clone())?;
+        RaftMember::new(stored, applied, search.clone(), raft_io, io, stop.clone())?;
     spawn("sprawl-raft".to_owned(), &stop, member.run())?;
     let discovery = spawn_discovery(search, network.clone(), &group, &stop)?;
     let others = contacts::read(directory.disk.files()).await;
-    let hands = (clock.clone(), trace.clone(), network.clone());
-    let seed = membership::seed(&said, known, others, &view, &options)?;
-    let is_known = view.nodes.contains_key(&said.disk);
+    let io = (clock.clone(), trace.clone(), network.clone());
+    let seed = membership::gossip_init(&own_registration, known, others, &view, &options)?;
+    let is_known = view.nodes.contains_key(&own_registration.disk);
     let gauges: Vec<Arc<Gauge>> = (0..options.shards).map(|_| Arc::default()).collect();
     let load = Gauges::new(gauges.clone(), origin.since_start);
-    let inputs = (load, discovery.contacts.follow());
-    let (gossiping, farewell) =
-        membership::begin(seed, hands, &mut inbound, inputs, &stop, is_known)?;
-    let registered = gossiping.registered.follow();
-    let (founds, view) = (Some(known.unwrap_or(cluster)), Arc::new(view));
+    let inputs = (load, discovery.contacts.subscribe());
+    let (gossip, gossip_stopped) =
+        membership::spawn_gossip(seed, io, &mut inbound, inputs, &stop, is_known)?;
+    let registered = gossip.registered.subscribe();
+    let (bootstrap_id, view) = (Some(known.unwrap_or(cluster)), Arc::new(view));
     let newest = replicas.values().flatten().map(|(replica, _)| replica.time()).max();
     let newest = newest.unwrap_or_default();
     let origin = cluster_origin(origin, newest, &view);
-    let seed = ControlSeed { said, founds, view, origin, newest };
-    let fence = Signal::new(None);
-    let lanes = Lanes::open(&network, &mut inbound, group, gossiping, discovery, &fence);
-    let (writers, stop_of) = (to_writer.clone(), stop.clone());
-    let ends = Ends { origin, storage, clock, trace, to_writer: writers, gauges, stop: stop_of };
-    let (asked, stopping) = mpsc::channel(1);
-    let ended = Signal::new(None);
-    let watched = ended.follow();
+    let seed = ControlInit { said: own_registration, founds: bootstrap_id, view, origin, newest };
+    let fence = WatchSender::new(None);
+    let links = ClusterLinks::open(&network, &mut inbound, group, gossip, discovery, &fence);
+    let (writers, loop_stop) = (to_writer.clone(), stop.clone());
+    let resources = LoopResources {
+        origin,
+        storage,
+        clock,
+        trace,
+        to_writer: writers,
+        gauges,
+        stop: loop_stop,
+    };
+    let (shutdown_sender, shutdown_requests) = mpsc::channel(1);
+    let ended = WatchSender::new(None);
+    let watched = ended.subscribe();
     let identity = directory.identity.clone();
-    let handle = ends.run(identity, seed, lanes, replicas, &options, (asked, watched))?;
+    let handle = resources.spawn_loops(
+        identity,
+        seed,
+        links,
+        replicas,
+        &options,
+        (shutdown_sender, watched),
+    )?;
     let (membership, writer) = (handle.membership.clone(), to_writer);
     let fenced = network.fenced();
-    let closing = move || network.close();
-    let watch = Watch { membership, stopping, closed, farewell, fenced, registered };
-    let keeper = Keeper { directory, watch, writer, stop: stop.clone(), ended, fence, closing };
-    spawn("sprawl-keeper".to_owned(), &stop, keeper.run())?;
+    let close_network = move || network.close();
+    let events = SupervisorEvents {
+        membership,
+        shutdown_requests,
+        database_closed: closed,
+        gossip_stopped,
+        fenced,
+        registered,
+    };
+    let supervisor =
+        Supervisor { directory, events, writer, stop: stop.clone(), ended, fence, close_network };
+    spawn("sprawl-keeper".to_owned(), &stop, supervisor.run())?;
     Ok(handle)
 }
 
@@ -188,7 +215,11 @@ where
 fn cluster_origin(now: Now, newest: WallTime, view: &View) -> Now {
     if is_far_ahead(newest, now.wall) {
         let ahead_s = (newest.0 - now.wall.0) / 1_000;
-        tracing::warn!(ahead_s, "stored entries have timestamps in the future; the system clock is wrong, or was wrong earlier");
+        tracing::warn!(
+            ahead_s,
+            "stored entries have timestamps in the future; the system clock is wrong, or was \
+             wrong earlier"
+        );
     }
     Now { wall: start_time(now.wall, newest, view.nodes.len()), ..now }
 }
@@ -222,23 +253,32 @@ fn registration(identity: &Identity, options: &Options) -> Registration {
 }
 
 /// Builds the options of the peer network.
-fn peers(said: &Registration, cluster: Option<ClusterId>, options: &Options) -> peer::Options {
+fn peer_options(
+    own_registration: &Registration,
+    cluster: Option<ClusterId>,
+    options: &Options,
+) -> peer::Options {
     let mut entropy = options.entropy;
     entropy.reverse();
     peer::Options {
-        name: said.name.clone(),
+        name: own_registration.name.clone(),
         cluster,
         key: options.cluster.key.clone(),
-        run: said.run,
+        run: own_registration.run,
         packs: options.cluster.packs,
-        ..peer::Options::new((said.disk, said.boot), said.address, entropy)
+        ..peer::Options::new(
+            (own_registration.disk, own_registration.boot),
+            own_registration.address,
+            entropy,
+        )
     }
 }
 
 /// The disk id and the cluster id that a first start uses.
 fn identities(entropy: &[u8; 32]) -> (u128, ClusterId) {
     let (disk, cluster) = entropy.split_at(16);
-    let number = |bytes: &[u8]| u128::from_be_bytes(bytes.try_into().expect("each half has 16 bytes"));
+    let number =
+        |bytes: &[u8]| u128::from_be_bytes(bytes.try_into().expect("each half has 16 bytes"));
     (number(disk), ClusterId(number(cluster)))
 }
 
@@ -283,7 +323,8 @@ async fn recover<S: Storage>(
         }
         let replica = recovery.finish();
         if let Some(unreadable) = replica.damaged() {
-            tracing::error!(%unreadable, "stored data is corrupt; the partition will not be served");
+            tracing::error!(%unreadable, "stored data is corrupt; the partition will not be \
+                 served");
         }
         let accepted = storage.accepted(partition).await?.unwrap_or_default();
         replicas.entry(shard_of(partition, shards)).or_default().push((replica, accepted));
@@ -292,7 +333,7 @@ async fn recover<S: Storage>(
 }
 
 /// The resources shared by all driver loops.
-struct Ends<S, C, T> {
+struct LoopResources<S, C, T> {
     /// One reading of both clocks at the start, shared by all loops.
     origin: Now,
     storage: S,
@@ -301,132 +342,170 @@ struct Ends<S, C, T> {
     to_writer: WriterHandle,
     /// One for each shard.
     gauges: Vec<Arc<Gauge>>,
-    stop: Signal<Option<Ended>>,
+    stop: WatchSender<Option<ExitReason>>,
 }
 
 /// The node's inputs from other nodes, and its handles to Raft, gossip and discovery.
-struct Lanes<N> {
+struct ClusterLinks<N> {
     network: N,
     peers: mpsc::Receiver<Incoming>,
     /// Messages from the shards of other nodes.
-    data: Arriving,
+    data: InboundLanes,
     /// Requests for partition statistics.
-    curious: mpsc::Receiver<Incoming>,
-    group: Group,
+    stats_requests: mpsc::Receiver<Incoming>,
+    raft: RaftHandle,
     traffic: Arc<Counters>,
-    gossiping: Gossiping,
+    gossip: GossipHandle,
     discovery: Discovery,
     /// Set to a reason if this directory must never be started again.
-    fence: Signal<Option<String>>,
+    fence: WatchSender<Option<String>>,
 }
 
-impl<S: Sockets> Lanes<Peers<S>> {
+impl<S: Sockets> ClusterLinks<Peers<S>> {
     fn open(
         network: &Peers<S>,
         inbound: &mut Inbound,
-        group: Group,
-        gossiping: Gossiping,
+        group: RaftHandle,
+        gossip: GossipHandle,
         discovery: Discovery,
-        fence: &Signal<Option<String>>,
+        fence: &WatchSender<Option<String>>,
     ) -> Self {
         let (asks, replicas) = (inbound.lane(Lane::Data), inbound.lane(Lane::Replica));
         Self {
             network: network.clone(),
             peers: inbound.lane(Lane::Control),
-            data: Arriving { asks, replicas },
-            curious: inbound.lane(Lane::Census),
-            group,
+            data: InboundLanes { requests: asks, replicas },
+            stats_requests: inbound.lane(Lane::Census),
+            raft: group,
             traffic: network.counters().clone(),
-            gossiping,
+            gossip,
             discovery,
             fence: fence.clone(),
         }
     }
 }
 
-impl<S, C, T> Ends<S, C, T>
+impl<S, C, T> LoopResources<S, C, T>
 where
     S: Storage,
     C: Clock,
-    T: Witness + Clone,
+    T: NodeObserver + Clone,
 {
-    fn run<N: Network>(
+    fn spawn_loops<N: Network>(
         self,
         identity: Identity,
-        seed: ControlSeed,
-        lanes: Lanes<N>,
+        seed: ControlInit,
+        links: ClusterLinks<N>,
         mut replicas: BTreeMap<ShardId, Vec<(Replica, Epoch)>>,
         options: &Options,
-        (stop, ended): (mpsc::Sender<()>, Follower<Option<Ended>>),
+        (stop, ended): (mpsc::Sender<()>, WatchReceiver<Option<ExitReason>>),
     ) -> std::io::Result<NodeHandle> {
         let node = (identity.disk, identity.boot);
         // Bounded by the work that the shards have in flight (core's `*_MAX`).
         let (reports, reported) = mpsc::unbounded_channel();
-        let face = lanes.discovery.view.clone();
-        let Lanes { network, peers, data, curious, group, traffic, gossiping, fence, .. } = lanes;
-        let Ways { views, doors, neighbours, ears, inboxes } =
-            Ways::open(options.shards, &self.stop);
-        let transport = Neighbours::new(neighbours);
-        let reach = shard::Reach { transport, network: network.clone(), traffic: traffic.clone() };
+        let shared_view = links.discovery.view.clone();
+        let ClusterLinks {
+            network,
+            peers,
+            data,
+            stats_requests,
+            raft: group,
+            traffic,
+            gossip,
+            fence,
+            ..
+        } = links;
+        let ShardChannels {
+            control_updates: views,
+            requests: request_senders,
+            local_messages: neighbours,
+            inbound: inbound_senders,
+            inboxes,
+        } = ShardChannels::open(options.shards, &self.stop);
+        let transport = LocalTransport::new(neighbours);
+        let shard_links =
+            shard::ShardLinks { transport, network: network.clone(), traffic: traffic.clone() };
         let archive = options.archive.as_ref();
-        let archivist = archive.cloned().map(|archive| Archivist::new(archive, face.clone()));
+        let archive_client =
+            archive.cloned().map(|archive| ArchiveClient::new(archive, shared_view.clone()));
         let share = ShardOptions {
             archive: archive.map(|archive| archive.options),
-            ..share(options.budget, options.shards)
+            ..shard_budget(options.budget, options.shards)
         };
         for (number, (inbox, complete)) in (0..).zip(inboxes) {
             let me = ShardId(number);
             let replicas = replicas.remove(&me).unwrap_or_default();
             let (shards, origin) = (options.shards, self.origin);
-            let seed = draws(&options.entropy, number);
+            let seed = shard_rng_seed(&options.entropy, number);
             let seed = ShardSeed { me, shards, node, options: share, origin, replicas, seed };
-            let hands =
-                (self.storage.clone(), self.clock.clone(), self.trace.clone(), reach.clone());
+            let io =
+                (self.storage.clone(), self.clock.clone(), self.trace.clone(), shard_links.clone());
             let (reports, gauge) = (reports.clone(), self.gauges[usize::from(number)].clone());
             let outbox = shard::Outbox { reports, completions: complete, gauge };
             let (shard, writer) = (Shard::recover(seed), self.to_writer.clone());
-            let archivist = archivist.clone();
-            let driver = ShardLoop::new(shard, me, inbox, hands, archivist, writer, outbox);
-            spawn_beside(&self.stop, driver.run());
+            let archive_client = archive_client.clone();
+            let driver = ShardLoop::new(shard, me, inbox, io, archive_client, writer, outbox);
+            spawn_task(&self.stop, driver.run());
         }
-        let shards: Shards = doors.into();
-        let (me, network_of) = ((identity.disk, face.clone()), network.clone());
-        let census = Census::begin(me, (network_of, curious), shards.clone(), &self.stop);
-        let (ask, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
-        let Gossiping { membership, verdicts, retired, leaves, registered } = gossiping;
-        let stopped = self.stop.follow();
+        let shards: ShardSenders = request_senders.into();
+        let (me, stats_network) = ((identity.disk, shared_view.clone()), network.clone());
+        let stats =
+            StatsCollector::spawn(me, (stats_network, stats_requests), shards.clone(), &self.stop);
+        let (control_sender, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
+        let GossipHandle { membership, verdicts, retired, is_leaving: leaves, registered } = gossip;
+        let stopped = self.stop.subscribe();
         let inbox = control::Inbox { reports: reported, requests, peers, verdicts, stopped };
-        let (face_of, writer) = (face.clone(), self.to_writer.clone());
-        let shown =
-            control::Shown { shards: views, face: face_of, retired, leaves, registered, fence };
-        let (status, waits) = (group.status.clone(), group.waits.clone());
-        let hands = (self.clock.clone(), self.trace.clone(), group, network);
+        let (control_view, writer) = (shared_view.clone(), self.to_writer.clone());
+        let outputs = control::Outputs {
+            shards: views,
+            view: control_view,
+            retired,
+            is_leaving: leaves,
+            registered,
+            fence,
+        };
+        let (status, wait_reason) = (group.status.clone(), group.wait_reason.clone());
+        let io = (self.clock.clone(), self.trace.clone(), group, network);
         let control = Control::recover(seed).with_policy(share.creation);
-        let driver = ControlLoop::new(control, inbox, hands, self.stop.clone(), writer, shown);
+        let driver = ControlLoop::new(control, inbox, io, self.stop.clone(), writer, outputs);
         spawn("sprawl-control".to_owned(), &self.stop, driver.run())?;
-        let data = DataLoop::new(data, ears, face.clone(), traffic.clone(), self.stop.follow());
-        spawn_beside(&self.stop, data.run());
-        if let Some(archivist) = archivist.clone() {
-            let (view, group, stopped) = (face.clone(), status.clone(), self.stop.follow());
-            let control = ask.clone();
-            let copier = Copier { archivist, run: node, view, group, control, stopped };
-            spawn("sprawl-catalogue".to_owned(), &self.stop, copier.run())?;
+        let data = InboundLoop::new(
+            data,
+            inbound_senders,
+            shared_view.clone(),
+            traffic.clone(),
+            self.stop.subscribe(),
+        );
+        spawn_task(&self.stop, data.run());
+        if let Some(archive_client) = archive_client.clone() {
+            let (view, group, stopped) =
+                (shared_view.clone(), status.clone(), self.stop.subscribe());
+            let control = control_sender.clone();
+            let uploader = MetadataUploader {
+                client: archive_client,
+                node,
+                view,
+                raft_status: group,
+                control,
+                stopped,
+            };
+            spawn("sprawl-catalogue".to_owned(), &self.stop, uploader.run())?;
         }
 
         Ok(NodeHandle {
             identity: Arc::new(identity),
-            view: face,
-            control: ask,
+            view: shared_view,
+            control: control_sender,
             shards,
             pins: crate::entry_pins::EntryPins::default(),
-            census,
-            group: status,
-            waits,
+            stats,
+            raft_status: status,
+            wait_reason,
             membership,
-            foreign_seeds: lanes.discovery.foreign_seeds.follow(),
+            foreign_seeds: links.discovery.foreign_seeds.subscribe(),
             traffic,
             reclaimer: self.to_writer.reclaimer,
-            archive: archivist,
+            archive: archive_client,
             creation: share.creation,
             stop,
             ended,
@@ -435,7 +514,7 @@ where
 }
 
 /// Derives the RNG seed of a shard.
-fn draws(entropy: &[u8; 32], number: u16) -> u64 {
+fn shard_rng_seed(entropy: &[u8; 32], number: u16) -> u64 {
     let first = u64::from_le_bytes(*entropy.first_chunk().expect("the entropy has 32 bytes"));
     first.wrapping_add(u64::from(number))
 }
@@ -444,7 +523,7 @@ fn draws(entropy: &[u8; 32], number: u16) -> u64 {
 const WAITING_BYTES_MIN: usize = 32 << 20;
 
 /// Returns one shard's share of the node's budget.
-fn share(budget: ShardOptions, shards: u16) -> ShardOptions {
+fn shard_budget(budget: ShardOptions, shards: u16) -> ShardOptions {
     let parts = NonZeroU64::new(shards.into()).unwrap_or(NonZeroU64::MIN);
     let shards = usize::from(shards);
     ShardOptions {
@@ -460,67 +539,73 @@ fn share(budget: ShardOptions, shards: u16) -> ShardOptions {
 }
 
 /// The events that the supervisor waits for.
-struct Watch {
+struct SupervisorEvents {
     /// The members, whose addresses are saved for the next start.
-    membership: Follower<Arc<Membership>>,
-    stopping: mpsc::Receiver<()>,
+    membership: WatchReceiver<Arc<Membership>>,
+    shutdown_requests: mpsc::Receiver<()>,
     /// Resolves when the database is closed.
-    closed: oneshot::Receiver<()>,
+    database_closed: oneshot::Receiver<()>,
     /// Resolves when the gossip loop has stopped.
-    farewell: oneshot::Receiver<()>,
+    gossip_stopped: oneshot::Receiver<()>,
     /// Set when another node reports that this directory is a copy or is stale.
-    fenced: Follower<Option<Refusal>>,
+    fenced: WatchReceiver<Option<Refusal>>,
     /// Whether this boot has been registered.
-    registered: Follower<bool>,
+    registered: WatchReceiver<bool>,
 }
 
 /// Runs the shutdown sequence, and keeps the data directory locked until the node has stopped.
-struct Keeper<D, F> {
+struct Supervisor<D, F> {
     directory: Arc<Directory<D>>,
-    watch: Watch,
+    events: SupervisorEvents,
     writer: WriterHandle,
-    stop: Signal<Option<Ended>>,
-    ended: Signal<Option<Ended>>,
+    stop: WatchSender<Option<ExitReason>>,
+    ended: WatchSender<Option<ExitReason>>,
     /// Set to a reason if this directory must never be started again.
-    fence: Signal<Option<String>>,
+    fence: WatchSender<Option<String>>,
     /// Closes the peer network.
-    closing: F,
+    close_network: F,
 }
 
-impl<D: Disk, F: FnOnce()> Keeper<D, F> {
+impl<D: Disk, F: FnOnce()> Supervisor<D, F> {
     async fn run(self) {
-        let Watch { membership, mut stopping, closed, farewell, mut fenced, registered } =
-            self.watch;
-        let mut stopped = self.stop.follow();
+        let SupervisorEvents {
+            membership,
+            mut shutdown_requests,
+            database_closed: closed,
+            gossip_stopped,
+            mut fenced,
+            registered,
+        } = self.events;
+        let mut stopped = self.stop.subscribe();
         tokio::select! {
             biased;
-            _ = stopped.until(Option::is_some) => {}
-            _ = stopping.recv() => {
+            _ = stopped.wait_for(Option::is_some) => {}
+            _ = shutdown_requests.recv() => {
                 // First sync and acknowledge everything already submitted to the writer.
                 flush(&self.writer).await;
-                self.stop.set_where(Option::is_none, Some(Ended::Shutdown));
+                self.stop.set_if(Option::is_none, Some(ExitReason::Shutdown));
             }
-            refusal = fenced.until(Option::is_some) => {
+            refusal = fenced.wait_for(Option::is_some) => {
                 let why = refusal.map_or_else(String::new, |refusal| refusal.to_string());
                 self.fence.set(Some(why.clone()));
-                self.stop.set_where(Option::is_none, Some(Ended::Halted(why)));
+                self.stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
             }
-            never = contacts::keep(self.directory.disk.files(), membership) => match never {},
+            never = contacts::save_on_change(self.directory.disk.files(), membership) => match never {},
         }
         // The gossip loop drops the sender when it stops.
-        let _ = farewell.await;
-        (self.closing)();
+        let _ = gossip_stopped.await;
+        (self.close_network)();
         drop(self.writer);
         // The writer drops the sender after closing the database.
         let _ = closed.await;
-        if let Some(why) = self.fence.follow().get() {
+        if let Some(why) = self.fence.subscribe().get() {
             crate::data_dir::fence(self.directory.disk.files(), &why).await;
         }
         // After an unclean shutdown, the flag stays unclean until a registration has reported it to
         // the cluster.
-        let is_told = self.directory.identity.clean || registered.get();
-        if stopped.get() == Some(Ended::Shutdown) && is_told {
-            self.directory.leave().await;
+        let is_reported = self.directory.identity.clean || registered.get();
+        if stopped.get() == Some(ExitReason::Shutdown) && is_reported {
+            self.directory.mark_clean_shutdown().await;
         }
         drop(self.directory);
         // A disk failure during shutdown overrides the original reason.
@@ -530,13 +615,13 @@ impl<D: Disk, F: FnOnce()> Keeper<D, F> {
 
 /// Waits until everything already submitted to the writer is durable, or the disk has failed.
 async fn flush(writer: &WriterHandle) {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let done = Box::new(move || {
         // The receiver is awaited below.
-        let _ = tell.send(());
+        let _ = sender.send(());
     });
-    if writer.take(Job::stores(Vec::new(), done)).await {
+    if writer.submit(Job::stores(Vec::new(), done)).await {
         // An error means that the disk failed, which `ended` reports.
-        let _ = told.await;
+        let _ = receiver.await;
     }
 }

@@ -6,15 +6,15 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use sprawl_core::broker::log::{Record, Store};
-use sprawl_core::error::Unreadable;
-use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::level::Versioned;
-use sprawl_core::time::WallTime;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::storage::*;
+use bytes::Bytes;
+use sprawl_core::broker::log::{Record, WriteBatch};
+use sprawl_core::error::ReadFailure;
+use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::level::Versioned;
+use sprawl_core::time::WallTime;
 
 #[cfg(not(madsim))]
 pub mod rocks;
@@ -23,7 +23,7 @@ pub mod rocks;
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     /// Entries and checkpoints of partitions, in the order in which the shards submitted them.
-    pub stores: Vec<Store>,
+    pub stores: Vec<WriteBatch>,
     /// Partitions to delete. Applied after `stores`.
     pub erased: Vec<PartitionId>,
     /// Writes of the metadata Raft group, in order.
@@ -71,17 +71,17 @@ impl Batch {
     /// The approximate number of keys that the batch writes.
     #[must_use]
     pub fn writes(&self) -> usize {
-        let of = |store: &Store| store.records.len() + 3;
-        self.stores.iter().map(of).sum::<usize>() + self.erased.len() + self.metadata.len()
+        let key_count = |store: &WriteBatch| store.records.len() + 3;
+        self.stores.iter().map(key_count).sum::<usize>() + self.erased.len() + self.metadata.len()
     }
 
     /// The total size of the batch's values in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let records = self.stores.iter().flat_map(|store| &store.records).map(Record::len);
-        let states = self.stores.iter().filter_map(|store| store.checkpoint.as_ref());
+        let checkpoints = self.stores.iter().filter_map(|store| store.checkpoint.as_ref());
         let metadata = self.metadata.iter().map(MetadataWrite::bytes);
-        records.chain(states.map(|state| state.bytes.len())).chain(metadata).sum()
+        records.chain(checkpoints.map(|state| state.bytes.len())).chain(metadata).sum()
     }
 }
 
@@ -108,7 +108,7 @@ pub enum CommitError {
 pub enum ReadError {
     /// An entry in the range is corrupt or missing.
     #[error(transparent)]
-    Unreadable(#[from] Unreadable),
+    Unreadable(#[from] ReadFailure),
     /// The disk could not be read at all.
     #[error("the disk failed: {0}")]
     Failed(String),
@@ -341,7 +341,8 @@ pub trait Disk: Send + Sync + 'static {
 pub enum OpenError {
     /// The database lacks writes that are known to have been synced.
     #[error(
-        "the database is corrupt: it holds writes up to {found}, but {noted} were synced, so {} are missing; restore the data directory from a backup (nothing was changed)", noted - found
+        "the database is corrupt: it holds writes up to {found}, but {noted} were synced, so {} \
+         are missing; restore the data directory from a backup (nothing was changed)", noted - found
     )]
     Truncated {
         /// The sequence number of the last write in the database.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep};
 /// fires too early or the deadline moves earlier. The future can be awaited again after it
 /// completes.
 #[derive(Debug, Default)]
-pub(crate) struct Alarm {
+pub(crate) struct Deadline {
     at: Option<Instant>,
     timer: Option<Timer>,
 }
@@ -28,13 +28,13 @@ struct Timer {
 
 impl Timer {
     /// Whether this timer will wake `task` at or before `by`.
-    fn wakes(&self, task: &Waker, by: Instant) -> bool {
-        let is_its = self.waker.as_ref().is_some_and(|waker| waker.will_wake(task));
-        is_its && self.sleep.deadline() <= by && !self.sleep.is_elapsed()
+    fn will_wake(&self, task: &Waker, by: Instant) -> bool {
+        let is_registered = self.waker.as_ref().is_some_and(|waker| waker.will_wake(task));
+        is_registered && self.sleep.deadline() <= by && !self.sleep.is_elapsed()
     }
 }
 
-impl Alarm {
+impl Deadline {
     /// Creates a deadline that expires at `at`.
     pub(crate) fn at(at: Instant) -> Self {
         Self { at: Some(at), timer: None }
@@ -46,13 +46,13 @@ impl Alarm {
     }
 }
 
-impl Future for Alarm {
+impl Future for Deadline {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Some(at) = self.at else { return Poll::Pending };
         // Fast path without a clock read: driver loops poll after every input.
-        if self.timer.as_ref().is_some_and(|timer| timer.wakes(context.waker(), at)) {
+        if self.timer.as_ref().is_some_and(|timer| timer.will_wake(context.waker(), at)) {
             return Poll::Pending;
         }
         if at <= Instant::now() {
@@ -85,50 +85,53 @@ mod tests {
     }
 
     /// Polls the deadline once, and asserts that it is pending.
-    async fn touch(alarm: &mut Alarm) {
-        assert!(timeout(Duration::ZERO, alarm).await.is_err());
+    async fn poll_once(deadline: &mut Deadline) {
+        assert!(timeout(Duration::ZERO, deadline).await.is_err());
     }
 
     /// Asserts that the deadline expires, and not before `at`.
-    async fn goes_off(mut alarm: Alarm, at: Instant) -> Alarm {
-        timeout(Duration::from_secs(60), &mut alarm).await.expect("the deadline expires");
+    async fn assert_expires(mut deadline: Deadline, at: Instant) -> Deadline {
+        timeout(Duration::from_secs(60), &mut deadline).await.expect("the deadline expires");
         assert!(Instant::now() >= at);
-        alarm
+        deadline
     }
 
     #[tokio::test]
-    async fn it_goes_off_at_the_time_that_it_was_last_set_to() {
+    async fn expires_at_the_last_time_set() {
         let (near, far) = (after(20), after(60));
-        let mut alarm = Alarm::at(near);
-        touch(&mut alarm).await;
-        alarm.set(Some(far));
-        let mut alarm = goes_off(alarm, far).await;
-        alarm.set(Some(after(3_600_000)));
-        touch(&mut alarm).await;
+        let mut deadline = Deadline::at(near);
+        poll_once(&mut deadline).await;
+        deadline.set(Some(far));
+        let mut deadline = assert_expires(deadline, far).await;
+        deadline.set(Some(after(3_600_000)));
+        poll_once(&mut deadline).await;
         let near = after(20);
-        alarm.set(Some(near));
-        let alarm = goes_off(alarm, near).await;
-        let mut alarm = goes_off(alarm, near).await;
-        alarm.set(None);
-        touch(&mut alarm).await;
+        deadline.set(Some(near));
+        let deadline = assert_expires(deadline, near).await;
+        let mut deadline = assert_expires(deadline, near).await;
+        deadline.set(None);
+        poll_once(&mut deadline).await;
     }
 
     #[tokio::test]
-    async fn it_wakes_a_task_that_had_used_up_its_turn() {
+    async fn wakes_a_task_with_exhausted_coop_budget() {
         let busy = tokio::spawn(async {
             while tokio::task::coop::has_budget_remaining() {
                 tokio::task::coop::consume_budget().await;
             }
-            Alarm::at(after(200)).await;
+            Deadline::at(after(200)).await;
         });
-        timeout(Duration::from_secs(60), busy).await.expect("the deadline expires").expect("the task finishes");
+        timeout(Duration::from_secs(60), busy)
+            .await
+            .expect("the deadline expires")
+            .expect("the task finishes");
     }
 
     #[tokio::test]
-    async fn it_wakes_whoever_polled_it_last() {
+    async fn wakes_the_task_that_polled_last() {
         let at = after(20);
-        let mut alarm = Alarm::at(at);
-        touch(&mut alarm).await;
-        tokio::spawn(goes_off(alarm, at)).await.expect("the task finishes");
+        let mut deadline = Deadline::at(at);
+        poll_once(&mut deadline).await;
+        tokio::spawn(assert_expires(deadline, at)).await.expect("the task finishes");
     }
 }

@@ -10,38 +10,38 @@ use std::task::{Poll, Waker};
 
 /// Wakes waiters in FIFO order. Call `notify_all` after each change.
 #[derive(Debug, Default)]
-pub(crate) struct Bell(Mutex<List>);
+pub(crate) struct FifoNotify(Mutex<Waiters>);
 
 /// Registered wakers by registration number.
 #[derive(Debug, Default)]
-struct List {
+struct Waiters {
     wakers: BTreeMap<u64, Waker>,
-    last: u64,
+    last_number: u64,
 }
 
 /// A waiter's registration. It lasts from the first wait until `unregister`.
 #[derive(Debug, Default)]
 pub(crate) struct Listener(Option<(u64, Waker)>);
 
-impl Bell {
+impl FifoNotify {
     /// Wakes all registered listeners. Listeners that are waiting for something else wake
     /// spuriously.
-    pub(crate) fn ring(&self) {
+    pub(crate) fn notify_all(&self) {
         let wakers: Vec<Waker> = self.lock().wakers.values().cloned().collect();
         wakers.into_iter().for_each(Waker::wake);
     }
 
     /// Waits until `check` returns a value. It is called now and after each notification.
-    pub(crate) async fn until<R>(
+    pub(crate) async fn wait_until<R>(
         &self,
         listener: &mut Listener,
-        mut look: impl FnMut() -> Option<R>,
+        mut check: impl FnMut() -> Option<R>,
     ) -> R {
         let found = std::future::poll_fn(|context| {
-            let found = look().or_else(|| {
+            let found = check().or_else(|| {
                 // Check again: a notification between the check and the registration would be
                 // missed.
-                self.enters(listener, context.waker()).then(&mut look).flatten()
+                self.register(listener, context.waker()).then(&mut check).flatten()
             });
             found.map_or(Poll::Pending, Poll::Ready)
         });
@@ -49,14 +49,14 @@ impl Bell {
     }
 
     /// Removes a listener.
-    pub(crate) fn leave(&self, listener: &mut Listener) {
+    pub(crate) fn unregister(&self, listener: &mut Listener) {
         if let Some((number, _)) = listener.0.take() {
             self.lock().wakers.remove(&number);
         }
     }
 
     /// Registers `waker` for notifications. Returns `false` if it was already registered.
-    fn enters(&self, listener: &mut Listener, waker: &Waker) -> bool {
+    fn register(&self, listener: &mut Listener, waker: &Waker) -> bool {
         if listener.0.as_ref().is_some_and(|(_, known)| known.will_wake(waker)) {
             return false;
         }
@@ -64,8 +64,8 @@ impl Bell {
         let number = match &listener.0 {
             Some((number, _)) => *number,
             None => {
-                list.last += 1;
-                list.last
+                list.last_number += 1;
+                list.last_number
             }
         };
         list.wakers.insert(number, waker.clone());
@@ -73,7 +73,7 @@ impl Bell {
         true
     }
 
-    fn lock(&self) -> MutexGuard<'_, List> {
+    fn lock(&self) -> MutexGuard<'_, Waiters> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -88,9 +88,9 @@ mod tests {
     use super::*;
 
     /// A waker that records its number when woken.
-    struct Woken(u32, Arc<Mutex<Vec<u32>>>);
+    struct RecordingWaker(u32, Arc<Mutex<Vec<u32>>>);
 
-    impl Wake for Woken {
+    impl Wake for RecordingWaker {
         fn wake(self: Arc<Self>) {
             self.1.lock().expect("the lock is not poisoned").push(self.0);
         }
@@ -98,33 +98,33 @@ mod tests {
 
     /// Polls `wait_until` once. Returns whether it was ready.
     fn poll(
-        bell: &Bell,
+        notify: &FifoNotify,
         listener: &mut Listener,
-        look: impl FnMut() -> Option<()>,
+        check: impl FnMut() -> Option<()>,
         waker: Waker,
     ) -> bool {
-        pin!(bell.until(listener, look)).poll(&mut Context::from_waker(&waker)).is_ready()
+        pin!(notify.wait_until(listener, check)).poll(&mut Context::from_waker(&waker)).is_ready()
     }
 
     #[test]
-    fn all_are_woken_in_the_order_in_which_they_first_waited_until_they_leave() {
-        let (bell, woken) = (Bell::default(), Arc::default());
-        let wakers =
-            [3, 1, 2].map(|number| Waker::from(Arc::new(Woken(number, Arc::clone(&woken)))));
+    fn listeners_wake_in_registration_order_until_unregistered() {
+        let (notify, woken) = (FifoNotify::default(), Arc::default());
+        let wakers = [3, 1, 2]
+            .map(|number| Waker::from(Arc::new(RecordingWaker(number, Arc::clone(&woken)))));
         let mut listeners = [const { Listener(None) }; 3];
         for at in [0, 1, 2, 0] {
-            assert!(!poll(&bell, &mut listeners[at], || None, wakers[at].clone()));
+            assert!(!poll(&notify, &mut listeners[at], || None, wakers[at].clone()));
         }
-        bell.ring();
-        bell.leave(&mut listeners[1]);
-        bell.ring();
+        notify.notify_all();
+        notify.unregister(&mut listeners[1]);
+        notify.notify_all();
         assert_eq!(*woken.lock().expect("the lock is not poisoned"), [3, 1, 2, 3, 2]);
     }
 
     #[test]
-    fn what_changes_between_the_look_and_the_entry_on_the_list_is_found() {
-        let (bell, changed) = (Bell::default(), Cell::new(false));
-        let look = || changed.replace(true).then_some(());
-        assert!(poll(&bell, &mut Listener::default(), look, Waker::noop().clone()));
+    fn change_between_check_and_registration_is_seen() {
+        let (notify, changed) = (FifoNotify::default(), Cell::new(false));
+        let check = || changed.replace(true).then_some(());
+        assert!(poll(&notify, &mut Listener::default(), check, Waker::noop().clone()));
     }
 }

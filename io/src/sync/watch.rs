@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use super::notify::{Bell, Listener};
+use super::notify::{FifoNotify, Listener};
 
 #[derive(Debug)]
 struct Shared<T> {
     value: RwLock<T>,
     /// The number of changes so far. Incremented while `value` is locked.
     version: AtomicU64,
-    changed: Bell,
+    changed: FifoNotify,
 }
 
 impl<T: Clone> Shared<T> {
@@ -23,35 +23,35 @@ impl<T: Clone> Shared<T> {
 
 /// The sending half of a watch channel.
 #[derive(Debug)]
-pub(crate) struct Signal<T>(Arc<Shared<T>>);
+pub(crate) struct WatchSender<T>(Arc<Shared<T>>);
 
 /// The receiving half of a watch channel. A clone inherits the version that the original has seen.
 #[derive(Debug)]
-pub(crate) struct Follower<T> {
+pub(crate) struct WatchReceiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
     listener: Listener,
 }
 
-impl<T> Clone for Signal<T> {
+impl<T> Clone for WatchSender<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<T> Clone for Follower<T> {
+impl<T> Clone for WatchReceiver<T> {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone(), seen: self.seen, listener: Listener::default() }
     }
 }
 
-impl<T> Drop for Follower<T> {
+impl<T> Drop for WatchReceiver<T> {
     fn drop(&mut self) {
-        self.shared.changed.leave(&mut self.listener);
+        self.shared.changed.unregister(&mut self.listener);
     }
 }
 
-impl<T: Clone + PartialEq> Signal<T> {
+impl<T: Clone + PartialEq> WatchSender<T> {
     /// Creates a channel. Receivers treat the initial value as already seen.
     pub(crate) fn new(value: T) -> Self {
         let (version, changed) = Default::default();
@@ -60,32 +60,32 @@ impl<T: Clone + PartialEq> Signal<T> {
 
     /// Sets the value. Returns whether it changed.
     pub(crate) fn set(&self, value: T) -> bool {
-        self.set_where(|_| true, value)
+        self.set_if(|_| true, value)
     }
 
     /// Sets the value if the current one satisfies `predicate`. Returns whether it changed.
-    pub(crate) fn set_where(&self, fits: impl FnOnce(&T) -> bool, value: T) -> bool {
-        let mut held = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
-        let other = fits(&held) && *held != value;
-        if other {
-            *held = value;
+    pub(crate) fn set_if(&self, predicate: impl FnOnce(&T) -> bool, value: T) -> bool {
+        let mut current = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let is_changed = predicate(&current) && *current != value;
+        if is_changed {
+            *current = value;
             self.0.version.fetch_add(1, Ordering::SeqCst);
         }
-        drop(held);
-        if other {
-            self.0.changed.ring();
+        drop(current);
+        if is_changed {
+            self.0.changed.notify_all();
         }
-        other
+        is_changed
     }
 
     /// Creates a receiver that sees changes from now on.
-    pub(crate) fn follow(&self) -> Follower<T> {
+    pub(crate) fn subscribe(&self) -> WatchReceiver<T> {
         let seen = self.0.version.load(Ordering::SeqCst);
-        Follower { shared: self.0.clone(), seen, listener: Listener::default() }
+        WatchReceiver { shared: self.0.clone(), seen, listener: Listener::default() }
     }
 }
 
-impl<T: Clone> Follower<T> {
+impl<T: Clone> WatchReceiver<T> {
     /// Returns the current value.
     pub(crate) fn get(&self) -> T {
         self.shared.get().0
@@ -94,7 +94,7 @@ impl<T: Clone> Follower<T> {
     /// Waits until the value has changed since this receiver last saw a change, and returns it.
     pub(crate) async fn changed(&mut self) -> T {
         let Self { shared, seen, listener } = self;
-        let look = || {
+        let check = || {
             if shared.version.load(Ordering::SeqCst) == *seen {
                 return None;
             }
@@ -102,14 +102,14 @@ impl<T: Clone> Follower<T> {
             (value, *seen) = shared.get();
             Some(value)
         };
-        shared.changed.until(listener, look).await
+        shared.changed.wait_until(listener, check).await
     }
 
     /// Waits until the value satisfies `predicate`, and returns it.
-    pub(crate) async fn until(&mut self, fits: impl Fn(&T) -> bool) -> T {
+    pub(crate) async fn wait_for(&mut self, predicate: impl Fn(&T) -> bool) -> T {
         loop {
             let value = self.get();
-            if fits(&value) {
+            if predicate(&value) {
                 return value;
             }
             self.changed().await;

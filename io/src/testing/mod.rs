@@ -1,4 +1,5 @@
-//! Conformance suites. The real and the simulated implementation of each I/O trait pass the same one.
+//! Conformance suites. The real and the simulated implementation of each I/O trait pass the same
+//! one.
 
 pub mod network;
 pub mod object_store;

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::archive::objects::{LISTED_MAX, ObjectError, Objects};
+use crate::archive::objects::{LISTED_MAX, ObjectError, ObjectStore};
 
 /// Runs all checks. `prefix` must end with a slash, and the store must hold nothing under it.
 ///
 /// # Panics
 ///
 /// Panics if a check fails.
-pub async fn check(store: &dyn Objects, prefix: &str) {
+pub async fn check(store: &dyn ObjectStore, prefix: &str) {
     let name = |last: &str| format!("{prefix}{last}");
     let absent = store.get(&name("none"), 0..10).await;
     assert_eq!(absent, Err(ObjectError::Absent), "a missing object is reported as absent");
@@ -19,9 +19,9 @@ pub async fn check(store: &dyn Objects, prefix: &str) {
     let end = content.len() as u64;
     store.put(&name("a/1"), content.clone()).await.expect("put succeeds");
     for part in [0..end, 0..1, 700..90_000, end - 5..end, end - 5..end + 100] {
-        let wanted = content.slice(part.start as usize..part.end.min(end) as usize);
+        let expected = content.slice(part.start as usize..part.end.min(end) as usize);
         let read = store.get(&name("a/1"), part.clone()).await;
-        assert_eq!(read, Ok((wanted, end)), "bytes {part:?}");
+        assert_eq!(read, Ok((expected, end)), "bytes {part:?}");
     }
     assert_eq!(store.get(&name("a/1"), end + 5..end + 10).await, Ok((Bytes::new(), end)));
     let other = Bytes::from_static(b"other");

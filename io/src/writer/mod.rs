@@ -17,18 +17,18 @@ use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
-pub(crate) use self::queue::Job;
-use self::queue::{Queue, Waiting};
-use crate::call::Ended;
+use crate::call::ExitReason;
 use crate::data_dir::Directory;
 use crate::reclaim::Reclaimer;
 use crate::storage::{Batch, CommitError, Disk, Reclaim, Storage, Usage};
-use crate::sync::watch::{Follower, Signal};
+use crate::sync::watch::{WatchReceiver, WatchSender};
+pub(crate) use queue::Job;
+use queue::{Callbacks, Queue};
 
 /// Maximum number of batches that are written but not synced.
-const WRITTEN_MAX: usize = 4;
+const UNSYNCED_BATCHES_MAX: usize = 4;
 /// Maximum delay of a job that no caller awaits. An awaited job behind it ends the delay.
-const UNAWAITED_FOR: Duration = Duration::from_millis(5);
+const UNAWAITED_LINGER: Duration = Duration::from_millis(5);
 /// Maximum number of jobs queued for the writer.
 pub(crate) const QUEUE_JOBS_MAX: usize = 4_096;
 /// Delay before retrying a write to a full disk.
@@ -47,20 +47,20 @@ pub(crate) struct WriterHandle {
     jobs: mpsc::Sender<Job>,
     /// Notified when an awaited job is submitted.
     awaited: Arc<Notify>,
-    pub(crate) space: Follower<DiskSpace>,
+    pub(crate) space: WatchReceiver<DiskSpace>,
     pub(crate) reclaimer: Reclaimer,
 }
 
 impl WriterHandle {
     /// Submits a job. Jobs are written in order. Returns `false` if the writer has stopped, which
     /// happens only after a disk failure.
-    pub(crate) async fn take(&self, job: Job) -> bool {
+    pub(crate) async fn submit(&self, job: Job) -> bool {
         let is_awaited = job.is_awaited();
-        let taken = self.jobs.send(job).await.is_ok();
+        let is_accepted = self.jobs.send(job).await.is_ok();
         if is_awaited {
             self.awaited.notify_one();
         }
-        taken
+        is_accepted
     }
 }
 
@@ -73,15 +73,15 @@ pub(crate) struct Writer<D: Disk> {
     queue: Queue,
     /// The time to retry jobs that failed for lack of space.
     retry_at: Option<Instant>,
-    written: mpsc::Sender<Waiting>,
+    written: mpsc::Sender<Callbacks>,
     /// Resolves when the syncer stops, with an error if a sync failed.
     synced: oneshot::Receiver<()>,
-    space: Signal<DiskSpace>,
-    stop: Signal<Option<Ended>>,
+    space: WatchSender<DiskSpace>,
+    stop: WatchSender<Option<ExitReason>>,
     is_full: bool,
-    next_look: Instant,
+    next_usage_check: Instant,
     /// Whether disk usage has not been measured yet.
-    is_new: bool,
+    is_first_check: bool,
     reclaimer: Reclaimer,
     /// The earliest time of the next reclaim request.
     reclaim_at: Instant,
@@ -90,31 +90,33 @@ pub(crate) struct Writer<D: Disk> {
 /// Syncs written batches, and then runs their callbacks.
 pub(crate) struct Syncer<S> {
     storage: S,
-    written: mpsc::Receiver<Waiting>,
+    written: mpsc::Receiver<Callbacks>,
     ended: oneshot::Sender<()>,
-    stop: Signal<Option<Ended>>,
+    stop: WatchSender<Option<ExitReason>>,
 }
 
 impl<S: Storage> Syncer<S> {
     /// Syncs until the writer stops or the disk fails.
     pub(crate) async fn run(mut self) {
         let mut batches = Vec::new();
-        while self.written.recv_many(&mut batches, WRITTEN_MAX).await > 0 {
+        while self.written.recv_many(&mut batches, UNSYNCED_BATCHES_MAX).await > 0 {
             match self.storage.sync().await {
                 Ok(()) => {}
                 Err(CommitError::Failed(reason)) => return fail(&self.stop, reason),
-                Err(CommitError::NoSpace) => return fail(&self.stop, "no space left on disk to sync".to_owned()),
+                Err(CommitError::NoSpace) => {
+                    return fail(&self.stop, "no space left on disk to sync".to_owned());
+                }
             }
-            batches.drain(..).flatten().for_each(|tell| tell());
+            batches.drain(..).flatten().for_each(|callback| callback());
         }
         // The writer may have stopped already.
         let _ = self.ended.send(());
     }
 }
 
-fn fail(stop: &Signal<Option<Ended>>, reason: String) {
+fn fail(stop: &WatchSender<Option<ExitReason>>, reason: String) {
     tracing::error!(reason, "disk failed; no further writes will be acknowledged");
-    stop.set(Some(Ended::DiskFailed(reason)));
+    stop.set(Some(ExitReason::DiskFailed(reason)));
 }
 
 impl<D: Disk> Writer<D> {
@@ -122,17 +124,17 @@ impl<D: Disk> Writer<D> {
     pub(crate) fn new(
         storage: D::Storage,
         directory: Arc<Directory<D>>,
-        stop: &Signal<Option<Ended>>,
+        stop: &WatchSender<Option<ExitReason>>,
     ) -> (Self, Syncer<D::Storage>, WriterHandle) {
         let (jobs, received) = mpsc::channel(QUEUE_JOBS_MAX);
-        let (written, to_sync) = mpsc::channel(WRITTEN_MAX);
+        let (written, to_sync) = mpsc::channel(UNSYNCED_BATCHES_MAX);
         let (ended, synced) = oneshot::channel();
-        let space = Signal::new(DiskSpace::Free);
-        let followed = space.follow();
-        let next_look = Instant::now();
+        let space = WatchSender::new(DiskSpace::Free);
+        let followed = space.subscribe();
+        let next_usage_check = Instant::now();
         let syncer =
             Syncer { storage: storage.clone(), written: to_sync, ended, stop: stop.clone() };
-        let reclaimer = Reclaimer::start(storage.clone(), stop.follow());
+        let reclaimer = Reclaimer::start(storage.clone(), stop.subscribe());
         let awaited = Arc::new(Notify::new());
         let handle = WriterHandle {
             jobs,
@@ -152,10 +154,10 @@ impl<D: Disk> Writer<D> {
             space,
             stop: stop.clone(),
             is_full: false,
-            next_look,
-            is_new: true,
+            next_usage_check,
+            is_first_check: true,
             reclaimer,
-            reclaim_at: next_look,
+            reclaim_at: next_usage_check,
         };
         (writer, syncer, handle)
     }
@@ -177,25 +179,26 @@ impl<D: Disk> Writer<D> {
     }
 
     async fn write_all(&mut self) -> Result<(), String> {
-        let (mut fresh, mut is_over) = (Vec::new(), false);
-        while !is_over || !self.queue.is_empty() && !self.is_halted() {
-            let room = self.queue.room();
-            let until = self.retry_at.map_or(self.next_look, |at| at.min(self.next_look));
+        let (mut fresh, mut is_closed) = (Vec::new(), false);
+        while !is_closed || !self.queue.is_empty() && !self.is_halted() {
+            let capacity = self.queue.free_slots();
+            let until =
+                self.retry_at.map_or(self.next_usage_check, |at| at.min(self.next_usage_check));
             tokio::select! {
                 biased;
-                count = self.jobs.recv_many(&mut fresh, room), if !is_over && room > 0 => {
-                    is_over = count == 0;
+                count = self.jobs.recv_many(&mut fresh, capacity), if !is_closed && capacity > 0 => {
+                    is_closed = count == 0;
                 }
                 () = tokio::time::sleep_until(until) => {}
             }
             if !fresh.is_empty() && !fresh.iter().any(Job::is_awaited) {
-                self.gather(&mut fresh).await;
+                self.linger(&mut fresh).await;
             }
             fresh.drain(..).for_each(|job| self.queue.push(job));
-            self.look().await;
+            self.check_disk_usage().await;
             if self.retry_at.is_some_and(|at| at <= Instant::now()) {
                 self.retry_at = None;
-                self.queue.try_all();
+                self.queue.unblock_all();
             }
             while let Some(job) = self.queue.next() {
                 self.write(job).await?;
@@ -207,20 +210,20 @@ impl<D: Disk> Writer<D> {
     /// Whether the node is stopping because of a failure. Jobs that wait for space are then
     /// abandoned; they were never acknowledged.
     fn is_halted(&self) -> bool {
-        match self.stop.follow().get() {
-            Some(Ended::Halted(_) | Ended::DiskFailed(_)) => true,
-            Some(Ended::Shutdown) | None => false,
+        match self.stop.subscribe().get() {
+            Some(ExitReason::Halted(_) | ExitReason::DiskFailed(_)) => true,
+            Some(ExitReason::Shutdown) | None => false,
         }
     }
 
     /// Briefly waits for more jobs to batch with `fresh`, which no caller awaits.
-    async fn gather(&mut self, fresh: &mut Vec<Job>) {
+    async fn linger(&mut self, fresh: &mut Vec<Job>) {
         tokio::select! {
             biased;
             () = self.awaited.notified() => {}
-            () = tokio::time::sleep(UNAWAITED_FOR) => {}
+            () = tokio::time::sleep(UNAWAITED_LINGER) => {}
         }
-        while fresh.len() < self.queue.room()
+        while fresh.len() < self.queue.free_slots()
             && let Ok(job) = self.jobs.try_recv()
         {
             fresh.push(job);
@@ -229,23 +232,23 @@ impl<D: Disk> Writer<D> {
 
     async fn write(&mut self, mut job: Job) -> Result<(), String> {
         if planted(Bug::NoSync) {
-            job.done.drain(..).for_each(|tell| tell());
+            job.done.drain(..).for_each(|callback| callback());
         }
         match self.store(&job.batch).await {
             Ok(()) => {
-                let is_freed = job.makes_room() && self.is_full;
+                let is_freed = job.frees_space() && self.is_full;
                 // The syncer stops only after a failure, which it has reported. The next write
                 // fails too.
                 let _ = self.written.send(job.done).await;
                 if is_freed {
-                    self.reclaimer.ask(Reclaim::Deleted);
+                    self.reclaimer.request(Reclaim::Deleted);
                 }
                 Ok(())
             }
             Err(CommitError::NoSpace) => {
-                self.queue.put_back(job);
+                self.queue.requeue(job);
                 self.retry_at.get_or_insert(Instant::now() + FULL_RETRY);
-                self.show(DiskSpace::Full);
+                self.set_disk_space(DiskSpace::Full);
                 Ok(())
             }
             Err(CommitError::Failed(reason)) => Err(reason),
@@ -254,28 +257,30 @@ impl<D: Disk> Writer<D> {
 
     /// Writes a batch, after raising the directory format if the batch needs a newer one.
     async fn store(&mut self, batch: &Batch) -> Result<(), CommitError> {
-        match self.directory.allow(|| batch.level()).await {
+        match self.directory.ensure_format(|| batch.level()).await {
             Ok(()) => self.storage.write(batch).await,
             Err(error) if error.kind() == ErrorKind::StorageFull => Err(CommitError::NoSpace),
-            Err(error) => Err(CommitError::Failed(format!("cannot update the identity file: {error}"))),
+            Err(error) => {
+                Err(CommitError::Failed(format!("cannot update the identity file: {error}")))
+            }
         }
     }
 
     /// Checks disk usage if a check is due. A full disk counts as free again only below
     /// `FREE_PERCENT`.
-    async fn look(&mut self) {
+    async fn check_disk_usage(&mut self) {
         let now = Instant::now();
-        if now < self.next_look {
+        if now < self.next_usage_check {
             return;
         }
-        self.next_look = now + USAGE_INTERVAL;
+        self.next_usage_check = now + USAGE_INTERVAL;
         match self.storage.usage().await {
             Ok(Usage { used, capacity }) => {
-                let bound = if self.is_full { FREE_PERCENT } else { FULL_PERCENT };
-                let is_full = used.saturating_mul(100) >= capacity.saturating_mul(bound);
-                self.show(if is_full { DiskSpace::Full } else { DiskSpace::Free });
+                let threshold = if self.is_full { FREE_PERCENT } else { FULL_PERCENT };
+                let is_full = used.saturating_mul(100) >= capacity.saturating_mul(threshold);
+                self.set_disk_space(if is_full { DiskSpace::Full } else { DiskSpace::Free });
                 if now >= self.reclaim_at && (is_full || self.storage.holds_deleted()) {
-                    self.reclaimer.ask(match (is_full, self.is_new) {
+                    self.reclaimer.request(match (is_full, self.is_first_check) {
                         (false, _) => Reclaim::Much,
                         (true, false) => Reclaim::Deleted,
                         // Deletions by earlier boots are not tracked, so compact everything.
@@ -283,13 +288,13 @@ impl<D: Disk> Writer<D> {
                     });
                     self.reclaim_at = now + RECLAIM_INTERVAL;
                 }
-                self.is_new = false;
+                self.is_first_check = false;
             }
             Err(error) => tracing::warn!(%error, "failed to read disk usage"),
         }
     }
 
-    fn show(&mut self, space: DiskSpace) {
+    fn set_disk_space(&mut self, space: DiskSpace) {
         self.is_full = space == DiskSpace::Full;
         if self.space.set(space) {
             match space {

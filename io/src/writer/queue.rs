@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use sprawl_core::broker::log::Store;
+use sprawl_core::broker::log::WriteBatch;
 use sprawl_core::ids::PartitionId;
 use sprawl_core::zoo::{Bug, planted};
 
@@ -17,13 +17,13 @@ const BATCH_BYTES_MAX: usize = 32 << 20;
 const LARGE_BYTES: usize = 256 << 10;
 
 /// A callback that runs once a write is durable.
-pub(crate) type Tell = Box<dyn FnOnce() + Send>;
+pub(crate) type OnDurable = Box<dyn FnOnce() + Send>;
 /// The callbacks of one batch.
-pub(crate) type Waiting = Vec<Tell>;
+pub(crate) type Callbacks = Vec<OnDurable>;
 
 /// The type of a job. Only jobs of the same type are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum JobKind {
     /// Stores entries and checkpoints. An empty job acts as a barrier for earlier jobs.
     Stores,
     /// Erases partitions, which frees space.
@@ -36,22 +36,22 @@ enum Kind {
 
 /// A batch to write, with its callbacks.
 pub(crate) struct Job {
-    kind: Kind,
+    kind: JobKind,
     pub(super) batch: Batch,
     bytes: usize,
-    pub(super) done: Waiting,
+    pub(super) done: Callbacks,
 }
 
 impl Job {
     /// Creates a job that stores partition data. If `stores` is empty, `done` runs once all earlier
     /// jobs are durable.
-    pub(crate) fn stores(stores: Vec<Store>, done: Tell) -> Self {
-        Self::of(Kind::Stores, Batch { stores, ..Batch::default() }, vec![done])
+    pub(crate) fn stores(stores: Vec<WriteBatch>, done: OnDurable) -> Self {
+        Self::new(JobKind::Stores, Batch { stores, ..Batch::default() }, vec![done])
     }
 
     /// Creates a job that erases partitions, after their earlier writes.
     pub(crate) fn erases(erased: Vec<PartitionId>) -> Self {
-        Self::of(Kind::Erases, Batch { erased, ..Batch::default() }, Vec::new())
+        Self::new(JobKind::Erases, Batch { erased, ..Batch::default() }, Vec::new())
     }
 
     /// Whether the job should be written immediately, because a caller awaits it or it is large.
@@ -62,16 +62,16 @@ impl Job {
     }
 
     /// Whether the job frees disk space.
-    pub(super) fn makes_room(&self) -> bool {
-        matches!(self.kind, Kind::Erases | Kind::Replaces)
+    pub(super) fn frees_space(&self) -> bool {
+        matches!(self.kind, JobKind::Erases | JobKind::Replaces)
     }
 
     /// Creates a job that writes to the metadata log.
-    pub(crate) fn metadata(metadata: Vec<MetadataWrite>, done: Tell) -> Self {
-        Self::of(Kind::Metadata, Batch { metadata, ..Batch::default() }, vec![done])
+    pub(crate) fn metadata(metadata: Vec<MetadataWrite>, done: OnDurable) -> Self {
+        Self::new(JobKind::Metadata, Batch { metadata, ..Batch::default() }, vec![done])
     }
 
-    fn of(kind: Kind, batch: Batch, done: Waiting) -> Self {
+    fn new(kind: JobKind, batch: Batch, done: Callbacks) -> Self {
         let bytes = batch.bytes();
         Self { kind, batch, bytes, done }
     }
@@ -91,7 +91,7 @@ impl Job {
 pub(super) struct Queue {
     jobs: VecDeque<Job>,
     /// The kinds whose first job failed for lack of space.
-    stuck: Vec<Kind>,
+    blocked: Vec<JobKind>,
 }
 
 impl Queue {
@@ -100,7 +100,7 @@ impl Queue {
     }
 
     /// The number of further jobs that the queue accepts.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn free_slots(&self) -> usize {
         QUEUE_JOBS_MAX.saturating_sub(self.jobs.len())
     }
 
@@ -115,11 +115,11 @@ impl Queue {
     /// Returns the next job to write. While jobs are blocked for lack of space, metadata writes and
     /// jobs that free space overtake them. Overtaken writes to an erased partition are dropped.
     pub(super) fn next(&mut self) -> Option<Job> {
-        let may_go = |(at, job): (usize, &Job)| {
-            let passes = at == 0 || job.kind != Kind::Stores;
-            passes && !self.stuck.contains(&job.kind)
+        let may_proceed = |(at, job): (usize, &Job)| {
+            let passes = at == 0 || job.kind != JobKind::Stores;
+            passes && !self.blocked.contains(&job.kind)
         };
-        let Some(at) = self.jobs.iter().enumerate().position(may_go) else {
+        let Some(at) = self.jobs.iter().enumerate().position(may_proceed) else {
             return self.replacements();
         };
         let job = self.jobs.remove(at)?;
@@ -136,12 +136,14 @@ impl Queue {
     ///
     /// Their callbacks stay with the original jobs.
     fn replacements(&mut self) -> Option<Job> {
-        let waits = |kind| self.jobs.iter().any(|job| job.kind == kind);
-        let may = !waits(Kind::Replaces) && !waits(Kind::Erases) && !planted(Bug::ReplacementsWait);
-        if !may {
+        let is_queued = |kind| self.jobs.iter().any(|job| job.kind == kind);
+        let is_allowed = !is_queued(JobKind::Replaces)
+            && !is_queued(JobKind::Erases)
+            && !planted(Bug::ReplacementsWait);
+        if !is_allowed {
             return None;
         }
-        let mut found: Vec<Store> = Vec::new();
+        let mut found: Vec<WriteBatch> = Vec::new();
         for job in self.jobs.iter_mut().rev() {
             let mut rest = Vec::new();
             for store in std::mem::take(&mut job.batch.stores).into_iter().rev() {
@@ -155,22 +157,23 @@ impl Queue {
         }
         let mut seen = BTreeSet::new();
         for job in &mut self.jobs {
-            let may_go = |store: &mut Store| seen.insert(store.partition) && store.makes_room();
-            found.extend(job.batch.stores.extract_if(.., may_go));
+            let may_proceed =
+                |store: &mut WriteBatch| seen.insert(store.partition) && store.makes_room();
+            found.extend(job.batch.stores.extract_if(.., may_proceed));
         }
         let batch = Batch { stores: found, ..Batch::default() };
-        (!batch.stores.is_empty()).then(|| Job::of(Kind::Replaces, batch, Waiting::new()))
+        (!batch.stores.is_empty()).then(|| Job::new(JobKind::Replaces, batch, Callbacks::new()))
     }
 
     /// Requeues a job that failed for lack of space, and blocks its kind until `unblock_all`.
-    pub(super) fn put_back(&mut self, job: Job) {
-        self.stuck.push(job.kind);
+    pub(super) fn requeue(&mut self, job: Job) {
+        self.blocked.push(job.kind);
         self.jobs.push_front(job);
     }
 
     /// Allows blocked jobs to be retried.
-    pub(super) fn try_all(&mut self) {
-        self.stuck.clear();
+    pub(super) fn unblock_all(&mut self) {
+        self.blocked.clear();
     }
 }
 
@@ -185,157 +188,160 @@ mod tests {
     use super::*;
 
     /// The names of the callbacks that have run.
-    type Told = Arc<Mutex<Vec<&'static str>>>;
+    type CallbackLog = Arc<Mutex<Vec<&'static str>>>;
 
-    fn tell(told: &Told, name: &'static str) -> Tell {
-        let told = told.clone();
-        Box::new(move || told.lock().expect("the lock is not poisoned").push(name))
+    fn callback(log: &CallbackLog, name: &'static str) -> OnDurable {
+        let log = log.clone();
+        Box::new(move || log.lock().expect("the lock is not poisoned").push(name))
     }
 
-    fn stores(told: &Told, partition: u64, name: &'static str) -> Job {
-        Job::stores(vec![Store::of(PartitionId(partition))], tell(told, name))
+    fn stores(log: &CallbackLog, partition: u64, name: &'static str) -> Job {
+        Job::stores(vec![WriteBatch::of(PartitionId(partition))], callback(log, name))
     }
 
-    fn step(told: &Told, index: u64, name: &'static str) -> Job {
-        Job::metadata(vec![MetadataWrite::Truncate(ChangeIndex(index))], tell(told, name))
+    fn metadata_job(log: &CallbackLog, index: u64, name: &'static str) -> Job {
+        Job::metadata(vec![MetadataWrite::Truncate(ChangeIndex(index))], callback(log, name))
     }
 
     /// A job with a checkpoint that trims a log's prefix.
-    fn cuts(told: &Told, partition: u64, name: &'static str) -> Job {
+    fn trim_job(log: &CallbackLog, partition: u64, name: &'static str) -> Job {
         let (applied, from) = (EntryIndex(9), EntryIndex(7));
         let checkpoint = Some(Checkpoint { applied, from, bytes: Bytes::new() });
-        let store = Store::of(PartitionId(partition));
-        Job::stores(vec![Store { checkpoint, cut: Some(from), ..store }], tell(told, name))
+        let store = WriteBatch::of(PartitionId(partition));
+        Job::stores(vec![WriteBatch { checkpoint, cut: Some(from), ..store }], callback(log, name))
     }
 
-    fn of(job: &Job) -> Vec<u64> {
+    fn partitions_of(job: &Job) -> Vec<u64> {
         job.batch.stores.iter().map(|store| store.partition.0).collect()
     }
 
     /// Writes all unblocked jobs. Returns the stored partitions and the callbacks that ran.
-    fn write(queue: &mut Queue, told: &Told) -> (Vec<u64>, Vec<&'static str>) {
+    fn write(queue: &mut Queue, log: &CallbackLog) -> (Vec<u64>, Vec<&'static str>) {
         let mut stored = Vec::new();
         while let Some(job) = queue.next() {
-            stored.extend(of(&job));
-            job.done.into_iter().for_each(|tell| tell());
+            stored.extend(partitions_of(&job));
+            job.done.into_iter().for_each(|callback| callback());
         }
-        (stored, std::mem::take(&mut told.lock().expect("the lock is not poisoned")))
+        (stored, std::mem::take(&mut log.lock().expect("the lock is not poisoned")))
     }
 
     #[test]
-    fn with_room_all_goes_in_order_and_neighbours_go_together() {
-        let (mut queue, told) = (Queue::default(), Told::default());
-        queue.push(stores(&told, 1, "one"));
-        queue.push(stores(&told, 2, "two"));
+    fn jobs_are_written_in_order_and_adjacent_ones_merge() {
+        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        queue.push(stores(&log, 1, "one"));
+        queue.push(stores(&log, 2, "two"));
         queue.push(Job::erases(vec![PartitionId(1)]));
-        queue.push(stores(&told, 1, "one again"));
-        queue.push(step(&told, 1, "a change"));
+        queue.push(stores(&log, 1, "one again"));
+        queue.push(metadata_job(&log, 1, "a change"));
         assert_eq!(queue.jobs.len(), 4);
         assert_eq!(
-            write(&mut queue, &told),
+            write(&mut queue, &log),
             (vec![1, 2, 1], vec!["one", "two", "one again", "a change"])
         );
     }
 
     #[test]
-    fn only_stores_that_nobody_waits_for_may_wait() {
-        let told = Told::default();
+    fn only_small_unawaited_stores_may_linger() {
+        let log = CallbackLog::default();
         let unawaited =
-            |partition| Store { is_awaited: false, ..Store::of(PartitionId(partition)) };
-        let of = |stores| Job::stores(stores, tell(&told, "one"));
+            |partition| WriteBatch { is_awaited: false, ..WriteBatch::of(PartitionId(partition)) };
+        let of = |stores| Job::stores(stores, callback(&log, "one"));
         assert!(!of(vec![unawaited(1), unawaited(2)]).is_awaited());
-        assert!(of(vec![unawaited(1), Store::of(PartitionId(2))]).is_awaited());
+        assert!(of(vec![unawaited(1), WriteBatch::of(PartitionId(2))]).is_awaited());
         assert!(of(Vec::new()).is_awaited(), "an empty job is a barrier");
         assert!(Job::erases(vec![PartitionId(1)]).is_awaited());
-        assert!(step(&told, 1, "a change").is_awaited());
+        assert!(metadata_job(&log, 1, "a change").is_awaited());
         let bytes = Bytes::from(vec![0; LARGE_BYTES]);
         let checkpoint = Some(Checkpoint { applied: EntryIndex(1), from: EntryIndex(1), bytes });
-        assert!(of(vec![Store { checkpoint, ..unawaited(1) }]).is_awaited(), "a large job is written immediately");
+        assert!(
+            of(vec![WriteBatch { checkpoint, ..unawaited(1) }]).is_awaited(),
+            "a large job is written immediately"
+        );
     }
 
     #[test]
-    fn what_makes_room_goes_past_what_finds_none() {
-        let (mut queue, told) = (Queue::default(), Told::default());
-        queue.push(stores(&told, 1, "stuck"));
-        queue.push(stores(&told, 2, "stuck too"));
+    fn erases_and_metadata_overtake_blocked_stores() {
+        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        queue.push(stores(&log, 1, "stuck"));
+        queue.push(stores(&log, 2, "stuck too"));
         let first = queue.next().expect("a job is queued");
-        queue.put_back(first);
-        queue.push(step(&told, 1, "a change"));
-        queue.push(stores(&told, 3, "behind"));
+        queue.requeue(first);
+        queue.push(metadata_job(&log, 1, "a change"));
+        queue.push(stores(&log, 3, "behind"));
         queue.push(Job::erases(vec![PartitionId(1), PartitionId(3)]));
-        queue.push(stores(&told, 1, "begun anew"));
-        queue.push(Job::stores(Vec::new(), tell(&told, "all before")));
-        assert_eq!(write(&mut queue, &told), (vec![], vec!["a change"]));
-        queue.try_all();
+        queue.push(stores(&log, 1, "begun anew"));
+        queue.push(Job::stores(Vec::new(), callback(&log, "all before")));
+        assert_eq!(write(&mut queue, &log), (vec![], vec!["a change"]));
+        queue.unblock_all();
         let rest = vec!["stuck", "stuck too", "behind", "begun anew", "all before"];
-        assert_eq!(write(&mut queue, &told), (vec![2, 1], rest));
+        assert_eq!(write(&mut queue, &log), (vec![2, 1], rest));
     }
 
     #[test]
-    fn a_state_that_replaces_a_log_goes_past_what_finds_no_room() {
-        let (mut queue, told) = (Queue::default(), Told::default());
+    fn replacing_checkpoint_overtakes_blocked_stores() {
+        let (mut queue, log) = (Queue::default(), CallbackLog::default());
         let state = Checkpoint { applied: EntryIndex(9), from: EntryIndex(9), bytes: Bytes::new() };
-        let replaces = Store {
+        let replaces = WriteBatch {
             cut_after: Some(EntryIndex(0)),
             checkpoint: Some(state),
-            ..Store::of(PartitionId(2))
+            ..WriteBatch::of(PartitionId(2))
         };
-        queue.push(stores(&told, 1, "stuck"));
-        queue.push(stores(&told, 2, "outdated"));
+        queue.push(stores(&log, 1, "stuck"));
+        queue.push(stores(&log, 2, "outdated"));
         let first = queue.next().expect("a job is queued");
-        queue.put_back(first);
-        queue.push(Job::stores(vec![replaces], tell(&told, "replaced")));
-        queue.push(stores(&told, 2, "goes on"));
-        assert_eq!(write(&mut queue, &told), (vec![2], vec![]), "no callback runs early");
-        assert_eq!(write(&mut queue, &told), (vec![], vec![]));
-        queue.try_all();
+        queue.requeue(first);
+        queue.push(Job::stores(vec![replaces], callback(&log, "replaced")));
+        queue.push(stores(&log, 2, "goes on"));
+        assert_eq!(write(&mut queue, &log), (vec![2], vec![]), "no callback runs early");
+        assert_eq!(write(&mut queue, &log), (vec![], vec![]));
+        queue.unblock_all();
         let rest = vec!["stuck", "outdated", "replaced", "goes on"];
-        assert_eq!(write(&mut queue, &told), (vec![1, 2], rest));
+        assert_eq!(write(&mut queue, &log), (vec![1, 2], rest));
     }
 
     #[test]
-    fn a_state_that_cuts_a_log_goes_past_what_is_of_others() {
-        let (mut queue, told) = (Queue::default(), Told::default());
-        queue.push(stores(&told, 1, "stuck"));
+    fn trimming_checkpoint_overtakes_only_other_partitions() {
+        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        queue.push(stores(&log, 1, "stuck"));
         let first = queue.next().expect("a job is queued");
-        queue.put_back(first);
-        queue.push(cuts(&told, 2, "cut"));
-        queue.push(cuts(&told, 1, "behind what is stuck"));
-        assert_eq!(write(&mut queue, &told), (vec![2], vec![]));
-        queue.try_all();
+        queue.requeue(first);
+        queue.push(trim_job(&log, 2, "cut"));
+        queue.push(trim_job(&log, 1, "behind what is stuck"));
+        assert_eq!(write(&mut queue, &log), (vec![2], vec![]));
+        queue.unblock_all();
         let rest = vec!["stuck", "cut", "behind what is stuck"];
-        assert_eq!(write(&mut queue, &told), (vec![1, 1], rest));
+        assert_eq!(write(&mut queue, &log), (vec![1, 1], rest));
     }
 
     #[test]
-    fn a_state_that_cuts_a_log_goes_past_metadata_that_find_no_room() {
-        let (mut queue, told) = (Queue::default(), Told::default());
-        queue.push(stores(&told, 1, "stuck"));
-        queue.push(step(&told, 1, "a change"));
+    fn trimming_checkpoint_overtakes_blocked_metadata() {
+        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        queue.push(stores(&log, 1, "stuck"));
+        queue.push(metadata_job(&log, 1, "a change"));
         for _ in 0..2 {
             while let Some(job) = queue.next() {
-                queue.put_back(job);
+                queue.requeue(job);
             }
-            queue.try_all();
+            queue.unblock_all();
         }
         let change = queue.next().expect("the metadata job is first");
-        queue.put_back(change);
-        queue.push(cuts(&told, 2, "cut"));
-        assert_eq!(write(&mut queue, &told), (vec![2], vec![]));
+        queue.requeue(change);
+        queue.push(trim_job(&log, 2, "cut"));
+        assert_eq!(write(&mut queue, &log), (vec![2], vec![]));
     }
 
     #[test]
-    fn steps_of_the_metadata_keep_their_order_and_erasures_pass_them() {
-        let (mut queue, told) = (Queue::default(), Told::default());
-        queue.push(step(&told, 1, "first"));
+    fn metadata_writes_stay_ordered_and_erases_overtake_them() {
+        let (mut queue, log) = (Queue::default(), CallbackLog::default());
+        queue.push(metadata_job(&log, 1, "first"));
         let first = queue.next().expect("a job is queued");
-        queue.put_back(first);
-        queue.push(stores(&told, 5, "behind"));
-        queue.push(step(&told, 2, "second"));
+        queue.requeue(first);
+        queue.push(stores(&log, 5, "behind"));
+        queue.push(metadata_job(&log, 2, "second"));
         queue.push(Job::erases(vec![PartitionId(5)]));
-        assert_eq!(write(&mut queue, &told), (vec![], vec![]));
+        assert_eq!(write(&mut queue, &log), (vec![], vec![]));
         assert_eq!(queue.jobs.len(), 3, "the erasure is written");
-        queue.try_all();
-        assert_eq!(write(&mut queue, &told), (vec![], vec!["first", "behind", "second"]));
+        queue.unblock_all();
+        assert_eq!(write(&mut queue, &log), (vec![], vec!["first", "behind", "second"]));
     }
 }

@@ -4,23 +4,24 @@ use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::data_dir::DataDir;
 use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_io::testing::storage;
-use sprawl_io::testing::storage::Bench;
+use sprawl_io::testing::storage::Harness;
 use tempfile::TempDir;
 
 use crate::folder;
 
 /// Gives each new disk its own temporary directory.
-struct Folders {
+struct RocksHarness {
     current: TempDir,
 }
 
-impl Folders {
+impl RocksHarness {
     fn open(&self) -> DataDir {
-        DataDir::open(self.current.path(), RocksOptions::default()).expect("directory is not locked")
+        DataDir::open(self.current.path(), RocksOptions::default())
+            .expect("directory is not locked")
     }
 }
 
-impl Bench for Folders {
+impl Harness for RocksHarness {
     type Disk = DataDir;
 
     async fn fresh(&mut self) -> DataDir {
@@ -62,6 +63,6 @@ impl Bench for Folders {
 }
 
 #[tokio::test]
-async fn rocksdb_keeps_the_laws_of_storage() {
-    storage::check(&mut Folders { current: folder::empty() }).await;
+async fn rocksdb_passes_storage_conformance() {
+    storage::check(&mut RocksHarness { current: folder::empty() }).await;
 }

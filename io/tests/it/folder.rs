@@ -27,7 +27,7 @@ pub(crate) fn content(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Copies a directory, which captures what a process killed now would leave behind.
-pub(crate) fn image(folder: &Path) -> TempDir {
+pub(crate) fn snapshot(folder: &Path) -> TempDir {
     let copy = empty();
     for (path, bytes) in content(folder) {
         let inside = path.strip_prefix(folder).expect("path is in the directory");
@@ -42,7 +42,8 @@ pub(crate) fn image(folder: &Path) -> TempDir {
 pub(crate) fn largest(folder: &Path, extension: &str) -> PathBuf {
     let files = content(&folder.join("db"));
     let of_kind = files.iter().filter(|(path, _)| path.extension().is_some_and(|e| e == extension));
-    let (path, _) = of_kind.max_by_key(|(_, bytes)| bytes.len()).expect("a file has that extension");
+    let (path, _) =
+        of_kind.max_by_key(|(_, bytes)| bytes.len()).expect("a file has that extension");
     path.clone()
 }
 

@@ -2,9 +2,9 @@
 #![cfg(not(madsim))]
 
 mod contract;
-mod damage;
+mod corruption;
 mod folder;
-mod full;
+mod full_disk;
 mod node;
 mod objects;
 mod peer;

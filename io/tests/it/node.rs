@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::broker::log::{Body, Draft, Envelope, Submission, Terms};
+use sprawl_core::broker::log::{Body, Draft, Envelope, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, Source};
-use sprawl_io::call::Ended;
+use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::{DataDir, DirError, Name};
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::tcp::TcpSockets;
@@ -21,8 +21,8 @@ use crate::folder;
 
 fn options(shards: u16) -> Options {
     let name = Name::Default("node".to_owned());
-    let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-    let cluster = Cluster::alone(nowhere, nowhere);
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    let cluster = Cluster::alone(any_port, any_port);
     Options {
         name,
         shards,
@@ -56,8 +56,8 @@ async fn publish(node: &NodeHandle, id: &str) -> (u64, bool) {
 }
 
 async fn publish_to(node: &NodeHandle, topic: &str, draft: Draft) -> (u64, bool) {
-    let (topic, terms) = (topic.parse().expect("valid topic name"), Terms::default());
-    let submission = Submission { source: Source(1), topic, draft, terms };
+    let (topic, terms) = (topic.parse().expect("valid topic name"), PublishOptions::default());
+    let submission = PublishRequest { source: Source(1), topic, draft, terms };
     match node.request(Request::Publish(submission)).await {
         Response::Published { offset, duplicate, .. } => (offset.0, duplicate),
         other => panic!("{other:?}"),
@@ -84,7 +84,7 @@ async fn ids(node: &NodeHandle) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_was_published_is_there_after_a_restart_with_other_shards() {
+async fn messages_survive_a_restart_with_a_different_shard_count() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let node_1 = node(dir.path(), 1).await.expect("node starts");
     assert_eq!(node_1.identity().boot.0, 1);
@@ -93,7 +93,7 @@ async fn what_was_published_is_there_after_a_restart_with_other_shards() {
     }
     let busy = DataDir::open(dir.path(), RocksOptions::default());
     assert!(matches!(busy, Err(DirError::InUse(_))), "{busy:?}");
-    assert_eq!(node_1.shutdown().await, Ended::Shutdown);
+    assert_eq!(node_1.shutdown().await, ExitReason::Shutdown);
 
     let node_2 = node(dir.path(), 4).await.expect("node restarts");
     assert_eq!(node_2.identity().boot.0, 2);
@@ -103,7 +103,7 @@ async fn what_was_published_is_there_after_a_restart_with_other_shards() {
     assert_eq!(publish(&node_2, "new").await, (20, false));
     found.push("new".to_owned());
     assert_eq!(ids(&node_2).await, found);
-    assert_eq!(node_2.shutdown().await, Ended::Shutdown);
+    assert_eq!(node_2.shutdown().await, ExitReason::Shutdown);
 }
 
 /// Waits until a partition is serving, then returns the stored message IDs.
@@ -118,13 +118,15 @@ async fn ids_when_serving(node: &NodeHandle) -> Vec<String> {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), serving).await.expect("a partition serves in time");
+    tokio::time::timeout(Duration::from_secs(60), serving)
+        .await
+        .expect("a partition serves in time");
     ids(node).await
 }
 
 /// An unreadable table block fails only its own partition.
 #[tokio::test]
-async fn a_damaged_partition_is_refused_and_the_others_are_served() {
+async fn corrupt_partition_is_rejected_and_others_are_served() {
     let dir = folder::empty();
     let first = node(dir.path(), 2).await.expect("node starts");
     for number in 0..200 {
@@ -136,17 +138,17 @@ async fn a_damaged_partition_is_refused_and_the_others_are_served() {
             assert_eq!(publish_to(&first, topic, large).await, (number as u64, false));
         }
     }
-    assert_eq!(first.shutdown().await, Ended::Shutdown);
+    assert_eq!(first.shutdown().await, ExitReason::Shutdown);
     folder::flip(&folder::largest(dir.path(), "sst"), 100);
 
-    let again = node(dir.path(), 2).await.expect("node restarts");
-    assert_eq!(ids_when_serving(&again).await.len(), 200);
-    match fetch(&again, "first").await {
+    let restarted = node(dir.path(), 2).await.expect("node restarts");
+    assert_eq!(ids_when_serving(&restarted).await.len(), 200);
+    match fetch(&restarted, "first").await {
         Response::Refused(refused @ Refused::Damaged(_)) => {
             assert!(!refused.to_string().contains('\n'), "multi-line error: {refused}");
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(publish(&again, "new").await, (200, false));
-    assert_eq!(again.shutdown().await, Ended::Shutdown);
+    assert_eq!(publish(&restarted, "new").await, (200, false));
+    assert_eq!(restarted.shutdown().await, ExitReason::Shutdown);
 }

@@ -5,7 +5,7 @@ use std::env::var_os;
 
 use bytes::Bytes;
 use sprawl_io::archive::folder::Folder;
-use sprawl_io::archive::objects::{ObjectError, Objects as _, S3Keys, S3Options};
+use sprawl_io::archive::objects::{ObjectError, ObjectStore as _, S3Keys, S3Options};
 use sprawl_io::archive::s3::S3;
 use sprawl_io::testing::object_store::check;
 
@@ -14,7 +14,7 @@ fn variable(name: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_folder_is_an_object_store() {
+async fn folder_passes_object_store_conformance() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let store = Folder::open(folder.path()).expect("open folder");
     check(&store, "test/").await;
@@ -35,7 +35,7 @@ async fn a_folder_is_an_object_store() {
 }
 
 #[tokio::test]
-async fn a_bucket_is_an_object_store() {
+async fn bucket_passes_object_store_conformance() {
     let Some(endpoint) = variable("MINIO_ENDPOINT") else {
         return println!("MINIO_ENDPOINT is not set: only the folder store is tested");
     };

@@ -6,41 +6,41 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
 use sprawl_io::peer::tcp::TcpSockets;
-use sprawl_io::peer::{Counter, Inbound, Lane, Options, Pace, Peers};
+use sprawl_io::peer::{Counter, Inbound, Lane, Options, Peers, Timeouts};
 use sprawl_io::testing::network;
-use sprawl_io::testing::network::Bench;
+use sprawl_io::testing::network::Harness;
 
 mod faults;
 mod frames;
+mod non_peers;
 mod proxy;
-mod strangers;
 
 /// Timeout for anything that is expected to happen.
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a peer endpoint with short timeouts.
-async fn node(disk: u8, change: impl FnOnce(&mut Options)) -> (Peers<TcpSockets>, Inbound) {
-    node_at(disk, TcpSockets::bind(anywhere()).await.expect("bind"), change).await
+async fn node(disk: u8, configure: impl FnOnce(&mut Options)) -> (Peers<TcpSockets>, Inbound) {
+    node_at(disk, TcpSockets::bind(any_port()).await.expect("bind"), configure).await
 }
 
 async fn node_at(
     disk: u8,
     sockets: TcpSockets,
-    change: impl FnOnce(&mut Options),
+    configure: impl FnOnce(&mut Options),
 ) -> (Peers<TcpSockets>, Inbound) {
     let address = sprawl_io::peer::Sockets::local(&sockets);
     let id = (DiskId(disk.into()), Boot(1));
     let mut options = Options::new(id, address, [disk; 32]);
     options.cluster = Some(ClusterId(1));
-    options.pace = Pace {
+    options.pace = Timeouts {
         connect_max: Duration::from_millis(500),
         alive_every: Duration::from_millis(100),
         silence_max: Duration::from_millis(500),
         retry_delay_min: Duration::from_millis(10),
         retry_delay_max: Duration::from_millis(100),
-        ..Pace::default()
+        ..Timeouts::default()
     };
-    change(&mut options);
+    configure(&mut options);
     Peers::start(sockets, options)
 }
 
@@ -61,27 +61,27 @@ fn hello() -> Bytes {
 }
 
 /// Waits until a counter satisfies `condition`.
-async fn counted(what: &str, counter: &Counter, wanted: impl Fn(u64) -> bool) {
+async fn wait_for_counter(label: &str, counter: &Counter, condition: impl Fn(u64) -> bool) {
     let counting = async {
-        while !wanted(counter.get()) {
+        while !condition(counter.get()) {
             tokio::task::yield_now().await;
         }
     };
-    let counted = tokio::time::timeout(SOON, counting).await;
-    assert!(counted.is_ok(), "{what}: {}", counter.get());
+    let result = tokio::time::timeout(TIMEOUT, counting).await;
+    assert!(result.is_ok(), "{label}: {}", counter.get());
 }
 
 struct Loopback;
 
-fn anywhere() -> SocketAddr {
+fn any_port() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }
 
-impl Bench for Loopback {
+impl Harness for Loopback {
     type Sockets = TcpSockets;
 
     async fn fresh(&mut self) -> TcpSockets {
-        TcpSockets::bind(anywhere()).await.expect("bind")
+        TcpSockets::bind(any_port()).await.expect("bind")
     }
 
     async fn again(&mut self, at: SocketAddr) -> TcpSockets {
@@ -96,18 +96,18 @@ impl Bench for Loopback {
 }
 
 #[tokio::test]
-async fn real_sockets_keep_the_laws_of_a_network() {
+async fn tcp_passes_network_conformance() {
     network::check(&mut Loopback).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn they_do_so_on_several_threads() {
+async fn tcp_passes_network_conformance_on_multiple_threads() {
     network::check(&mut Loopback).await;
 }
 
 #[tokio::test]
-async fn one_port_serves_both() {
-    let sockets = TcpSockets::bind(anywhere()).await.expect("bind");
+async fn second_bind_to_the_same_port_fails() {
+    let sockets = TcpSockets::bind(any_port()).await.expect("bind");
     let again = TcpSockets::bind(sprawl_io::peer::Sockets::local(&sockets)).await;
     let error = again.expect_err("the port is in use");
     assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse);

@@ -23,7 +23,8 @@ struct Records(Mutex<Vec<SocketAddr>>);
 
 impl Resolver for Records {
     fn resolve<'a>(&'a self, _: &'a str, _: u16) -> Lookup<'a> {
-        let found = Some(self.0.lock().expect("lock is not poisoned").clone()).filter(|all| !all.is_empty());
+        let found = Some(self.0.lock().expect("lock is not poisoned").clone())
+            .filter(|all| !all.is_empty());
         Box::pin(async { found.ok_or_else(|| io::Error::other("no such name")) })
     }
 }
@@ -31,7 +32,8 @@ impl Resolver for Records {
 /// Starts a node on a new port.
 async fn start(root: &Path, number: u8, records: &Arc<Records>) -> (NodeHandle, SocketAddr) {
     let name = format!("n{number}");
-    let dir = DataDir::open(&root.join(&name), RocksOptions::default()).expect("open data directory");
+    let dir =
+        DataDir::open(&root.join(&name), RocksOptions::default()).expect("open data directory");
     let sockets = TcpSockets::bind(([127, 0, 0, 1], 0).into()).await.expect("bind");
     let address = sockets.local();
     let seed = SeedName { host: "sprawl".to_owned(), port: 1, resolver: records.clone() };

@@ -4,12 +4,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use rocksdb::{DB, Options};
-use sprawl_core::broker::log::{Checkpoint, Store};
+use sprawl_core::broker::log::{Checkpoint, WriteBatch};
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::storage::rocks::{RocksOptions, RocksStorage};
 use sprawl_io::storage::{Batch, Storage};
 
-use crate::damage::message;
+use crate::corruption::message;
 
 const PARTITION: PartitionId = PartitionId(1);
 /// Nested in one memtable, this many range deletions need 10 GB to replay.
@@ -22,11 +22,11 @@ fn open(path: &Path) -> RocksStorage {
 /// Stores the entry at `index`, and trims the log below `cut`.
 async fn store(storage: &RocksStorage, index: u64, cut: u64) {
     let (applied, from, bytes) = (EntryIndex(index), EntryIndex(cut), Bytes::from_static(b"state"));
-    let store = Store {
+    let store = WriteBatch {
         records: vec![message(PARTITION, index - 1)],
         checkpoint: Some(Checkpoint { applied, from, bytes }),
         cut: Some(from),
-        ..Store::of(PARTITION)
+        ..WriteBatch::of(PARTITION)
     };
     storage.write(&Batch { stores: vec![store], ..Batch::default() }).await.expect("write");
 }

@@ -21,7 +21,7 @@ use zstd_safe::{CCtx, CParameter, InBuffer, OutBuffer};
 /// Smaller responses are sent uncompressed, because they fit in one packet anyway.
 const BYTES_MIN: u64 = 1 << 10;
 /// Bytes compressed before the task yields to other tasks on the thread.
-const TURN_BYTES_MAX: usize = 64 << 10;
+const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// Zstandard level 1, which is about as fast as a memory copy.
 const ZSTD_LEVEL: i32 = 1;
 
@@ -35,7 +35,7 @@ enum Coding {
 pub(crate) async fn compress(request: Request, next: Next) -> Response {
     let accepted = request.headers().get_all(ACCEPT_ENCODING).iter();
     let accepted: Vec<&str> = accepted.filter_map(|value| value.to_str().ok()).collect();
-    let coding = choose(&accepted.join(","));
+    let coding = negotiate(&accepted.join(","));
     let mut response = next.run(request).await;
     let headers = response.headers();
     let encoded = headers.contains_key(CONTENT_ENCODING) || headers.contains_key(CONTENT_RANGE);
@@ -46,12 +46,12 @@ pub(crate) async fn compress(request: Request, next: Next) -> Response {
     // Tell caches that the body depends on `Accept-Encoding`.
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
     match coding {
-        Some(coding) => smaller(response, coding).await,
+        Some(coding) => compress_response(response, coding).await,
         None => response,
     }
 }
 
-async fn smaller(response: Response, coding: Coding) -> Response {
+async fn compress_response(response: Response, coding: Coding) -> Response {
     let (mut head, body) = response.into_parts();
     let bytes = match body.collect().await {
         Ok(body) => body.to_bytes(),
@@ -74,11 +74,11 @@ async fn smaller(response: Response, coding: Coding) -> Response {
 }
 
 /// Returns the coding with the highest client weight. Ties go to zstd, which is faster.
-fn choose(accepted: &str) -> Option<Coding> {
+fn negotiate(accepted: &str) -> Option<Coding> {
     let weight = |name: &str| {
         let mut any = None;
-        for one in accepted.split(',') {
-            let mut parts = one.split(';').map(str::trim);
+        for entry in accepted.split(',') {
+            let mut parts = entry.split(';').map(str::trim);
             let coding = parts.next().unwrap_or_default();
             let q = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok());
             let q = q.unwrap_or(1.0);
@@ -107,17 +107,17 @@ async fn zstd(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut piece = vec![0; CCtx::out_size()];
     let mut rest = bytes;
     loop {
-        let (turn, later) = rest.split_at(rest.len().min(TURN_BYTES_MAX));
+        let (chunk, later) = rest.split_at(rest.len().min(CHUNK_BYTES_MAX));
         rest = later;
         let last = rest.is_empty();
         let end =
             if last { ZSTD_EndDirective::ZSTD_e_end } else { ZSTD_EndDirective::ZSTD_e_continue };
-        let mut input = InBuffer::around(turn);
+        let mut input = InBuffer::around(chunk);
         loop {
             let mut output = OutBuffer::around(&mut piece[..]);
             let left = context.compress_stream2(&mut output, &mut input, end).ok()?;
             compressed.extend_from_slice(output.as_slice());
-            let taken = input.pos() == turn.len();
+            let taken = input.pos() == chunk.len();
             if taken && (!last || left == 0) {
                 break;
             }
@@ -131,8 +131,8 @@ async fn zstd(bytes: &[u8]) -> Option<Vec<u8>> {
 
 async fn gzip(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(bytes.len() / 4), Compression::fast());
-    for turn in bytes.chunks(TURN_BYTES_MAX) {
-        encoder.write_all(turn).ok()?;
+    for chunk in bytes.chunks(CHUNK_BYTES_MAX) {
+        encoder.write_all(chunk).ok()?;
         tokio::task::yield_now().await;
     }
     encoder.finish().ok()
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_client_chooses() {
+    fn negotiation_follows_accept_encoding_weights() {
         for (accepted, chosen) in [
             ("", None),
             ("br", None),
@@ -157,7 +157,7 @@ mod tests {
             ("*;q=0", None),
             (";;,q=,;q=x", None),
         ] {
-            assert_eq!(choose(accepted), chosen, "{accepted}");
+            assert_eq!(negotiate(accepted), chosen, "{accepted}");
         }
     }
 }

@@ -14,14 +14,14 @@ use axum::routing::{get, post};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use self::monitoring::http_metrics::Traffic;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::api::*;
 use crate::origins::AllowedOrigins;
 use crate::problem::{Kind, Problem};
 use crate::service::quota::ConnectionPermit;
 use crate::service::{Caller, Protocol, Service};
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::api::*;
+use monitoring::http_metrics::HttpMetrics;
 
 mod cluster;
 mod codec;
@@ -44,13 +44,13 @@ pub(crate) struct ApiState {
     service: Service,
     http_port: u16,
     sessions: sse::session::Sessions,
-    traffic: Traffic,
+    http_metrics: HttpMetrics,
 }
 
 impl ApiState {
     pub(crate) fn new(service: Service, http_port: u16) -> Arc<Self> {
-        let (sessions, traffic) = (sse::session::Sessions::default(), Traffic::default());
-        Arc::new(Self { service, http_port, sessions, traffic })
+        let (sessions, traffic) = (sse::session::Sessions::default(), HttpMetrics::default());
+        Arc::new(Self { service, http_port, sessions, http_metrics: traffic })
     }
 }
 
@@ -75,7 +75,7 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
 
 /// Builds the router for the full API. `openapi::Api` must list the same endpoints.
 pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
-    let router = health_pages()
+    let router = health_routes()
         .route("/", get(openapi::index::index))
         .route("/publish", post(messages::publish::publish))
         .route("/publish/batch", post(messages::batch::publish_batch))
@@ -85,7 +85,7 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
             "/subscriptions/{id}",
             get(subscriptions::one).patch(subscriptions::update).delete(subscriptions::delete),
         )
-        .route("/subscriptions/{id}/messages", get(subscriptions::pull).head(no_head))
+        .route("/subscriptions/{id}/messages", get(subscriptions::pull).head(reject_head))
         .route("/subscriptions/{id}/stream", get(sse::stream))
         .route("/subscriptions/{id}/ws", get(ws::socket))
         .route("/subscriptions/{id}/ack", post(subscriptions::ack::acknowledge))
@@ -125,15 +125,15 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     // Simulated clients never request compression.
     #[cfg(not(madsim))]
     let router = router.layer(middleware::from_fn(compress::compress));
-    answering(router, state, origins)
+    with_middleware(router, state, origins)
 }
 
 /// Builds the router for the separate health port.
 pub(crate) fn health_router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
-    answering(health_pages().fallback(no_health_page), state, origins)
+    with_middleware(health_routes().fallback(no_health_endpoint), state, origins)
 }
 
-fn health_pages() -> Router<Arc<ApiState>> {
+fn health_routes() -> Router<Arc<ApiState>> {
     Router::new()
         .route("/health", get(monitoring::health::health))
         .route("/healthz", get(monitoring::health::healthz))
@@ -142,42 +142,48 @@ fn health_pages() -> Router<Arc<ApiState>> {
         .route("/health/membership", get(cluster::membership::membership))
 }
 
-fn answering(
+fn with_middleware(
     router: Router<Arc<ApiState>>,
     state: Arc<ApiState>,
     origins: AllowedOrigins,
 ) -> Router {
     let router = router.method_not_allowed_fallback(no_method);
     let router = router.layer(middleware::from_fn_with_state(origins, cors::apply));
-    router.layer(middleware::from_fn_with_state(state.clone(), count)).with_state(state)
+    router.layer(middleware::from_fn_with_state(state.clone(), record_request)).with_state(state)
 }
 
 async fn no_endpoint(request: HttpRequest) -> Problem {
     let path = request.uri().path();
-    Problem::new(Kind::NoEndpoint, format!("there is no endpoint '{path}'; GET / lists all endpoints"))
+    Problem::new(
+        Kind::NoEndpoint,
+        format!("there is no endpoint '{path}'; GET / lists all endpoints"),
+    )
 }
 
-async fn no_health_page(request: HttpRequest) -> Problem {
+async fn no_health_endpoint(request: HttpRequest) -> Problem {
     let path = request.uri().path();
-    let detail = format!("'{path}' is not served on the health port, which has only /health and the paths below it");
+    let detail = format!(
+        "'{path}' is not served on the health port, which has only /health and the paths below it"
+    );
     Problem::new(Kind::NoEndpoint, detail)
 }
 
 async fn no_method(request: HttpRequest) -> Problem {
     let (method, path) = (request.method(), request.uri().path());
-    let detail = format!("'{path}' does not support {method}; the Allow header lists the supported methods");
+    let detail =
+        format!("'{path}' does not support {method}; the Allow header lists the supported methods");
     Problem::new(Kind::Method, detail)
 }
 
 /// Rejects HEAD on a pull, which would lease messages without delivering them.
-async fn no_head(request: HttpRequest) -> Response {
+async fn reject_head(request: HttpRequest) -> Response {
     let mut response = no_method(request).await.into_response();
     response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     response
 }
 
 /// Middleware that counts, times and logs each response. Never logs a body.
-async fn count(
+async fn record_request(
     State(state): State<Arc<ApiState>>,
     route: Option<MatchedPath>,
     request: HttpRequest,
@@ -187,9 +193,9 @@ async fn count(
     let method = request.method().clone();
     let response = next.run(request).await;
     let route = route.as_ref().map_or("none", MatchedPath::as_str);
-    let (status, took) = (response.status().as_u16(), began.elapsed());
-    state.traffic.count(route, status, took);
-    tracing::debug!(%method, route, status, micros = took.as_micros() as u64, "request completed");
+    let (status, latency) = (response.status().as_u16(), began.elapsed());
+    state.http_metrics.record(route, status, latency);
+    tracing::debug!(%method, route, status, micros = latency.as_micros() as u64, "request completed");
     response
 }
 
@@ -219,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_describes_every_endpoint_and_no_other() {
+    fn openapi_document_matches_the_router() {
         let document = openapi::document();
         let mut described: Vec<&str> = document.paths.paths.keys().map(String::as_str).collect();
         let mut routed = routed();

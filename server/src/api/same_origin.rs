@@ -20,7 +20,8 @@ pub(super) fn check(request: &Request, origins: &AllowedOrigins) -> Result<(), P
     if !is_foreign(request, origins) {
         return Ok(());
     }
-    let detail = "cross-origin browser request rejected; only pages from this address and from the origins in --cors-origins are allowed";
+    let detail = "cross-origin browser request rejected; only pages from this address and from the \
+         origins in --cors-origins are allowed";
     Err(Problem::new(Kind::Foreign, detail))
 }
 
@@ -44,7 +45,7 @@ fn is_foreign(request: &Request, origins: &AllowedOrigins) -> bool {
         None => text("upgrade-insecure-requests").is_some() && text("origin").is_none(),
     };
     // A frame or a redirect is a navigation too, and needs no click.
-    !(is_navigation && request.method() == Method::GET && !leases(request.uri().path()))
+    !(is_navigation && request.method() == Method::GET && !may_lease(request.uri().path()))
 }
 
 /// Returns the scheme and authority of an absolute URL.
@@ -54,7 +55,7 @@ fn origin_of(url: &str) -> Option<&str> {
 }
 
 /// Returns whether a GET of this path may lease messages: any path below a subscription.
-fn leases(path: &str) -> bool {
+fn may_lease(path: &str) -> bool {
     path.strip_prefix("/subscriptions/").is_some_and(|rest| rest.contains('/'))
 }
 
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_sites_are_told_from_all_else() {
+    fn only_cross_site_browser_requests_are_rejected() {
         assert!(!foreign("POST", "/", &[]), "not a browser");
         assert!(!foreign("POST", "/", &[("origin", "http://node:9070")]));
         assert!(foreign("POST", "/", &[("origin", "http://evil.example")]));
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_allowed_origins_are_not_foreign() {
+    fn allowed_origins_are_accepted() {
         let elsewhere = ("sec-fetch-site", "cross-site");
         let referer = ("referer", "http://app.example/page");
         assert!(!foreign("POST", "/publish", &[elsewhere, ("origin", "http://app.example")]));

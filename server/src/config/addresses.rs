@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use sprawl_core::cluster::founding::SEEDS_MAX;
+use sprawl_core::cluster::bootstrap::SEEDS_MAX;
 
 pub(super) fn ip(text: &str) -> Result<IpAddr, &'static str> {
     if text.eq_ignore_ascii_case("localhost") {

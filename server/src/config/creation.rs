@@ -3,14 +3,14 @@
 use sprawl_core::cluster::creation::CreationPolicy;
 
 use super::options::Key;
-use super::{ConfigError, Given, truth};
+use super::{ConfigError, RawOptions, boolean};
 
-impl Given {
+impl RawOptions {
     pub(super) fn creation(&self) -> Result<CreationPolicy, ConfigError> {
         let default = CreationPolicy::default();
-        let topics = self.take(Key::MaxTopics, count)?;
-        let subscriptions = self.take(Key::MaxSubscriptions, count)?;
-        let auto_create = self.take(Key::AutoCreateTopics, truth)?;
+        let topics = self.parsed(Key::MaxTopics, count)?;
+        let subscriptions = self.parsed(Key::MaxSubscriptions, count)?;
+        let auto_create = self.parsed(Key::AutoCreateTopics, boolean)?;
         Ok(CreationPolicy {
             topics_max: topics.unwrap_or(default.topics_max),
             subscriptions_max: subscriptions.unwrap_or(default.subscriptions_max),

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use super::options::{Choice, Key, OPTIONS};
-use super::{ConfigError, Given, Source};
+use super::options::{Key, OPTIONS, OptionSpec};
+use super::{ConfigError, RawOptions, Source};
 
 const PREFIX: &str = "SPRAWL_";
 /// Minimum similarity, from 0 to 1, at which an option is suggested for an unknown name.
@@ -13,7 +13,7 @@ const SIMILARITY_MIN: f64 = 0.4;
 /// Looks up an environment variable. Empty variables count as unset.
 pub(super) type Variables<'a> = &'a dyn Fn(&'static str) -> Option<String>;
 
-impl Given {
+impl RawOptions {
     /// Replaces a leading `~` in a path option with the home directory.
     pub(super) fn expand_home(
         &mut self,
@@ -49,7 +49,7 @@ impl Given {
         }
         for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
             if let Some(region) = variables(name) {
-                self.put(Key::S3Region, Source::Variable(name), region);
+                self.set_if_absent(Key::S3Region, Source::Variable(name), region);
             }
         }
     }
@@ -80,7 +80,7 @@ impl Given {
 pub(super) fn unknown_variable(name: &str, value: &str) -> Option<String> {
     let upper = name.to_ascii_uppercase();
     let rest = upper.strip_prefix(PREFIX)?;
-    if OPTIONS.iter().any(|option| option.variable == name) || belongs_to_others(rest, value) {
+    if OPTIONS.iter().any(|option| option.variable == name) || is_for_other_program(rest, value) {
         return None;
     }
     let advice = match closest(rest) {
@@ -91,7 +91,7 @@ pub(super) fn unknown_variable(name: &str, value: &str) -> Option<String> {
 }
 
 /// Recognizes the variable of `sprawlctl`, and those that Kubernetes sets for a service.
-fn belongs_to_others(name: &str, value: &str) -> bool {
+fn is_for_other_program(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').collect();
     let is_service =
         |pair: &[&str]| matches!(pair, ["SERVICE", "HOST" | "PORT"] | [_, "TCP" | "UDP"]);
@@ -101,9 +101,9 @@ fn belongs_to_others(name: &str, value: &str) -> bool {
 }
 
 /// Finds the option whose key or variable is most similar to `name`.
-pub(super) fn closest(name: &str) -> Option<&'static Choice> {
+pub(super) fn closest(name: &str) -> Option<&'static OptionSpec> {
     let name = name.to_ascii_lowercase();
-    let similarity = |option: &Choice| {
+    let similarity = |option: &OptionSpec| {
         let variable = option.variable.trim_start_matches(PREFIX).to_ascii_lowercase();
         let to = |known: &str| strsim::normalized_damerau_levenshtein(&name, known);
         to(option.key_name).max(to(&variable))

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use toml::{Spanned, Value};
 
-use super::options::{Choice, Key, OPTIONS};
+use super::options::{Key, OPTIONS, OptionSpec};
 use super::{ConfigError, Source, environment};
 use crate::text;
 
@@ -13,13 +13,13 @@ use crate::text;
 pub(super) fn read(
     path: &Path,
     warnings: &mut Vec<String>,
-) -> Result<Vec<(&'static Choice, String)>, ConfigError> {
+) -> Result<Vec<(&'static OptionSpec, String)>, ConfigError> {
     let invalid = |why: String| ConfigError::Toml(path.to_owned(), why);
     let bytes = std::fs::read(path).map_err(|error| ConfigError::File(path.to_owned(), error))?;
     let text = text::utf8(&bytes).map_err(invalid)?;
     let table: BTreeMap<String, Spanned<Value>> =
         toml::from_str(text).map_err(|error| invalid(syntax_error(text, &error)))?;
-    let mut values: Vec<(&Choice, String)> = Vec::new();
+    let mut values: Vec<(&OptionSpec, String)> = Vec::new();
     for (key, spanned) in &table {
         let value = spanned.get_ref();
         let option = match (option_named(key), value) {
@@ -35,8 +35,11 @@ pub(super) fn read(
         if values.iter().any(|(earlier, _)| earlier.key == option.key) {
             return Err(invalid(format!("the key '{}' is given twice", option.key_name)));
         }
-        let converted = as_text(value)
-            .ok_or_else(|| invalid(format!("the key '{key}' must be a string, a number, a boolean or a list of strings")))?;
+        let converted = as_text(value).ok_or_else(|| {
+            invalid(format!(
+                "the key '{key}' must be a string, a number, a boolean or a list of strings"
+            ))
+        })?;
         let is_number = value.is_integer() || value.is_float();
         if option.key.is_verbatim() && is_number && text.get(spanned.span()) != Some(&converted) {
             let source = Source::Key(option.key_name);
@@ -48,12 +51,12 @@ pub(super) fn read(
     Ok(values)
 }
 
-fn keys() -> impl Iterator<Item = &'static Choice> {
+fn keys() -> impl Iterator<Item = &'static OptionSpec> {
     OPTIONS.iter().filter(|option| option.key != Key::Config)
 }
 
 /// Finds an option by its key; `http-port`, `httpPort` and `HTTP_PORT` all mean `http_port`.
-fn option_named(key: &str) -> Option<&'static Choice> {
+fn option_named(key: &str) -> Option<&'static OptionSpec> {
     let letters = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     let wanted = letters(key);
     keys().find(|option| letters(option.key_name) == wanted)

@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
 use super::ConfigError;
-use super::options::{Choice, OPTIONS};
+use super::options::{OPTIONS, OptionSpec};
 use crate::VERSION;
 
 /// A parsed command line.
@@ -21,7 +21,8 @@ pub(super) enum Parsed {
 
 /// Parses the arguments, which must not include the program name.
 pub(super) fn parse(arguments: Vec<String>) -> Result<Parsed, ConfigError> {
-    let arguments = arguments.into_iter().map(|argument| modern(&argument).unwrap_or(argument));
+    let arguments =
+        arguments.into_iter().map(|argument| rewrite_go_flag(&argument).unwrap_or(argument));
     let arguments: Vec<String> = ["sprawl".to_owned()].into_iter().chain(arguments).collect();
     check_values_present(&arguments)?;
     let matches = match command().try_get_matches_from(&arguments) {
@@ -36,7 +37,7 @@ pub(super) fn parse(arguments: Vec<String>) -> Result<Parsed, ConfigError> {
         }
     };
     let value =
-        |option: &Choice| Some((option.flag, matches.get_one::<String>(option.flag)?.clone()));
+        |option: &OptionSpec| Some((option.flag, matches.get_one::<String>(option.flag)?.clone()));
     Ok(Parsed::Flags(OPTIONS.iter().filter_map(value).collect()))
 }
 
@@ -49,7 +50,7 @@ fn check_values_present(arguments: &[String]) -> Result<(), ConfigError> {
     };
     for (first, second) in arguments.iter().zip(&arguments[1..]) {
         let second = second.split('=').next().unwrap_or(second);
-        if option(first).is_some_and(|option| !option.bare) && option(second).is_some() {
+        if option(first).is_some_and(|option| !option.is_switch) && option(second).is_some() {
             let why = format!("{first} needs a value, but {second} follows it");
             return Err(ConfigError::CommandLine(why));
         }
@@ -74,7 +75,9 @@ fn command() -> Command {
         .version(VERSION)
         .about("Runs a node of Sprawl, a distributed publish/subscribe broker.")
         .after_help(
-            "Every option can also be set by an environment variable or in the configuration file. Flags override variables, and variables override the file. Go-style flags such as -bindAddr=127.0.0.1 are also accepted.",
+            "Every option can also be set by an environment variable or in the configuration \
+             file. Flags override variables, and variables override the file. Go-style flags \
+             such as -bindAddr=127.0.0.1 are also accepted.",
         );
     for option in OPTIONS {
         let help = format!("{} [env: {}]", option.help, option.variable);
@@ -83,13 +86,13 @@ fn command() -> Command {
     command
 }
 
-fn argument(option: &'static Choice) -> Arg {
+fn argument(option: &'static OptionSpec) -> Arg {
     let argument = Arg::new(option.flag).long(option.flag);
     let argument = match option.alias {
         Some(alias) => argument.alias(alias),
         None => argument,
     };
-    if option.bare {
+    if option.is_switch {
         let argument = argument.value_name("BOOL").num_args(0..=1).require_equals(true);
         return argument.default_missing_value("true");
     }
@@ -102,16 +105,17 @@ fn argument(option: &'static Choice) -> Arg {
 }
 
 /// Rewrites a Go-style flag (`-bindAddr=x` or `-bindAddr`) to its long form.
-fn modern(argument: &str) -> Option<String> {
+fn rewrite_go_flag(argument: &str) -> Option<String> {
     let named = argument.strip_prefix('-')?;
     let named = named.strip_prefix('-').unwrap_or(named);
     let (name, value) = match named.split_once('=') {
         Some((name, value)) => (name, Some(value)),
         None => (named, None),
     };
-    let spelt = |flag: &str| camel(flag) == name;
-    let option =
-        OPTIONS.iter().find(|option| spelt(option.flag) || option.alias.is_some_and(spelt))?;
+    let matches_name = |flag: &str| camel_case(flag) == name;
+    let option = OPTIONS
+        .iter()
+        .find(|option| matches_name(option.flag) || option.alias.is_some_and(matches_name))?;
     Some(match value {
         Some(value) => format!("--{}={value}", option.flag),
         None => format!("--{}", option.flag),
@@ -119,7 +123,7 @@ fn modern(argument: &str) -> Option<String> {
 }
 
 /// Converts `bind-addr` to `bindAddr`.
-fn camel(flag: &str) -> String {
+fn camel_case(flag: &str) -> String {
     let mut parts = flag.split('-');
     let mut name = parts.next().unwrap_or("").to_owned();
     for part in parts {
@@ -131,9 +135,9 @@ fn camel(flag: &str) -> String {
 }
 
 /// Reduces a clap error to one line, without the usage text.
-fn one_line(said: &str) -> String {
-    let said = said.strip_prefix("error: ").unwrap_or(said);
-    let lines = said.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));
+fn one_line(message: &str) -> String {
+    let message = message.strip_prefix("error: ").unwrap_or(message);
+    let lines = message.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));
     let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
     lines.join("; ")
 }
@@ -143,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn go_spellings_are_rewritten() {
+    fn go_style_flags_are_rewritten() {
         for (given, wanted) in [
             ("-bindAddr=1.2.3.4", Some("--bind-addr=1.2.3.4")),
             ("--httpPort", Some("--http-port")),
@@ -155,7 +159,7 @@ mod tests {
             ("-unknownFlag", None),
             ("bindAddr", None),
         ] {
-            assert_eq!(modern(given).as_deref(), wanted, "{given}");
+            assert_eq!(rewrite_go_flag(given).as_deref(), wanted, "{given}");
         }
     }
 

@@ -29,8 +29,11 @@ mod options;
 #[cfg(test)]
 mod spelling_tests;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::config::*;
 use addresses::{host, seeds};
-pub use archive::{Archive, Place};
+pub use archive::{Archive, ObjectStoreConfig};
 use options::{Key, OPTIONS};
 
 /// Minimum of `--disk-max-size`. Below it, the database's own files do not fit.
@@ -124,7 +127,7 @@ pub enum LogFormat {
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum CliAction {
     /// Start a node.
     Start(Box<Config>),
     /// Print this text (the help or the version) and exit.
@@ -187,7 +190,7 @@ impl std::fmt::Display for Source {
 /// # Errors
 ///
 /// Fails if the command line, the file or a value is invalid.
-pub fn from_process() -> Result<Asked, ConfigError> {
+pub fn from_process() -> Result<CliAction, ConfigError> {
     let mut arguments = Vec::new();
     for (position, argument) in std::env::args_os().enumerate().skip(1) {
         let invalid = |_| ConfigError::CommandLine(format!("argument {position} is not UTF-8"));
@@ -199,13 +202,13 @@ pub fn from_process() -> Result<Asked, ConfigError> {
         return Err(ConfigError::Value(Source::Variable(option.variable), why));
     }
     let variable = |name: &str| std::env::var_os(name).and_then(|value| value.into_string().ok());
-    let mut asked = read(arguments, &variable)?;
-    if let Asked::Start(config) = &mut asked {
+    let mut action = read(arguments, &variable)?;
+    if let CliAction::Start(config) = &mut action {
         config.warnings.extend(std::env::vars_os().filter_map(|(name, value)| {
             environment::unknown_variable(name.to_str()?, &value.to_string_lossy())
         }));
     }
-    Ok(asked)
+    Ok(action)
 }
 
 /// Reads a configuration from the given arguments and environment.
@@ -216,36 +219,36 @@ pub fn from_process() -> Result<Asked, ConfigError> {
 pub fn read(
     arguments: Vec<String>,
     variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<Asked, ConfigError> {
+) -> Result<CliAction, ConfigError> {
     let flags = match flags::parse(arguments)? {
-        flags::Parsed::Print(text) => return Ok(Asked::Print(text)),
+        flags::Parsed::Print(text) => return Ok(CliAction::Print(text)),
         flags::Parsed::Flags(flags) => flags,
     };
-    let mut given = Given::default();
+    let mut raw = RawOptions::default();
     let variables = |name: &'static str| variable(name).filter(|value| !value.is_empty());
     for option in OPTIONS {
         if let Some(value) = flags.get(option.flag) {
-            given.put(option.key, Source::Flag(option.flag), value.clone());
+            raw.set_if_absent(option.key, Source::Flag(option.flag), value.clone());
         } else if let Some(value) = variables(option.variable) {
-            given.put(option.key, Source::Variable(option.variable), value);
+            raw.set_if_absent(option.key, Source::Variable(option.variable), value);
         }
     }
     let mut warnings = Vec::new();
-    given.expand_home(Key::Config, &variables, &mut warnings)?;
-    if let Some((_, path)) = given.0.get(&Key::Config) {
+    raw.expand_home(Key::Config, &variables, &mut warnings)?;
+    if let Some((_, path)) = raw.0.get(&Key::Config) {
         for (option, value) in file::read(&PathBuf::from(path), &mut warnings)? {
-            given.put(option.key, Source::Key(option.key_name), value);
+            raw.set_if_absent(option.key, Source::Key(option.key_name), value);
         }
     }
-    given.expand_home(Key::DataDir, &variables, &mut warnings)?;
-    given.expand_home(Key::ArchiveFolder, &variables, &mut warnings)?;
-    given.default_region(&variables);
-    let config = given.check()?;
-    if !matches!(config.archive, Some(Archive { place: Place::S3(_), .. })) {
-        warnings.extend(given.unused_minio_variables());
+    raw.expand_home(Key::DataDir, &variables, &mut warnings)?;
+    raw.expand_home(Key::ArchiveFolder, &variables, &mut warnings)?;
+    raw.default_region(&variables);
+    let config = raw.validate()?;
+    if !matches!(config.archive, Some(Archive { place: ObjectStoreConfig::S3(_), .. })) {
+        warnings.extend(raw.unused_minio_variables());
     }
-    warnings.extend(given.padded_values());
-    Ok(Asked::Start(Box::new(Config { warnings, ..config })))
+    warnings.extend(raw.padded_values());
+    Ok(CliAction::Start(Box::new(Config { warnings, ..config })))
 }
 
 /// Prepares a value for a one-line error, without the user and password of a URL.
@@ -256,15 +259,15 @@ fn printable(value: &str) -> String {
 
 /// Unparsed option values with their sources. The first source that sets an option wins.
 #[derive(Default)]
-struct Given(BTreeMap<Key, (Source, String)>);
+struct RawOptions(BTreeMap<Key, (Source, String)>);
 
-impl Given {
-    fn put(&mut self, key: Key, source: Source, value: String) {
+impl RawOptions {
+    fn set_if_absent(&mut self, key: Key, source: Source, value: String) {
         self.0.entry(key).or_insert((source, value));
     }
 
     /// Parses the value of an option. Returns `None` if it is not set.
-    fn take<T, E: std::fmt::Display>(
+    fn parsed<T, E: std::fmt::Display>(
         &self,
         key: Key,
         parse: impl Fn(&str) -> Result<T, E>,
@@ -281,17 +284,17 @@ impl Given {
     }
 
     fn port(&self, key: Key) -> Result<Option<u16>, ConfigError> {
-        self.take(key, |text| {
+        self.parsed(key, |text| {
             text.parse().map_err(|_| "must be a port number from 0 to 65535; 0 picks a free port")
         })
     }
 
     fn address(&self, key: Key) -> Result<Option<IpAddr>, ConfigError> {
-        self.take(key, addresses::ip)
+        self.parsed(key, addresses::ip)
     }
 
     fn size(&self, key: Key, least: u64, most: u64) -> Result<Option<u64>, ConfigError> {
-        self.take(key, |text| {
+        self.parsed(key, |text| {
             let bytes = size::parse(text)?;
             if (least..=most).contains(&bytes) {
                 return Ok(bytes);
@@ -300,10 +303,10 @@ impl Given {
         })
     }
 
-    fn check(&self) -> Result<Config, ConfigError> {
+    fn validate(&self) -> Result<Config, ConfigError> {
         let bind_addr = self.address(Key::BindAddr)?.unwrap_or(IpAddr::from([127, 0, 0, 1]));
         let bind = SocketAddr::new(bind_addr, self.port(Key::BindPort)?.unwrap_or(7946));
-        let advertise_addr = self.take(Key::AdvertiseAddr, host)?;
+        let advertise_addr = self.parsed(Key::AdvertiseAddr, host)?;
         let advertise_addr = advertise_addr.unwrap_or_else(|| bind_addr.to_string());
         let advertise_port = self.port(Key::AdvertisePort)?.unwrap_or(bind.port());
         let http_addr = self.address(Key::HttpAddr)?.unwrap_or(bind_addr);
@@ -316,29 +319,29 @@ impl Given {
             advertise: (advertise_addr, advertise_port),
             http,
             health: self.port(Key::HealthPort)?.map(|port| SocketAddr::new(http_addr, port)),
-            data_dir: self.take(Key::DataDir, path)?,
-            name: self.take(Key::NodeId, name)?,
-            seeds: self.take(Key::Seeds, seeds)?.unwrap_or_default(),
-            founds: self.take(Key::Found, truth)?.unwrap_or(false),
-            cluster_key: self.take(Key::Secret, secret)?,
-            compresses: self.take(Key::CompressPeers, truth)?.unwrap_or(false),
-            zone: self.take(Key::Zone, name)?.unwrap_or_default(),
-            capacity: self.take(Key::Capacity, capacity)?.unwrap_or(CAPACITY_NORMAL),
+            data_dir: self.parsed(Key::DataDir, path)?,
+            name: self.parsed(Key::NodeId, name)?,
+            seeds: self.parsed(Key::Seeds, seeds)?.unwrap_or_default(),
+            founds: self.parsed(Key::Bootstrap, boolean)?.unwrap_or(false),
+            cluster_key: self.parsed(Key::ClusterKey, secret)?,
+            compresses: self.parsed(Key::CompressPeers, boolean)?.unwrap_or(false),
+            zone: self.parsed(Key::Zone, name)?.unwrap_or_default(),
+            capacity: self.parsed(Key::Capacity, capacity)?.unwrap_or(CAPACITY_NORMAL),
             archive: self.archive()?,
             in_memory: self.in_memory()?,
             disk_max_bytes,
             memory_max_bytes: memory_max_bytes
                 .map_or_else(crate::host::default_cache_bytes, |bytes| bytes as usize),
-            memory_max_age: self.take(Key::MemoryToDiskAge, archive::age)?,
+            memory_max_age: self.parsed(Key::MemoryToDiskAge, archive::age)?,
             copy_rate: self
-                .take(Key::CopyRate, rate)?
+                .parsed(Key::CopyRate, rate)?
                 .unwrap_or(ShardOptions::default().older_rate),
             body_max_bytes: body_max_bytes.map_or(10 << 20, |bytes| bytes as usize),
             creation: self.creation()?,
-            shards: self.take(Key::Shards, shards)?.unwrap_or_else(shards_default),
-            log_level: self.take(Key::LogLevel, filter)?.unwrap_or_else(|| "info".to_owned()),
-            log_format: self.take(Key::LogFormat, log_format)?.unwrap_or(LogFormat::Text),
-            cors_origins: self.take(Key::CorsOrigins, AllowedOrigins::parse)?.unwrap_or_default(),
+            shards: self.parsed(Key::Shards, shards)?.unwrap_or_else(shards_default),
+            log_level: self.parsed(Key::LogLevel, log_filter)?.unwrap_or_else(|| "info".to_owned()),
+            log_format: self.parsed(Key::LogFormat, log_format)?.unwrap_or(LogFormat::Text),
+            cors_origins: self.parsed(Key::CorsOrigins, AllowedOrigins::parse)?.unwrap_or_default(),
             warnings: Vec::new(),
         })
     }
@@ -354,7 +357,7 @@ fn rate(text: &str) -> Result<Option<NonZeroU64>, String> {
     }
 }
 
-fn truth(text: &str) -> Result<bool, &'static str> {
+fn boolean(text: &str) -> Result<bool, &'static str> {
     text::boolean(text).ok_or("must be true or false")
 }
 
@@ -390,15 +393,15 @@ fn shards_default() -> u16 {
     u16::try_from(processors).map_or(SHARDS_MAX, |processors| processors.min(SHARDS_MAX))
 }
 
-fn filter(text: &str) -> Result<String, String> {
+fn log_filter(text: &str) -> Result<String, String> {
     let known = ["off", "error", "warn", "info", "debug", "trace"];
     let level = text.to_ascii_lowercase().replace("warning", "warn");
     if known.contains(&level.as_str()) {
         return Ok(level);
     }
-    let plain = text.contains(['=', ',']);
+    let has_directives = text.contains(['=', ',']);
     match EnvFilter::try_new(text) {
-        Ok(_) if plain => Ok(text.to_owned()),
+        Ok(_) if has_directives => Ok(text.to_owned()),
         Ok(_) => Err("must be off, error, warn, info, debug or trace".to_owned()),
         Err(error) => Err(error.to_string()),
     }
@@ -425,8 +428,8 @@ mod tests {
         };
         let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         match read(arguments, &variable).map_err(|error| error.to_string())? {
-            Asked::Start(config) => Ok(*config),
-            Asked::Print(text) => Err(text),
+            CliAction::Start(config) => Ok(*config),
+            CliAction::Print(text) => Err(text),
         }
     }
 
@@ -437,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn bare_is_one_node_with_defaults() {
+    fn no_options_give_single_node_defaults() {
         let config = start(&[], &[]).expect("defaults");
         assert_eq!(config.bind.to_string(), "127.0.0.1:7946");
         assert_eq!(config.http.to_string(), "127.0.0.1:9070");
@@ -447,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_goes_before_a_variable_before_the_file() {
+    fn flags_override_variables_which_override_the_file() {
         let file = file("http_port = 1\nbind_port = 11\nnode_id = 'of-file'\nshards = 3\n");
         let path = file.path().to_str().expect("UTF-8");
         let variables = [("SPRAWL_HTTP_PORT", "2"), ("SPRAWL_BIND_PORT", "12")];
@@ -460,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_one_line() {
+    fn invalid_flags_give_one_line_errors() {
         let cases: [(&[&str], &str); 16] = [
             (&["--http-port", "x"], "the flag --http-port: 'x': a port is"),
             (&["-httpPort=70000"], "the flag --http-port: '70000'"),
@@ -486,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_in_the_file_is_one_line() {
+    fn invalid_files_give_one_line_errors() {
         for (text, wanted) in [
             ("colour = 1", "unknown key 'colour'"),
             ("seeds = 'a'", "the key seeds of the configuration file: 'a'"),
@@ -502,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_named_in_either_spelling() {
+    fn cluster_options_parse_from_every_source() {
         let flags = ["-seeds=10.0.0.1:7946, b.example:7,[::1]:8", "--found", "--zone", "a"];
         let config = start(&flags, &[("SPRAWL_CLUSTER_KEY", "secret")]).expect("valid options");
         let seeds = [("10.0.0.1", 7946), ("b.example", 7), ("::1", 8)];
@@ -517,13 +520,13 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_is_named_by_flags_and_variables_and_its_secret_is_not_shown() {
+    fn s3_options_parse_and_the_secret_is_redacted() {
         let flags = ["-storageType=s3", "-s3Bucket=old", "-diskToCloudAge=2h"];
         let keys = [("MINIO_ACCESS_KEY", "me"), ("MINIO_SECRET_KEY", "hush")];
         let variables = [keys[0], keys[1], ("MINIO_ENDPOINT", "127.0.0.1:9000")];
         let config = start(&flags, &variables).expect("valid options");
         let archive = config.archive.as_ref().expect("archive is configured");
-        let Place::S3(bucket) = &archive.place else { panic!("{archive:?}") };
+        let ObjectStoreConfig::S3(bucket) = &archive.place else { panic!("{archive:?}") };
         assert_eq!(bucket.endpoint.as_deref(), Some("http://127.0.0.1:9000"));
         let secret = bucket.keys.as_ref().map(|keys| keys.secret_key.as_str());
         assert_eq!((secret, archive.options.keep.as_secs()), (Some("hush"), 7_200));

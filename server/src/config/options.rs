@@ -14,9 +14,9 @@ pub(super) enum Key {
     DataDir,
     NodeId,
     Seeds,
-    Secret,
+    ClusterKey,
     CompressPeers,
-    Found,
+    Bootstrap,
     Zone,
     Capacity,
     Config,
@@ -24,8 +24,8 @@ pub(super) enum Key {
     ArchiveFolder,
     S3Bucket,
     S3Endpoint,
-    S3User,
-    S3Secret,
+    S3AccessKey,
+    S3SecretKey,
     S3Region,
     DiskToCloudAge,
     SegmentSize,
@@ -48,19 +48,19 @@ pub(super) enum Key {
 impl Key {
     /// Returns whether the value must never appear in an error or a log.
     pub(super) fn is_secret(self) -> bool {
-        matches!(self, Self::Secret | Self::S3Secret)
+        matches!(self, Self::ClusterKey | Self::S3SecretKey)
     }
 
     /// Returns whether every character of the value counts, including white space around it.
     pub(super) fn is_verbatim(self) -> bool {
         let is_path = matches!(self, Self::DataDir | Self::ArchiveFolder | Self::Config);
-        self.is_secret() || is_path || matches!(self, Self::NodeId | Self::Zone | Self::S3User)
+        self.is_secret() || is_path || matches!(self, Self::NodeId | Self::Zone | Self::S3AccessKey)
     }
 }
 
 /// The names and help text of an option.
 #[derive(Debug)]
-pub(super) struct Choice {
+pub(super) struct OptionSpec {
     pub(super) key: Key,
     /// The long flag, without dashes. The Go-style form (`bindAddr`) is also accepted.
     pub(super) flag: &'static str,
@@ -75,39 +75,41 @@ pub(super) struct Choice {
     /// The description in `--help`.
     pub(super) help: &'static str,
     /// Whether the flag is a boolean switch that needs no value.
-    pub(super) bare: bool,
+    pub(super) is_switch: bool,
 }
 
-const fn choice(
+const fn option(
     key: Key,
     flag: &'static str,
     variable: &'static str,
     key_name: &'static str,
     value: &'static str,
     help: &'static str,
-) -> Choice {
-    Choice { key, flag, alias: None, variable, key_name, value, help, bare: false }
+) -> OptionSpec {
+    OptionSpec { key, flag, alias: None, variable, key_name, value, help, is_switch: false }
 }
 
 /// All options, in the order of `--help`.
-pub(super) const OPTIONS: &[Choice] = &[
-    choice(
+pub(super) const OPTIONS: &[OptionSpec] = &[
+    option(
         Key::BindAddr,
         "bind-addr",
         "SPRAWL_BIND_ADDR",
         "bind_addr",
         "IP",
-        "Address to listen on for other nodes, and for the HTTP API unless --http-addr is set [default: 127.0.0.1]",
+        "Address to listen on for other nodes, and for the HTTP API unless --http-addr is set \
+         [default: 127.0.0.1]",
     ),
-    choice(
+    option(
         Key::BindPort,
         "bind-port",
         "SPRAWL_BIND_PORT",
         "bind_port",
         "PORT",
-        "TCP and UDP port for other nodes; 0 picks a free port. The default data directory is named after it [default: 7946]",
+        "TCP and UDP port for other nodes; 0 picks a free port. The default data directory is \
+         named after it [default: 7946]",
     ),
-    choice(
+    option(
         Key::AdvertiseAddr,
         "advertise-addr",
         "SPRAWL_ADVERTISE_ADDR",
@@ -115,7 +117,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "HOST",
         "Address advertised to other nodes [default: the bind address]",
     ),
-    choice(
+    option(
         Key::AdvertisePort,
         "advertise-port",
         "SPRAWL_ADVERTISE_PORT",
@@ -123,7 +125,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "PORT",
         "Port advertised to other nodes [default: the bind port]",
     ),
-    choice(
+    option(
         Key::HttpAddr,
         "http-addr",
         "SPRAWL_HTTP_ADDR",
@@ -131,7 +133,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "IP",
         "Address to listen on for the HTTP API [default: the bind address]",
     ),
-    choice(
+    option(
         Key::HttpPort,
         "http-port",
         "SPRAWL_HTTP_PORT",
@@ -139,17 +141,18 @@ pub(super) const OPTIONS: &[Choice] = &[
         "PORT",
         "Port of the HTTP API; 0 picks a free port [default: 9070]",
     ),
-    choice(
+    option(
         Key::HealthPort,
         "health-port",
         "SPRAWL_HEALTH_PORT",
         "health_port",
         "PORT",
-        "Additional port that serves only the health endpoints; 0 picks a free port [default: none]",
+        "Additional port that serves only the health endpoints; 0 picks a free port [default: \
+         none]",
     ),
-    Choice {
+    OptionSpec {
         alias: Some("disk-storage-path"),
-        ..choice(
+        ..option(
             Key::DataDir,
             "data-dir",
             "SPRAWL_DATA_DIR",
@@ -158,26 +161,29 @@ pub(super) const OPTIONS: &[Choice] = &[
             "Directory for all of the node's data [default: ./data/node-<bind port>]",
         )
     },
-    choice(
+    option(
         Key::NodeId,
         "node-id",
         "SPRAWL_NODE_ID",
         "node_id",
         "NAME",
-        "Node name; must match the name stored in an existing data directory [default: the advertised address at the first start]",
+        "Node name; must match the name stored in an existing data directory [default: the \
+         advertised address at the first start]",
     ),
-    choice(
+    option(
         Key::Seeds,
         "seeds",
         "SPRAWL_CLUSTER_SEEDS",
         "seeds",
         "HOST:PORT,...",
-        "Seed nodes, which may include this one. A new node joins their cluster, or bootstraps one with them. Use the same list on all nodes [default: none, which bootstraps a new cluster]",
+        "Seed nodes, which may include this one. A new node joins their cluster, or bootstraps \
+         one with them. Use the same list on all nodes [default: none, which bootstraps a new \
+         cluster]",
     ),
-    Choice {
-        bare: true,
-        ..choice(
-            Key::Found,
+    OptionSpec {
+        is_switch: true,
+        ..option(
+            Key::Bootstrap,
             "found",
             "SPRAWL_FOUND",
             "found",
@@ -185,17 +191,18 @@ pub(super) const OPTIONS: &[Choice] = &[
             "Bootstrap a new cluster even if the seeds do not respond. Set this on one node only",
         )
     },
-    choice(
-        Key::Secret,
+    option(
+        Key::ClusterKey,
         "cluster-key",
         "SPRAWL_CLUSTER_KEY",
         "cluster_key",
         "SECRET",
-        "Secret shared by all nodes of the cluster. Prefer the environment variable, which does not appear in the process list [default: none]",
+        "Secret shared by all nodes of the cluster. Prefer the environment variable, which does \
+         not appear in the process list [default: none]",
     ),
-    Choice {
-        bare: true,
-        ..choice(
+    OptionSpec {
+        is_switch: true,
+        ..option(
             Key::CompressPeers,
             "compress-peers",
             "SPRAWL_COMPRESS_PEERS",
@@ -204,23 +211,25 @@ pub(super) const OPTIONS: &[Choice] = &[
             "Compress traffic to other nodes; useful on slow or metered links",
         )
     },
-    choice(
+    option(
         Key::Zone,
         "zone",
         "SPRAWL_ZONE",
         "zone",
         "NAME",
-        "Failure domain of this node, such as a rack or availability zone. Raft voters and replicas are spread across zones [default: none]",
+        "Failure domain of this node, such as a rack or availability zone. Raft voters and \
+         replicas are spread across zones [default: none]",
     ),
-    choice(
+    option(
         Key::Capacity,
         "capacity",
         "SPRAWL_CAPACITY",
         "capacity",
         "NUMBER",
-        "Placement weight: a node with 200 gets twice as many replicas as a node with 100 [default: 100]",
+        "Placement weight: a node with 200 gets twice as many replicas as a node with 100 \
+         [default: 100]",
     ),
-    choice(
+    option(
         Key::Config,
         "config",
         "SPRAWL_CONFIG",
@@ -228,15 +237,16 @@ pub(super) const OPTIONS: &[Choice] = &[
         "FILE",
         "TOML configuration file; its keys are these options in snake_case",
     ),
-    choice(
+    option(
         Key::StorageType,
         "storage-type",
         "SPRAWL_STORAGE_TYPE",
         "storage_type",
         "TYPE",
-        "Storage for messages: disk (local disk only), s3 or folder (also archive to an object store that all nodes share), or memory (lost when the node stops) [default: disk]",
+        "Storage for messages: disk (local disk only), s3 or folder (also archive to an object \
+         store that all nodes share), or memory (lost when the node stops) [default: disk]",
     ),
-    choice(
+    option(
         Key::S3Bucket,
         "s3-bucket",
         "SPRAWL_STORAGE_S3_BUCKET",
@@ -244,7 +254,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "NAME",
         "Bucket for --storage-type s3; it must already exist",
     ),
-    choice(
+    option(
         Key::S3Endpoint,
         "s3-endpoint",
         "MINIO_ENDPOINT",
@@ -252,23 +262,24 @@ pub(super) const OPTIONS: &[Choice] = &[
         "URL",
         "URL of the S3 service, such as http://127.0.0.1:9000 [default: Amazon S3]",
     ),
-    choice(
-        Key::S3User,
+    option(
+        Key::S3AccessKey,
         "s3-access-key",
         "MINIO_ACCESS_KEY",
         "s3_access_key",
         "KEY",
-        "S3 access key [default: the AWS credential chain: AWS_ACCESS_KEY_ID, a profile, or the instance role]",
+        "S3 access key [default: the AWS credential chain: AWS_ACCESS_KEY_ID, a profile, or the \
+         instance role]",
     ),
-    choice(
-        Key::S3Secret,
+    option(
+        Key::S3SecretKey,
         "s3-secret-key",
         "MINIO_SECRET_KEY",
         "s3_secret_key",
         "SECRET",
         "S3 secret key. Prefer the environment variable, which does not appear in the process list",
     ),
-    choice(
+    option(
         Key::S3Region,
         "s3-region",
         "MINIO_REGION",
@@ -276,7 +287,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "NAME",
         "Region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]",
     ),
-    choice(
+    option(
         Key::ArchiveFolder,
         "archive-folder",
         "SPRAWL_STORAGE_ARCHIVE_FOLDER",
@@ -284,23 +295,25 @@ pub(super) const OPTIONS: &[Choice] = &[
         "DIR",
         "Directory for --storage-type folder, on a file system that all nodes share",
     ),
-    choice(
+    option(
         Key::DiskToCloudAge,
         "disk-to-cloud-age",
         "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE",
         "disk_to_cloud_age",
         "DURATION",
-        "Age at which archived messages are evicted from the local disk; a full disk evicts them immediately [default: 24h]",
+        "Age at which archived messages are evicted from the local disk; a full disk evicts them \
+         immediately [default: 24h]",
     ),
-    choice(
+    option(
         Key::SegmentSize,
         "segment-size",
         "SPRAWL_STORAGE_SEGMENT_SIZE",
         "segment_size",
         "SIZE",
-        "Size at which a partition's messages are uploaded to the object store as one segment [default: 32MiB]",
+        "Size at which a partition's messages are uploaded to the object store as one segment \
+         [default: 32MiB]",
     ),
-    choice(
+    option(
         Key::SegmentAge,
         "segment-age",
         "SPRAWL_STORAGE_SEGMENT_AGE",
@@ -308,15 +321,16 @@ pub(super) const OPTIONS: &[Choice] = &[
         "DURATION",
         "Age at which a partly filled segment is uploaded [default: 10m]",
     ),
-    choice(
+    option(
         Key::DiskMaxSize,
         "disk-max-size",
         "SPRAWL_STORAGE_DISK_MAX_SIZE",
         "disk_max_size",
         "SIZE",
-        "Size limit of the database, such as 20GiB; publishes are rejected near the limit [default: the whole disk]",
+        "Size limit of the database, such as 20GiB; publishes are rejected near the limit \
+         [default: the whole disk]",
     ),
-    choice(
+    option(
         Key::MemoryMaxSize,
         "memory-max-size",
         "SPRAWL_STORAGE_MEMORY_MAX_SIZE",
@@ -324,31 +338,34 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SIZE",
         "Size of the read cache for the newest messages [default: 64MiB]",
     ),
-    choice(
+    option(
         Key::MemoryToDiskAge,
         "memory-to-disk-age",
         "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE",
         "memory_to_disk_age",
         "DURATION",
-        "Age at which messages are evicted from the read cache; they stay on disk [default: only when the cache is full]",
+        "Age at which messages are evicted from the read cache; they stay on disk [default: only \
+         when the cache is full]",
     ),
-    choice(
+    option(
         Key::ArchiveRate,
         "archive-rate",
         "SPRAWL_STORAGE_ARCHIVE_RATE",
         "archive_rate",
         "SIZE",
-        "Rate limit for uploads to the object store, in bytes per second: at least 64KiB, or 0 for no limit [default: 0]",
+        "Rate limit for uploads to the object store, in bytes per second: at least 64KiB, or 0 \
+         for no limit [default: 0]",
     ),
-    choice(
+    option(
         Key::CopyRate,
         "copy-rate",
         "SPRAWL_STORAGE_COPY_RATE",
         "copy_rate",
         "SIZE",
-        "Rate limit for backfilling new replicas, in bytes per second: at least 64KiB, or 0 for no limit [default: 64MiB]",
+        "Rate limit for backfilling new replicas, in bytes per second: at least 64KiB, or 0 for \
+         no limit [default: 64MiB]",
     ),
-    choice(
+    option(
         Key::BodyMaxSize,
         "body-max-size",
         "SPRAWL_BODY_MAX_SIZE",
@@ -356,7 +373,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "SIZE",
         "Maximum size of a request body [default: 10MiB]",
     ),
-    choice(
+    option(
         Key::CorsOrigins,
         "cors-origins",
         "SPRAWL_CORS_ORIGINS",
@@ -365,7 +382,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "Web origins whose pages may use the API from a browser, such as https://app.example; * \
          allows all [default: none]",
     ),
-    choice(
+    option(
         Key::MaxTopics,
         "max-topics",
         "SPRAWL_MAX_TOPICS",
@@ -373,7 +390,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "N",
         "Maximum number of topics in the cluster [default: 1000000]",
     ),
-    choice(
+    option(
         Key::MaxSubscriptions,
         "max-subscriptions",
         "SPRAWL_MAX_SUBSCRIPTIONS",
@@ -381,7 +398,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "N",
         "Maximum number of subscriptions in the cluster [default: 1000000]",
     ),
-    choice(
+    option(
         Key::AutoCreateTopics,
         "auto-create-topics",
         "SPRAWL_AUTO_CREATE_TOPICS",
@@ -389,7 +406,7 @@ pub(super) const OPTIONS: &[Choice] = &[
         "true|false",
         "Create a missing topic when a client publishes or subscribes to it [default: true]",
     ),
-    choice(
+    option(
         Key::Shards,
         "shards",
         "SPRAWL_SHARDS",
@@ -397,15 +414,16 @@ pub(super) const OPTIONS: &[Choice] = &[
         "N",
         "Number of shards over which the node's partitions are spread [default: one per CPU]",
     ),
-    choice(
+    option(
         Key::LogLevel,
         "log-level",
         "SPRAWL_LOG_LEVEL",
         "log_level",
         "LEVEL",
-        "Log level (off, error, warn, info, debug or trace), or tracing filter directives [default: info]",
+        "Log level (off, error, warn, info, debug or trace), or tracing filter directives \
+         [default: info]",
     ),
-    choice(
+    option(
         Key::LogFormat,
         "log-format",
         "SPRAWL_LOG_FORMAT",

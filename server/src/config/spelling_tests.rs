@@ -1,7 +1,7 @@
 //! Tests of the accepted option syntax, and of warnings about options that have no effect.
 
 use super::environment::unknown_variable;
-use super::{Asked, Config, LogFormat, Place, read};
+use super::{CliAction, Config, LogFormat, ObjectStoreConfig, read};
 
 fn start(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Config, String> {
     let variable = |name: &str| {
@@ -10,8 +10,8 @@ fn start(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Config, Strin
     };
     let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     match read(arguments, &variable).map_err(|error| error.to_string())? {
-        Asked::Start(config) => Ok(*config),
-        Asked::Print(text) => Err(text),
+        CliAction::Start(config) => Ok(*config),
+        CliAction::Print(text) => Err(text),
     }
 }
 
@@ -22,7 +22,7 @@ fn start_with_file(content: impl AsRef<[u8]>) -> Result<Config, String> {
 }
 
 #[test]
-fn a_file_is_read_as_people_write_it() {
+fn file_accepts_common_syntax_variations() {
     let config = start_with_file(
         "\u{feff}memory_max_size = \"1.5GiB\"\r\n\r\nlog_level = \"INFO\"\r\n\
          LOG_FORMAT = 'Json'\r\n\
@@ -96,23 +96,24 @@ fn switches_take_an_optional_value() {
 }
 
 #[test]
-fn ipv6_addresses_may_stand_in_brackets() {
+fn ipv6_addresses_may_be_bracketed() {
     let flags = ["--bind-addr=[::]", "--advertise-addr=[fd00::1]", "--seeds=[fd00::2]:1 b:2"];
     let config = start(&flags, &[]).expect("all are addresses");
     assert_eq!(config.bind.to_string(), "[::]:7946");
     assert_eq!(config.advertise.0, "fd00::1");
     assert_eq!(config.seeds, [("fd00::2".to_owned(), 1), ("b".to_owned(), 2)]);
-    let error = start(&["--advertise-addr=node.example:7946"], &[]).expect_err("address has a port");
+    let error =
+        start(&["--advertise-addr=node.example:7946"], &[]).expect_err("address has a port");
     assert!(error.contains("without a port"), "{error}");
 }
 
 #[test]
-fn the_region_falls_back_to_amazons_variables() {
+fn region_falls_back_to_aws_variables() {
     let all = [("MINIO_REGION", "a"), ("AWS_REGION", "b"), ("AWS_DEFAULT_REGION", "c")];
     for (skipped, expected) in ["a", "b", "c", "us-east-1"].into_iter().enumerate() {
         let config = start(&["--storage-type=S3", "--s3-bucket=b"], &all[skipped..]);
         let place = config.expect("a bucket").archive.expect("an archive").place;
-        assert!(matches!(&place, Place::S3(s3) if s3.region == expected), "{place:?}");
+        assert!(matches!(&place, ObjectStoreConfig::S3(s3) if s3.region == expected), "{place:?}");
     }
     assert_eq!(start(&[], &all[1..]).expect("no bucket").warnings, [""; 0]);
 }

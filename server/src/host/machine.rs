@@ -13,7 +13,7 @@ use sysinfo::{Networks, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 use super::{Host, Reading};
 
 /// Maximum depth to which the data directory is walked.
-const FOLDERS_DEEP_MAX: usize = 4;
+const WALK_DEPTH_MAX: usize = 4;
 /// The unit of `st_blocks` in bytes, which is the same on every file system.
 const BLOCK_BYTES: u64 = 512;
 
@@ -48,10 +48,10 @@ impl Host for Machine {
         let mut system = self.system.lock().unwrap_or_else(PoisonError::into_inner);
         system.refresh_cpu_usage();
         system.refresh_memory();
-        let me = Pid::from_u32(std::process::id());
-        let what = ProcessRefreshKind::nothing().with_cpu().with_memory();
-        system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), true, what);
-        let process = system.process(me);
+        let pid = Pid::from_u32(std::process::id());
+        let refresh = ProcessRefreshKind::nothing().with_cpu().with_memory();
+        system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, refresh);
+        let process = system.process(pid);
         let networks = Networks::new_with_refreshed_list();
         let (disk_total_bytes, disk_available_bytes) = rustix::fs::statvfs(&self.data)
             .map_or((0, 0), |disk| (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize));
@@ -69,7 +69,7 @@ impl Host for Machine {
             network_sent_bytes: networks.values().map(|n| n.total_transmitted()).sum(),
             disk_total_bytes,
             disk_available_bytes,
-            data_bytes: size_of(&self.data, FOLDERS_DEEP_MAX),
+            data_bytes: disk_usage(&self.data, WALK_DEPTH_MAX),
             data_bytes_max: self.data_bytes_max,
         }
     }
@@ -77,13 +77,13 @@ impl Host for Machine {
 
 /// Returns the disk space used by the files under `folder`. Files deleted during the walk count as
 /// zero.
-fn size_of(folder: &Path, deep: usize) -> u64 {
+fn disk_usage(folder: &Path, depth: usize) -> u64 {
     let Ok(entries) = fs::read_dir(folder) else { return 0 };
     let mut bytes = 0;
     for entry in entries.flatten() {
         match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() && deep > 0 => {
-                bytes += size_of(&entry.path(), deep - 1);
+            Ok(metadata) if metadata.is_dir() && depth > 0 => {
+                bytes += disk_usage(&entry.path(), depth - 1);
             }
             Ok(metadata) if metadata.is_file() => bytes += metadata.blocks() * BLOCK_BYTES,
             Ok(_) | Err(_) => {}
@@ -98,14 +98,14 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn disk_figures_describe_a_virtual_file_system() {
+    fn disk_size_is_read_for_virtual_file_systems() {
         // Like tmpfs and NFS, procfs is in no list of disks. Unlike `/`, it has no blocks.
         assert_eq!(Machine::new(Path::new("/proc/sys/vm"), None).read().disk_total_bytes, 0);
         assert!(Machine::new(Path::new("/dev/shm"), None).read().disk_total_bytes > 0);
     }
 
     #[test]
-    fn the_figures_are_real() -> std::io::Result<()> {
+    fn host_statistics_are_plausible() -> std::io::Result<()> {
         let folder = tempfile::tempdir()?;
         fs::create_dir(folder.path().join("db"))?;
         fs::write(folder.path().join("db/1.log"), [0; 1_000])?;

@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-use super::lazy_flush::Quiet;
-use super::write_timeout::Stalling;
+use super::lazy_flush::LazyFlush;
+use super::write_timeout::WriteTimeout;
 use crate::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
 
 /// Maximum number of concurrent requests on one HTTP/2 connection.
@@ -26,10 +26,10 @@ use crate::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
 const STREAMS_MAX: u32 = 256;
 /// Idle time after which an HTTP/2 connection is pinged.
 #[cfg(not(madsim))]
-const PING_PAUSE: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Time allowed for the response to a ping.
 #[cfg(not(madsim))]
-const PING_WAIT_MAX: Duration = Duration::from_secs(20);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Per-connection state that is attached to each request as an extension.
 pub(crate) trait Extension: Clone + Send + Sync + 'static {}
@@ -38,114 +38,119 @@ impl<T: Clone + Send + Sync + 'static> Extension for T {}
 
 /// State shared by all connections of one listener.
 #[derive(Clone, Debug)]
-pub(crate) struct Terms {
+pub(crate) struct ConnectionContext {
     pub(crate) router: Router,
     pub(crate) limits: Limits,
     pub(crate) stopping: CancellationToken,
 }
 
 /// Serves one connection until it closes.
-pub(crate) async fn converse(stream: TcpStream, place: impl Extension, terms: Terms) {
-    let stream = Quiet::new(Stalling::new(stream, terms.limits.write_wait_max));
-    if let Err(error) = speak(stream, place, &terms).await {
+pub(crate) async fn serve_connection(
+    stream: TcpStream,
+    permit: impl Extension,
+    ctx: ConnectionContext,
+) {
+    let stream = LazyFlush::new(WriteTimeout::new(stream, ctx.limits.write_wait_max));
+    if let Err(error) = serve_http(stream, permit, &ctx).await {
         tracing::debug!(%error, "connection closed with an error");
     }
 }
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[cfg(madsim)]
-async fn speak(
+async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: impl Extension,
-    terms: &Terms,
-) -> Result<(), Failure> {
-    http1(stream, place, terms).await
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) -> Result<(), BoxError> {
+    http1(stream, permit, ctx).await
 }
 
 #[cfg(not(madsim))]
-async fn speak(
+async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: impl Extension,
-    terms: &Terms,
-) -> Result<(), Failure> {
-    use super::preface::{Spoken, open};
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) -> Result<(), BoxError> {
+    use super::preface::{HttpVersion, detect_version};
     let opened = tokio::select! {
         biased;
-        opened = open(stream, terms.limits.head_wait_max) => opened,
-        () = terms.stopping.cancelled() => return Ok(()),
+        opened = detect_version(stream, ctx.limits.head_wait_max) => opened,
+        () = ctx.stopping.cancelled() => return Ok(()),
     };
     match opened? {
-        (Spoken::Http1, stream) => http1(stream, place, terms).await,
-        (Spoken::Http2, stream) => http2(stream, place, terms).await,
+        (HttpVersion::Http1, stream) => http1(stream, permit, ctx).await,
+        (HttpVersion::Http2, stream) => http2(stream, permit, ctx).await,
     }
 }
 
 async fn http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: impl Extension,
-    terms: &Terms,
-) -> Result<(), Failure> {
-    let router = terms.router.clone();
-    let service =
-        hyper::service::service_fn(move |request| answer(router.clone(), request, place.clone()));
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) -> Result<(), BoxError> {
+    let router = ctx.router.clone();
+    let service = hyper::service::service_fn(move |request| {
+        handle_request(router.clone(), request, permit.clone())
+    });
     let connection = http1::Builder::new()
         .timer(ClockTimer)
-        .header_read_timeout(terms.limits.head_wait_max)
+        .header_read_timeout(ctx.limits.head_wait_max)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     let connection = pin!(connection);
-    until_stopped(connection, &terms.stopping, |connection| connection.graceful_shutdown()).await
+    run_until_shutdown(connection, &ctx.stopping, |connection| connection.graceful_shutdown()).await
 }
 
 #[cfg(not(madsim))]
 async fn http2(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: impl Extension,
-    terms: &Terms,
-) -> Result<(), Failure> {
-    use super::h2::{Streams, in_pieces};
-    let router = terms.router.clone();
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) -> Result<(), BoxError> {
+    use super::h2::{StreamExecutor, chunked};
+    let router = ctx.router.clone();
     let service = hyper::service::service_fn(move |request| {
-        let answered = answer(router.clone(), request, place.clone());
-        async move { in_pieces(answered.await?) }
+        let response = handle_request(router.clone(), request, permit.clone());
+        async move { chunked(response.await?) }
     });
     let head_bytes_max = u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX);
-    let streams = Streams { wait_max: terms.limits.write_wait_max };
+    let streams = StreamExecutor { wait_max: ctx.limits.write_wait_max };
     let connection = hyper::server::conn::http2::Builder::new(streams)
         .timer(ClockTimer)
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(head_bytes_max)
-        .keep_alive_interval(PING_PAUSE)
-        .keep_alive_timeout(PING_WAIT_MAX)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
     let connection = pin!(connection);
-    until_stopped(connection, &terms.stopping, |connection| connection.graceful_shutdown()).await
+    run_until_shutdown(connection, &ctx.stopping, |connection| connection.graceful_shutdown()).await
 }
 
 /// Drives a connection until it closes, and starts its graceful shutdown when the node shuts down.
-async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
+async fn run_until_shutdown<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<&mut C>,
-    stopping: &CancellationToken,
+    shutdown: &CancellationToken,
     finish: impl FnOnce(Pin<&mut C>),
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     tokio::select! {
         biased;
         ended = connection.as_mut() => return Ok(ended?),
-        () = stopping.cancelled() => {}
+        () = shutdown.cancelled() => {}
     }
     finish(connection.as_mut());
     Ok(connection.await?)
 }
 
-async fn answer(
+async fn handle_request(
     router: Router,
     mut request: hyper::Request<Incoming>,
-    place: impl Extension,
+    permit: impl Extension,
 ) -> Result<Response, Infallible> {
-    request.extensions_mut().insert(place);
+    request.extensions_mut().insert(permit);
     router.oneshot(request.map(Body::new)).await
 }
 
@@ -153,20 +158,20 @@ async fn answer(
 #[derive(Clone, Copy, Debug)]
 struct ClockTimer;
 
-struct Nap(Pin<Box<tokio::time::Sleep>>);
+struct ClockSleep(Pin<Box<tokio::time::Sleep>>);
 
-impl Future for Nap {
+impl Future for ClockSleep {
     type Output = ();
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         self.0.as_mut().poll(context)
     }
 }
 
-impl hyper::rt::Sleep for Nap {}
+impl hyper::rt::Sleep for ClockSleep {}
 
 impl hyper::rt::Timer for ClockTimer {
-    fn sleep(&self, span: Duration) -> Pin<Box<dyn hyper::rt::Sleep>> {
-        Box::pin(Nap(Box::pin(tokio::time::sleep(span))))
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn hyper::rt::Sleep>> {
+        Box::pin(ClockSleep(Box::pin(tokio::time::sleep(duration))))
     }
 
     fn sleep_until(&self, deadline: std::time::Instant) -> Pin<Box<dyn hyper::rt::Sleep>> {

@@ -18,28 +18,28 @@ use hyper::body::{Frame, SizeHint};
 use tokio::time::Instant;
 
 /// Maximum size of one response chunk.
-const PIECE_BYTES_MAX: usize = 64 << 10;
+const CHUNK_BYTES_MAX: usize = 64 << 10;
 
 tokio::task_local! {
     /// The stall tracker of the stream that the current task runs.
-    static STREAM: Reader;
+    static STREAM: StallTracker;
 }
 
 /// A hyper executor that runs HTTP/2 streams with a write timeout.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Streams {
+pub(crate) struct StreamExecutor {
     /// Time after which a stream that the client does not read is reset.
     pub(crate) wait_max: Duration,
 }
 
-impl<F> hyper::rt::Executor<F> for Streams
+impl<F> hyper::rt::Executor<F> for StreamExecutor
 where
     F: Future<Output: Send> + Send + 'static,
 {
     fn execute(&self, stream: F) {
-        let (reader, wait_max) = (Reader::default(), self.wait_max);
-        let watched = reader.clone();
-        tokio::spawn(STREAM.scope(reader, async move {
+        let (tracker, wait_max) = (StallTracker::default(), self.wait_max);
+        let watched = tracker.clone();
+        tokio::spawn(STREAM.scope(tracker, async move {
             tokio::select! {
                 biased;
                 _ = stream => {}
@@ -52,20 +52,22 @@ where
 }
 
 /// Splits the response body into tracked chunks, if the current task runs an HTTP/2 stream.
-pub(crate) fn in_pieces(response: Response) -> Result<Response, Infallible> {
-    let reader = STREAM.try_with(Clone::clone);
-    Ok(match reader {
-        Ok(reader) => response.map(|body| Body::new(Pieces { body, rest: Bytes::new(), reader })),
+pub(crate) fn chunked(response: Response) -> Result<Response, Infallible> {
+    let tracker = STREAM.try_with(Clone::clone);
+    Ok(match tracker {
+        Ok(tracker) => {
+            response.map(|body| Body::new(ChunkedBody { body, rest: Bytes::new(), tracker }))
+        }
         Err(_) => response,
     })
 }
 
 /// The time since which a stream's current chunk has been waiting for the client, if any.
 #[derive(Clone, Debug, Default)]
-struct Reader(Arc<Mutex<Option<Instant>>>);
+struct StallTracker(Arc<Mutex<Option<Instant>>>);
 
-impl Reader {
-    fn note(&self, since: Option<Instant>) {
+impl StallTracker {
+    fn set_waiting_since(&self, since: Option<Instant>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = since;
     }
 
@@ -82,13 +84,13 @@ impl Reader {
     }
 }
 
-struct Pieces {
+struct ChunkedBody {
     body: Body,
     rest: Bytes,
-    reader: Reader,
+    tracker: StallTracker,
 }
 
-impl hyper::body::Body for Pieces {
+impl hyper::body::Body for ChunkedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -97,7 +99,7 @@ impl hyper::body::Body for Pieces {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         // A poll for the next chunk shows that the previous one was consumed.
-        self.reader.note(None);
+        self.tracker.set_waiting_since(None);
         if self.rest.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -107,10 +109,10 @@ impl hyper::body::Body for Pieces {
                 end @ (None | Some(Err(_))) => return Poll::Ready(end),
             }
         }
-        let bytes = self.rest.len().min(PIECE_BYTES_MAX);
-        let piece = self.rest.split_to(bytes);
-        self.reader.note(Some(Instant::now()));
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        let bytes = self.rest.len().min(CHUNK_BYTES_MAX);
+        let chunk = self.rest.split_to(bytes);
+        self.tracker.set_waiting_since(Some(Instant::now()));
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -134,28 +136,31 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_in_pieces_is_whole() {
-        let long: Bytes = vec![7; 2 * PIECE_BYTES_MAX + 1].into();
-        let reader = Reader::default();
-        let mut pieces =
-            Pieces { body: Body::from(long.clone()), rest: Bytes::new(), reader: reader.clone() };
-        assert_eq!(pieces.size_hint().exact(), Some(long.len() as u64));
-        let first = pieces.frame().await.expect("a chunk").expect("no error");
-        assert_eq!(first.into_data().expect("data").len(), PIECE_BYTES_MAX);
-        assert_eq!(pieces.size_hint().exact(), Some(PIECE_BYTES_MAX as u64 + 1));
-        assert!(!pieces.is_end_stream());
-        let rest = pieces.collect().await.expect("no error").to_bytes();
-        assert_eq!(rest, long.slice(PIECE_BYTES_MAX..));
-        assert_eq!(*reader.0.lock().expect("not poisoned"), None);
+    async fn chunked_body_preserves_content() {
+        let long: Bytes = vec![7; 2 * CHUNK_BYTES_MAX + 1].into();
+        let tracker = StallTracker::default();
+        let mut chunks = ChunkedBody {
+            body: Body::from(long.clone()),
+            rest: Bytes::new(),
+            tracker: tracker.clone(),
+        };
+        assert_eq!(chunks.size_hint().exact(), Some(long.len() as u64));
+        let first = chunks.frame().await.expect("a chunk").expect("no error");
+        assert_eq!(first.into_data().expect("data").len(), CHUNK_BYTES_MAX);
+        assert_eq!(chunks.size_hint().exact(), Some(CHUNK_BYTES_MAX as u64 + 1));
+        assert!(!chunks.is_end_stream());
+        let rest = chunks.collect().await.expect("no error").to_bytes();
+        assert_eq!(rest, long.slice(CHUNK_BYTES_MAX..));
+        assert_eq!(*tracker.0.lock().expect("not poisoned"), None);
     }
 
     #[tokio::test]
-    async fn a_reader_that_takes_nothing_is_noticed_and_one_with_nothing_to_take_is_not() {
+    async fn stall_is_detected_only_while_a_chunk_is_waiting() {
         let wait = Duration::from_millis(10);
-        let reader = Reader::default();
-        let quiet = tokio::time::timeout(4 * wait, reader.stalled(wait)).await;
+        let tracker = StallTracker::default();
+        let quiet = tokio::time::timeout(4 * wait, tracker.stalled(wait)).await;
         assert!(quiet.is_err(), "an idle stream is not stalled");
-        reader.note(Some(Instant::now()));
-        reader.stalled(wait).await;
+        tracker.set_waiting_since(Some(Instant::now()));
+        tracker.stalled(wait).await;
     }
 }

@@ -12,19 +12,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream that forwards a flush only if something was written since the previous one.
 #[derive(Debug)]
-pub struct Quiet<T> {
+pub struct LazyFlush<T> {
     stream: T,
     written: bool,
 }
 
-impl<T> Quiet<T> {
+impl<T> LazyFlush<T> {
     /// Wraps a stream that has no unflushed writes.
     pub fn new(stream: T) -> Self {
         Self { stream, written: false }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Quiet<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for LazyFlush<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -34,7 +34,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Quiet<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Quiet<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for LazyFlush<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -13,7 +13,7 @@ const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The HTTP version of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Spoken {
+pub(crate) enum HttpVersion {
     /// HTTP/1.0 or 1.1.
     Http1,
     /// HTTP/2, without TLS and by prior knowledge.
@@ -22,10 +22,10 @@ pub(crate) enum Spoken {
 
 /// A stream that replays the bytes consumed by version detection.
 #[derive(Debug)]
-pub(crate) struct Opened<S> {
-    first: [u8; PREFACE.len()],
-    given: usize,
-    held: usize,
+pub(crate) struct ReplayStream<S> {
+    prefix: [u8; PREFACE.len()],
+    replayed: usize,
+    buffered: usize,
     stream: S,
 }
 
@@ -34,42 +34,45 @@ pub(crate) struct Opened<S> {
 /// # Errors
 ///
 /// Returns the stream's error, or `TimedOut` after `wait_max`. The stream is then dropped.
-pub(crate) async fn open<S>(mut stream: S, wait_max: Duration) -> io::Result<(Spoken, Opened<S>)>
+pub(crate) async fn detect_version<S>(
+    mut stream: S,
+    wait_max: Duration,
+) -> io::Result<(HttpVersion, ReplayStream<S>)>
 where
     S: AsyncRead + Unpin,
 {
-    let (mut first, mut held) = ([0; PREFACE.len()], 0);
-    let listen = async {
-        while held < PREFACE.len() && first[..held] == PREFACE[..held] {
-            match stream.read(&mut first[held..]).await? {
+    let (mut first, mut buffered) = ([0; PREFACE.len()], 0);
+    let read_prefix = async {
+        while buffered < PREFACE.len() && first[..buffered] == PREFACE[..buffered] {
+            match stream.read(&mut first[buffered..]).await? {
                 0 => break,
-                bytes => held += bytes,
+                bytes => buffered += bytes,
             }
         }
         io::Result::Ok(())
     };
-    tokio::time::timeout(wait_max, listen).await??;
-    let spoken = if first == PREFACE { Spoken::Http2 } else { Spoken::Http1 };
-    Ok((spoken, Opened { first, given: 0, held, stream }))
+    tokio::time::timeout(wait_max, read_prefix).await??;
+    let version = if first == PREFACE { HttpVersion::Http2 } else { HttpVersion::Http1 };
+    Ok((version, ReplayStream { prefix: first, replayed: 0, buffered, stream }))
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Opened<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ReplayStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.given == self.held {
+        if self.replayed == self.buffered {
             return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
-        let bytes = buffer.remaining().min(self.held - self.given);
-        buffer.put_slice(&self.first[self.given..self.given + bytes]);
-        self.given += bytes;
+        let bytes = buffer.remaining().min(self.buffered - self.replayed);
+        buffer.put_slice(&self.prefix[self.replayed..self.replayed + bytes]);
+        self.replayed += bytes;
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Opened<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ReplayStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -108,32 +111,32 @@ mod tests {
     const WAIT: Duration = Duration::from_millis(20);
 
     /// Runs detection on a client that sends `sent` and then either closes or waits.
-    async fn heard(sent: &[u8], ends: bool) -> Option<(Spoken, Vec<u8>)> {
+    async fn detect(sent: &[u8], ends: bool) -> Option<(HttpVersion, Vec<u8>)> {
         let (near, mut far) = tokio::io::duplex(1_024);
         far.write_all(sent).await.expect("buffer has space");
         let waits = (!ends).then_some(far);
-        let (spoken, mut opened) = open(near, WAIT).await.ok()?;
+        let (version, mut opened) = detect_version(near, WAIT).await.ok()?;
         drop(waits);
         let mut all = Vec::new();
         opened.read_to_end(&mut all).await.expect("stream ends");
-        Some((spoken, all))
+        Some((version, all))
     }
 
     #[tokio::test]
-    async fn the_preface_tells_and_nothing_is_lost() {
+    async fn detects_version_and_replays_consumed_bytes() {
         let http2 = [&PREFACE[..], b"more"].concat();
-        assert_eq!(heard(&http2, false).await, Some((Spoken::Http2, http2)));
+        assert_eq!(detect(&http2, false).await, Some((HttpVersion::Http2, http2)));
         for first in ["GET / HTTP/1.0\r\n\r\n", "POST", "PRO", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\rx"]
         {
-            let found = heard(first.as_bytes(), false).await;
-            assert_eq!(found, Some((Spoken::Http1, first.into())), "{first}");
+            let found = detect(first.as_bytes(), false).await;
+            assert_eq!(found, Some((HttpVersion::Http1, first.into())), "{first}");
         }
-        assert_eq!(heard(b"PRI", true).await, Some((Spoken::Http1, b"PRI".into())));
+        assert_eq!(detect(b"PRI", true).await, Some((HttpVersion::Http1, b"PRI".into())));
     }
 
     #[tokio::test]
-    async fn a_client_that_says_too_little_is_not_waited_for() {
-        assert_eq!(heard(b"", false).await, None);
-        assert_eq!(heard(b"PRI * HTTP/2.0", false).await, None);
+    async fn detection_times_out_on_incomplete_preface() {
+        assert_eq!(detect(b"", false).await, None);
+        assert_eq!(detect(b"PRI * HTTP/2.0", false).await, None);
     }
 }

@@ -12,38 +12,38 @@ use tokio::time::Sleep;
 /// A stream that fails if a write makes no progress for too long. Otherwise a client that does not
 /// read would hold its response and its connection slot forever.
 #[derive(Debug)]
-pub(crate) struct Stalling<S> {
+pub(crate) struct WriteTimeout<S> {
     stream: S,
     wait_max: Duration,
     /// Set while a write is blocked.
-    patience: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> Stalling<S> {
+impl<S> WriteTimeout<S> {
     pub(crate) fn new(stream: S, wait_max: Duration) -> Self {
-        Self { stream, wait_max, patience: None }
+        Self { stream, wait_max, deadline: None }
     }
 
     /// Returns `progress`, or `TimedOut` once writes have been blocked for `wait_max`.
-    fn judge<T>(
+    fn check_timeout<T>(
         &mut self,
         progress: Poll<io::Result<T>>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<T>> {
         if progress.is_ready() {
-            self.patience = None;
+            self.deadline = None;
             return progress;
         }
         let wait_max = self.wait_max;
-        let patience = self.patience.get_or_insert_with(|| Box::pin(tokio::time::sleep(wait_max)));
-        match patience.as_mut().poll(context) {
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(wait_max)));
+        match deadline.as_mut().poll(context) {
             Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             Poll::Pending => Poll::Pending,
         }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Stalling<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -53,14 +53,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Stalling<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Stalling<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let progress = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.judge(progress, context)
+        self.check_timeout(progress, context)
     }
 
     fn poll_write_vectored(
@@ -69,7 +69,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stalling<S> {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let progress = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
-        self.judge(progress, context)
+        self.check_timeout(progress, context)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -78,7 +78,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stalling<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let progress = Pin::new(&mut self.stream).poll_flush(context);
-        self.judge(progress, context)
+        self.check_timeout(progress, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -93,9 +93,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_peer_that_takes_nothing_is_given_up() {
+    async fn write_times_out_when_the_peer_does_not_read() {
         let (near, mut far) = tokio::io::duplex(8);
-        let mut near = Stalling::new(near, Duration::from_millis(20));
+        let mut near = WriteTimeout::new(near, Duration::from_millis(20));
         near.write_all(b"12345678").await.expect("buffer has space");
         let stalled = near.write_all(b"9").await.expect_err("buffer is full");
         assert_eq!(stalled.kind(), io::ErrorKind::TimedOut);

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sprawl_core::broker::admission::{Turns, Window};
+use sprawl_core::broker::admission::{AdmissionWindow, FairQueue};
 use sprawl_core::ids::Source;
 use sprawl_core::time::Time;
 use tokio::sync::oneshot;
@@ -28,8 +28,8 @@ pub(super) struct AdmissionGate(Arc<Mutex<GateState>>);
 #[derive(Debug)]
 struct GateState {
     origin: Instant,
-    window: Window,
-    fair_queue: Turns<Source>,
+    window: AdmissionWindow,
+    fair_queue: FairQueue<Source>,
     queues: BTreeMap<Source, VecDeque<(usize, oneshot::Sender<Permit>)>>,
     /// The permits per client that were granted but not yet received. A client's next request must
     /// not overtake them.
@@ -51,7 +51,8 @@ pub(crate) struct Permit {
 impl AdmissionGate {
     /// Creates a gate whose window is at most `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Self {
-        let (window, fair_queue) = (Window::new(WINDOW_MIN, bytes_max), Turns::default());
+        let (window, fair_queue) =
+            (AdmissionWindow::new(WINDOW_MIN, bytes_max), FairQueue::default());
         let (queues, granted) = (BTreeMap::new(), BTreeMap::new());
         let origin = Instant::now();
         let state =
@@ -69,7 +70,7 @@ impl AdmissionGate {
                 state.admit(cost);
                 return Permit { cost, granted: None, gate: self.clone() };
             }
-            state.window.is_short();
+            state.window.mark_saturated();
             state.fair_queue.join(source);
             let (sender, receiver) = oneshot::channel();
             let queue = state.queues.entry(source).or_default();

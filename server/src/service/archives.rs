@@ -6,7 +6,7 @@ use std::time::Duration;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::ids::{ClusterId, NUMBER_MAX, SubscriptionId, TopicName};
-use sprawl_io::archive::{Archivist, Unread};
+use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 use tokio::time::Instant;
 
 use super::{Caller, Service, ServiceError};
@@ -67,8 +67,8 @@ impl Service {
             let contents = match archive.metadata(cluster).await {
                 Ok(Some(backup)) => Ok(ArchiveContents::new(&backup, is_own.then_some(&*current))),
                 Ok(None) => continue,
-                Err(Unread::Damaged(reason)) => Err(reason),
-                Err(error @ Unread::Away(_)) => return Err(error.into()),
+                Err(ArchiveReadError::Damaged(reason)) => Err(reason),
+                Err(error @ ArchiveReadError::Away(_)) => return Err(error.into()),
             };
             archives.push(ArchiveInfo { cluster, is_own, contents });
         }
@@ -107,7 +107,8 @@ impl Service {
         let partitions = (0..).zip(&archived_topic(&backup, topic)?.partitions);
         for (partition, range) in partitions.filter(|(number, _)| *number >= start.partition) {
             let from = if partition == start.partition { start.offset } else { 0 };
-            let archived = outcome.record(archive.left(&backup, range.partition).await)?.flatten();
+            let archived =
+                outcome.record(archive.restore_point(&backup, range.partition).await)?.flatten();
             let segments = archived.into_iter().flat_map(|archived| archived.segments);
             for (home, segment) in segments.filter(|(_, segment)| segment.end.0 > from) {
                 if outcome.objects > 0 && started.elapsed() >= CHECK_MAX {
@@ -125,7 +126,7 @@ impl Service {
     }
 
     /// Returns the client of the object store, or a conflict if the node has none.
-    pub(super) fn archive(&self) -> Result<&Archivist, ServiceError> {
+    pub(super) fn archive(&self) -> Result<&ArchiveClient, ServiceError> {
         self.0.node.archive().ok_or_else(|| {
             let detail = "this node has no object store; start it with --storage-type s3 or folder";
             ServiceError::Conflict(detail.to_owned())
@@ -150,24 +151,33 @@ impl ArchiveContents {
 
 impl VerifyOutcome {
     /// Records a corrupt object and returns `None` for it. Passes other results on.
-    fn record<T>(&mut self, read: Result<T, Unread>) -> Result<Option<T>, Unread> {
+    fn record<T>(
+        &mut self,
+        read: Result<T, ArchiveReadError>,
+    ) -> Result<Option<T>, ArchiveReadError> {
         match read {
             Ok(read) => Ok(Some(read)),
-            Err(Unread::Damaged(reason)) => {
+            Err(ArchiveReadError::Damaged(reason)) => {
                 if self.problems.len() < PROBLEMS_MAX {
                     self.problems.push(reason);
                 }
                 Ok(None)
             }
-            Err(error @ Unread::Away(_)) => Err(error),
+            Err(error @ ArchiveReadError::Away(_)) => Err(error),
         }
     }
 }
 
 /// Reads the latest metadata backup of a cluster.
-pub(super) async fn read_backup(archive: &Archivist, id: ClusterId) -> Result<View, ServiceError> {
+pub(super) async fn read_backup(
+    archive: &ArchiveClient,
+    id: ClusterId,
+) -> Result<View, ServiceError> {
     archive.metadata(id).await?.ok_or_else(|| {
-        let detail = format!("the object store has no archive of cluster {id}; GET /store/archives lists the archives");
+        let detail = format!(
+            "the object store has no archive of cluster {id}; GET /store/archives lists the \
+             archives"
+        );
         ServiceError::NotFound(detail)
     })
 }
@@ -177,6 +187,7 @@ pub(super) fn archived_topic<'a>(
     backup: &'a View,
     name: &TopicName,
 ) -> Result<&'a Topic, ServiceError> {
-    let not_found = || ServiceError::NotFound(format!("the archived cluster has no topic '{name}'"));
+    let not_found =
+        || ServiceError::NotFound(format!("the archived cluster has no topic '{name}'"));
     backup.topics.get(name).map(|topic| &**topic).ok_or_else(not_found)
 }

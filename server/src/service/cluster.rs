@@ -142,9 +142,9 @@ fn find_node(view: &View, id: &str) -> Result<DiskId, ServiceError> {
     // A node's default name is its address. Otherwise, the usual naming rules apply.
     let name = id.replace([':', '[', ']'], "-");
     Err(match name.parse::<SubscriptionId>() {
-        Ok(_) => {
-            ServiceError::NotFound(format!("there is no node '{id}'; GET /cluster/status lists the nodes"))
-        }
+        Ok(_) => ServiceError::NotFound(format!(
+            "there is no node '{id}'; GET /cluster/status lists the nodes"
+        )),
         Err(error) => ServiceError::Invalid(format!("'{name}': {error}")),
     })
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use sprawl_core::broker::request::{Delivered, Request, TokenScope, Verdict};
+use sprawl_core::broker::request::{Delivered, Request, Settlement, TokenScope};
 use sprawl_core::ids::SubscriptionId;
 use tokio::task::JoinHandle;
 
@@ -133,7 +133,7 @@ impl Drop for Consumer {
 async fn keep_alive(service: Service, id: SubscriptionId) {
     loop {
         // A settle request without tokens counts as use, and has no other effect.
-        let (subscription, tokens, verdict) = (id.clone(), Vec::new(), Verdict::Release);
+        let (subscription, tokens, verdict) = (id.clone(), Vec::new(), Settlement::Release);
         service.0.node.request(Request::Settle { subscription, tokens, verdict }).await;
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
     }

@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sprawl_core::cluster::subscription::{
-    BACKOFF_STEPS_MAX, Delivery, DeliveryAsked, EXPIRES_NEVER, FILTER_BYTES_MAX, FILTER_TEXTS_MAX,
-    Filter, Test,
+    BACKOFF_STEPS_MAX, Condition, Delivery, DeliveryPatch, EXPIRES_NEVER, FILTER_BYTES_MAX,
+    FILTER_TEXTS_MAX, Filter,
 };
 
 use super::ServiceError;
@@ -33,13 +33,13 @@ pub(crate) struct DeliverySettings {
 
 impl DeliverySettings {
     /// Checks every value against its range.
-    pub(super) fn validate(self) -> Result<DeliveryAsked, ServiceError> {
+    pub(super) fn validate(self) -> Result<DeliveryPatch, ServiceError> {
         let default = Delivery::default();
         let ack_wait = |given| check_duration("ack_wait", given, &ACK_WAIT);
         let filter =
             |given| check_filter(given).map_err(|reason| ServiceError::invalid("filter", reason));
         let expires = |given| check_duration("expires", given, &EXPIRES);
-        Ok(DeliveryAsked {
+        Ok(DeliveryPatch {
             ack_wait: resolve(self.ack_wait, default.ack_wait, ack_wait)?,
             max_deliver: resolve(self.max_deliver, default.max_deliver, check_max_deliver)?,
             backoff: resolve(self.backoff, default.backoff, check_backoff)?,
@@ -52,13 +52,15 @@ impl DeliverySettings {
 /// Checks the size of a filter, and that it can match a message. The error is the reason.
 pub(crate) fn check_filter(filter: Filter) -> Result<Filter, String> {
     if filter.texts().count() > FILTER_TEXTS_MAX {
-        return Err(format!("must have at most {FILTER_TEXTS_MAX} header names and values in total"));
+        return Err(format!(
+            "must have at most {FILTER_TEXTS_MAX} header names and values in total"
+        ));
     }
     if filter.texts().map(String::len).sum::<usize>() > FILTER_BYTES_MAX {
         return Err(format!("header names and values must total at most {FILTER_BYTES_MAX} bytes"));
     }
     let mut tests = filter.headers.iter().map(|(_, test)| test).chain(&filter.key);
-    if tests.any(|test| *test == Test::OneOf(Vec::new())) {
+    if tests.any(|test| *test == Condition::OneOf(Vec::new())) {
         return Err("an empty list matches no message, so all would be dropped".to_owned());
     }
     Ok(filter)

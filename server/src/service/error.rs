@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::log::BadEntry;
 use sprawl_core::error::Refused;
-use sprawl_io::archive::Unread;
+use sprawl_io::archive::ArchiveReadError;
 
 /// The reason why an operation failed, or may have failed.
 ///
@@ -65,7 +65,8 @@ impl ServiceError {
 
     /// Creates the error for a request that got no response in time.
     pub(crate) fn timed_out() -> Self {
-        let detail = "the request timed out and may or may not have taken effect; send it again to find out (for a publish, use the same message id)";
+        let detail = "the request timed out and may or may not have taken effect; send it again \
+             to find out (for a publish, use the same message id)";
         Self::OutcomeUnknown(detail.to_owned())
     }
 
@@ -131,11 +132,11 @@ fn classify(refused: &Refused) -> ErrorKind {
     }
 }
 
-impl From<Unread> for ServiceError {
-    fn from(error: Unread) -> Self {
+impl From<ArchiveReadError> for ServiceError {
+    fn from(error: ArchiveReadError) -> Self {
         match error {
-            Unread::Away(reason) => Self::Unavailable(reason),
-            Unread::Damaged(reason) => Self::Corrupt(reason),
+            ArchiveReadError::Away(reason) => Self::Unavailable(reason),
+            ArchiveReadError::Damaged(reason) => Self::Corrupt(reason),
         }
     }
 }

@@ -7,7 +7,7 @@ use sprawl_core::broker::status::{LoadLevel, PartitionStatus, ShardStatus};
 use sprawl_core::cluster::gossip::MemberState;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::state_machine::DiskSpace;
-use sprawl_io::call::Ended;
+use sprawl_io::call::ExitReason;
 
 use super::node::SHARDS_WAIT_MAX;
 use super::{Service, ServiceError};
@@ -106,11 +106,11 @@ impl Service {
     /// Describes why the node has stopped, if it has.
     fn exit_reason(&self) -> Option<String> {
         Some(match self.0.node.ended().now_or_never()? {
-            Ended::Shutdown => "the node has been shut down".to_owned(),
-            Ended::DiskFailed(reason) => format!(
+            ExitReason::Shutdown => "the node has been shut down".to_owned(),
+            ExitReason::DiskFailed(reason) => format!(
                 "the disk failed ({reason}): the node has stopped; check the disk, then restart it"
             ),
-            Ended::Halted(reason) => format!("{reason}: the node has stopped"),
+            ExitReason::Halted(reason) => format!("{reason}: the node has stopped"),
         })
     }
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::PUBLISH_ANSWER_MAX;
-use sprawl_core::broker::log::Submission;
+use sprawl_core::broker::log::PublishRequest;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse, ControlStatus};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
-use sprawl_io::census::Figures;
+use sprawl_io::partition_stats::PartitionStats;
 use tokio::time::timeout;
 
 use super::{Service, ServiceError};
@@ -25,7 +25,7 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_secs(35);
 const _: () = assert!(ANSWER_WAIT_MAX.as_secs() > PUBLISH_ANSWER_MAX.as_secs());
 
 /// Statistics by partition. A partition is missing if no replica reported in time.
-pub(super) type StatsByPartition = BTreeMap<PartitionId, Figures>;
+pub(super) type StatsByPartition = BTreeMap<PartitionId, PartitionStats>;
 
 impl Service {
     /// Returns the current cluster metadata.
@@ -46,7 +46,7 @@ impl Service {
     }
 
     /// Submits a batch of messages, and returns one response for each.
-    pub(super) async fn submit_batch(&self, items: Vec<Submission>) -> Vec<Response> {
+    pub(super) async fn submit_batch(&self, items: Vec<PublishRequest>) -> Vec<Response> {
         let count = items.len();
         let responses = timeout(ANSWER_WAIT_MAX, self.0.node.publish_batch(items)).await;
         responses.unwrap_or_else(|_| vec![Response::Unknown; count])

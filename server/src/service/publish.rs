@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Draft, Envelope, Submission, Terms};
+use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::Request;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, TopicName};
@@ -51,7 +51,7 @@ pub(crate) struct NewMessage {
 }
 
 /// A validated message with an id, attributed to the caller that prepared it.
-pub(crate) struct PreparedMessage(Submission);
+pub(crate) struct PreparedMessage(PublishRequest);
 
 /// The result of publishing one message.
 pub(crate) struct PublishOutcome {
@@ -88,7 +88,7 @@ impl Service {
             headers: message.headers,
         };
         let expected = message.expected_offset.map(Offset::try_from).transpose();
-        let terms = Terms {
+        let terms = PublishOptions {
             ttl: message.ttl,
             delay: message.delay,
             priority: message.priority.map_or(Ok(Priority::NORMAL), parse_priority)?,
@@ -101,7 +101,7 @@ impl Service {
         }
         check_envelope(&envelope)?;
         let draft = Draft { envelope, payload: message.payload };
-        Ok(PreparedMessage(Submission { source: caller.source, topic, draft, terms }))
+        Ok(PreparedMessage(PublishRequest { source: caller.source, topic, draft, terms }))
     }
 
     /// Stores one message. The message is enqueued when the future is first polled.
@@ -165,8 +165,9 @@ pub(crate) fn parse_sequence(
 /// Validates a priority.
 pub(crate) fn parse_priority(number: u64) -> Result<Priority, ServiceError> {
     let priority = u8::try_from(number).ok().and_then(Priority::new);
-    priority
-        .ok_or_else(|| ServiceError::invalid("priority", format!("must be between 0 and 9, got {number}")))
+    priority.ok_or_else(|| {
+        ServiceError::invalid("priority", format!("must be between 0 and 9, got {number}"))
+    })
 }
 
 /// Parses the name of a topic that clients may publish to.
@@ -179,8 +180,9 @@ fn parse_topic(name: &str) -> Result<TopicName, ServiceError> {
 }
 
 fn check_envelope(envelope: &Envelope) -> Result<(), ServiceError> {
-    let too_long =
-        |field, max: usize| Err(ServiceError::invalid(field, format!("must not be longer than {max} bytes")));
+    let too_long = |field, max: usize| {
+        Err(ServiceError::invalid(field, format!("must not be longer than {max} bytes")))
+    };
     if envelope.key.as_ref().is_some_and(|key| key.len() > KEY_BYTES_MAX) {
         return too_long("key", KEY_BYTES_MAX);
     }
@@ -188,7 +190,10 @@ fn check_envelope(envelope: &Envelope) -> Result<(), ServiceError> {
         return too_long("content_type", CONTENT_TYPE_BYTES_MAX);
     }
     if envelope.headers.len() > HEADERS_MAX {
-        return Err(ServiceError::invalid("headers", format!("a message can have at most {HEADERS_MAX} headers")));
+        return Err(ServiceError::invalid(
+            "headers",
+            format!("a message can have at most {HEADERS_MAX} headers"),
+        ));
     }
     let bytes: usize = envelope.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > HEADERS_BYTES_MAX {

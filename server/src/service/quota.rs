@@ -131,7 +131,9 @@ impl Drop for ClientQuota {
 fn source_of(address: IpAddr) -> Source {
     let bytes: [u8; 8] = match address.to_canonical() {
         IpAddr::V4(address) => u64::from(u32::from(address)).to_le_bytes(),
-        IpAddr::V6(address) => *address.octets().first_chunk().expect("an IPv6 address has 16 bytes"),
+        IpAddr::V6(address) => {
+            *address.octets().first_chunk().expect("an IPv6 address has 16 bytes")
+        }
     };
     // Source 0 is reserved for the node itself.
     Source(IdHash::of(&bytes).slot().max(1))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Draft, Envelope, Record, Submission, Terms};
+use sprawl_core::broker::log::{Body, Draft, Envelope, PublishOptions, PublishRequest, Record};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 
@@ -115,7 +115,7 @@ fn restore_original(
     topic: &TopicName,
     partition: u32,
     record: &Record,
-) -> Result<Submission, ServiceError> {
+) -> Result<PublishRequest, ServiceError> {
     let body = record.body()?;
     let offset = record.header().offset;
     let not_dead = || {
@@ -130,7 +130,11 @@ fn restore_original(
     let origin = origin.ok_or_else(not_dead)?;
     let ttl = envelope.headers.iter().find(|(name, _)| name == ORIGIN_TTL);
     let ttl = ttl.and_then(|(_, ttl)| duration::parse(ttl).ok()).filter(|ttl| ttl.as_millis() > 0);
-    let terms = Terms { ttl, priority: record.header().timing.priority, ..Terms::default() };
+    let terms = PublishOptions {
+        ttl,
+        priority: record.header().timing.priority,
+        ..PublishOptions::default()
+    };
     let mut headers = envelope.headers;
     headers.retain(|(name, _)| RENAMED_HEADERS.iter().all(|(_, new)| name != new));
     for (name, _) in &mut headers {
@@ -143,7 +147,7 @@ fn restore_original(
     let id = format!("redriven-{:032x}", IdHash::of(position.as_bytes()).0);
     let id: MessageId = id.parse().map_err(|_| not_dead())?;
     let draft = Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload };
-    Ok(Submission { source, topic: origin, draft, terms })
+    Ok(PublishRequest { source, topic: origin, draft, terms })
 }
 
 #[cfg(test)]
@@ -181,7 +185,7 @@ mod tests {
         let topic = "_dead.mail".parse().expect("a name");
         let back = restore_original(Source(1), &topic, 0, &record).expect("a dead letter");
         let ttl = Some(Duration::from_secs(90));
-        assert_eq!(back.terms, Terms { ttl, priority, ..Terms::default() });
+        assert_eq!(back.terms, PublishOptions { ttl, priority, ..PublishOptions::default() });
         let headers = pairs(&[("Region", "eu"), ("Sprawl-Redriven-Sequence", "7")]);
         let id = back.draft.envelope.id.clone();
         assert_eq!(back.draft.envelope, Envelope { id, headers, ..envelope });

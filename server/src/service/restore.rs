@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use sprawl_core::broker::replication::Inheritance;
+use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{Member, Partition, View};
-use sprawl_core::cluster::origin::Home;
+use sprawl_core::cluster::metadata::{IsrMember, Partition, View};
+use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{ClusterId, SubscriptionId, TopicName};
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
-use sprawl_io::archive::{Archivist, Unread};
+use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 
 use super::archives::{archived_topic, read_backup};
 use super::cluster::node_name;
@@ -59,7 +59,7 @@ impl Service {
             return self.restore_lost_partitions(cluster, name).await;
         }
         let backup = read_backup(archive, cluster).await?;
-        let topic = archive.legacy(&backup, archived_topic(&backup, name)?).await;
+        let topic = archive.archived_topic(&backup, archived_topic(&backup, name)?).await;
         let mut topic = topic.map_err(|error| read_error(name, error))?;
         topic.config.retention = retention.unwrap_or(topic.config.retention);
         if wire::length(&topic.subscribers) > SUBSCRIBERS_BYTES_MAX {
@@ -67,7 +67,7 @@ impl Service {
                 format!("'{name}' has more subscriptions than can be restored with a topic");
             return Err(ServiceError::Conflict(detail));
         }
-        let points: Vec<&Inheritance> = topic.left.iter().flatten().collect();
+        let points: Vec<&RestorePoint> = topic.left.iter().flatten().collect();
         check_segments_exist(archive, name, &points).await?;
         self.change_metadata(topic.request()).await?;
         let current = self.view().subscribers.get(name).cloned().unwrap_or_default();
@@ -90,12 +90,12 @@ impl Service {
         for partition in &partitions {
             let (id, origin) = (partition.id, partition.origin);
             let point = if view.is_lost(partition) {
-                archive.inheritance(Home { cluster, partition: id }, origin).await
+                archive.find_restore_point(RemotePartition { cluster, partition: id }, origin).await
             } else if any_leaderless || !view.is_heir(id) {
                 continue;
             } else if let Some(origin) = origin {
                 // The partition is restored already. The client may be retrying after a timeout.
-                archive.inheritance(origin.home, None).await
+                archive.find_restore_point(origin.home, None).await
             } else {
                 Ok(None)
             };
@@ -107,7 +107,7 @@ impl Service {
         let points: Vec<_> = restored.iter().filter_map(|(_, point)| point.as_ref()).collect();
         if any_lost {
             check_segments_exist(archive, name, &points).await?;
-            let origin = |point: &Option<Inheritance>| point.as_ref().map(|point| point.origin);
+            let origin = |point: &Option<RestorePoint>| point.as_ref().map(|point| point.origin);
             let partitions = restored.iter().map(|(id, point)| (*id, origin(point))).collect();
             self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
                 .await?;
@@ -118,7 +118,7 @@ impl Service {
 }
 
 impl RestoreOutcome {
-    fn new(points: &[&Inheritance], subscriptions: Vec<SubscriptionId>) -> Self {
+    fn new(points: &[&RestorePoint], subscriptions: Vec<SubscriptionId>) -> Self {
         Self {
             message_count: points.iter().map(|point| point.messages).sum(),
             lost: points.iter().map(|point| point.lost).sum(),
@@ -131,9 +131,9 @@ impl RestoreOutcome {
 
 /// Checks that the object store has every segment of the restore points.
 async fn check_segments_exist(
-    archive: &Archivist,
+    archive: &ArchiveClient,
     topic: &TopicName,
-    points: &[&Inheritance],
+    points: &[&RestorePoint],
 ) -> Result<(), ServiceError> {
     let segments: Vec<_> = points.iter().flat_map(|point| point.segments.clone()).collect();
     let lookups = stream::iter(segments).map(|(home, segment)| archive.find(home, segment));
@@ -142,12 +142,12 @@ async fn check_segments_exist(
 }
 
 /// Builds the error for an object that a restore needs but cannot read.
-fn read_error(topic: &TopicName, error: Unread) -> ServiceError {
+fn read_error(topic: &TopicName, error: ArchiveReadError) -> ServiceError {
     match error {
-        Unread::Damaged(reason) => ServiceError::Corrupt(format!(
+        ArchiveReadError::Damaged(reason) => ServiceError::Corrupt(format!(
             "'{topic}' is incomplete, and was not restored: {reason}"
         )),
-        Unread::Away(reason) => ServiceError::Unavailable(reason),
+        ArchiveReadError::Away(reason) => ServiceError::Unavailable(reason),
     }
 }
 
@@ -172,7 +172,7 @@ fn nothing_to_restore(
              comes back, run `sprawlctl cluster decommission --at-once NODE` and retry"
         ));
     }
-    if partitions.iter().all(|one| one.in_sync.iter().any(Member::holds_committed)) {
+    if partitions.iter().all(|one| one.in_sync.iter().any(IsrMember::holds_committed)) {
         return ServiceError::Unavailable(format!("'{topic}' is about to get a leader"));
     }
     ServiceError::Conflict(format!(

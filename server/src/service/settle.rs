@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sprawl_core::broker::request::{AckToken, ClientToken, Request, TokenScope, Verdict};
+use sprawl_core::broker::request::{AckToken, ClientToken, Request, Settlement, TokenScope};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::SubscriptionId;
 
@@ -17,7 +17,7 @@ const SPAN_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// A validated request to settle messages.
 pub(crate) struct SettleRequest {
     tokens: Vec<ClientToken>,
-    verdict: Verdict,
+    verdict: Settlement,
 }
 
 /// The result of a settlement.
@@ -33,7 +33,7 @@ pub(crate) struct SettleOutcome {
 impl SettleRequest {
     /// Acknowledges messages, so that they are not delivered again.
     pub(crate) fn ack(tokens: &[String]) -> Result<Self, ServiceError> {
-        Self::new(tokens, Verdict::Ack)
+        Self::new(tokens, Settlement::Ack)
     }
 
     /// Returns messages for redelivery after `delay` (by default, the subscription's backoff), or
@@ -44,22 +44,22 @@ impl SettleRequest {
         dead_letter: bool,
     ) -> Result<Self, ServiceError> {
         check_duration("delay", delay)?;
-        Self::new(tokens, Verdict::Nack { delay, dead_letter })
+        Self::new(tokens, Settlement::Nack { delay, dead_letter })
     }
 
     /// Extends leases to `by` from now (by default, the subscription's `ack_wait`).
     pub(crate) fn extend(tokens: &[String], by: Option<Duration>) -> Result<Self, ServiceError> {
         check_duration("by", by)?;
-        Self::new(tokens, Verdict::Extend { by })
+        Self::new(tokens, Settlement::Extend { by })
     }
 
     /// Acknowledges deliveries whose tokens the front end kept on behalf of its client.
     pub(crate) fn ack_tracked(tokens: Vec<AckToken>) -> Self {
         let tokens = tokens.into_iter().map(|token| ClientToken { token, scope: None });
-        Self { tokens: tokens.collect(), verdict: Verdict::Ack }
+        Self { tokens: tokens.collect(), verdict: Settlement::Ack }
     }
 
-    fn new(tokens: &[String], verdict: Verdict) -> Result<Self, ServiceError> {
+    fn new(tokens: &[String], verdict: Settlement) -> Result<Self, ServiceError> {
         if tokens.len() > TOKENS_MAX {
             let reason = format!("more than {TOKENS_MAX}; send them in parts");
             return Err(ServiceError::invalid("tokens", reason));
@@ -94,8 +94,8 @@ impl Service {
         let rejected: BTreeSet<AckToken> = rejected.into_iter().collect();
         tokens.retain(|one| !in_scope(one) || rejected.contains(&one.token));
         let finished = match verdict {
-            Verdict::Ack | Verdict::Nack { .. } => own,
-            Verdict::Extend { .. } | Verdict::Release => Vec::new(),
+            Settlement::Ack | Settlement::Nack { .. } => own,
+            Settlement::Extend { .. } | Settlement::Release => Vec::new(),
         };
         Ok(SettleOutcome { accepted, expired: tokens, finished })
     }

@@ -7,9 +7,9 @@ use sprawl_core::broker::ArchiveOptions;
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::metadata::View;
-use sprawl_io::archive::{Archivist, Requests};
+use sprawl_io::archive::{ArchiveClient, RequestCounts};
 use sprawl_io::data_dir::Identity;
-use sprawl_io::reclaim::Reclaimed;
+use sprawl_io::reclaim::ReclaimProgress;
 
 use super::cluster::ClusterSnapshot;
 use super::{Caller, Service, ServiceError};
@@ -30,9 +30,9 @@ pub(crate) struct NodeStats {
     /// The statistics of the host; `None` in simulation.
     pub(crate) host: Option<Reading>,
     /// The requests to the object store since the start; `None` if the node has no object store.
-    pub(crate) object_store: Option<Requests>,
+    pub(crate) object_store: Option<RequestCounts>,
     /// The progress of disk compaction.
-    pub(crate) compaction: Reclaimed,
+    pub(crate) compaction: ReclaimProgress,
 }
 
 impl Service {
@@ -76,9 +76,9 @@ impl Service {
         Ok(NodeStats {
             shards,
             view: self.view(),
-            storage_type: archive.map_or(local, Archivist::kind),
+            storage_type: archive.map_or(local, ArchiveClient::kind),
             host: self.0.host.as_ref().map(|host| host.read()),
-            object_store: archive.map(Archivist::requests),
+            object_store: archive.map(ArchiveClient::requests),
             compaction: self.0.node.reclaimed(),
         })
     }
@@ -90,7 +90,7 @@ impl Service {
 
     /// Returns the rules by which messages move to the object store, if the node has one.
     pub(crate) fn tiering_policy(&self, _caller: &Caller) -> Option<ArchiveOptions> {
-        self.0.node.archive().map(Archivist::options)
+        self.0.node.archive().map(ArchiveClient::options)
     }
 
     /// Starts a disk compaction, and returns the request number that marks its completion.

@@ -10,7 +10,7 @@ use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
-use sprawl_io::census::Figures;
+use sprawl_io::partition_stats::PartitionStats;
 
 use super::node::StatsByPartition;
 use super::topic_settings::{TopicSettings, is_dead_letter_topic};
@@ -32,7 +32,7 @@ pub(crate) struct TopicInfo {
 pub(crate) struct PartitionInfo {
     pub(crate) metadata: Arc<Partition>,
     /// The leader's statistics, or else those of the local replica, if there is one.
-    pub(crate) stats: Option<Figures>,
+    pub(crate) stats: Option<PartitionStats>,
 }
 
 /// The treatment of omitted settings, and of a topic that does not exist.
@@ -274,12 +274,14 @@ fn warnings(view: &View, config: &TopicConfig, body_bytes_max: usize) -> Vec<Str
     let in_effect = view.min_in_sync_wanted(config);
     if let Some(wanted) = config.min_in_sync.filter(|wanted| *wanted > in_effect) {
         warnings.push(format!(
-            "min_in_sync is {wanted}, but only {in_effect} is in effect: it is limited by `replication` and by the number of nodes"
+            "min_in_sync is {wanted}, but only {in_effect} is in effect: it is limited by \
+             `replication` and by the number of nodes"
         ));
     }
     if let Some(wanted) = config.message_bytes_max.filter(|max| *max as usize > body_bytes_max) {
         warnings.push(format!(
-            "max_message_bytes is {wanted}, but this node accepts requests of at most {body_bytes_max} bytes; raise --body-max-size"
+            "max_message_bytes is {wanted}, but this node accepts requests of at most \
+             {body_bytes_max} bytes; raise --body-max-size"
         ));
     }
     warnings

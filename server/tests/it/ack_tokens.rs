@@ -30,10 +30,10 @@ fn pull(node: &Node, id: &str) -> String {
 
 /// Returns whether the node accepted the token.
 fn settle(node: &Node, id: &str, verb: &str, token: &str) -> bool {
-    let answer = post(node, &format!("/subscriptions/{id}/{verb}"), &json!({"tokens": [token]}));
-    let is_taken = answer["acked"] == 1;
-    assert_eq!(answer["expired"], if is_taken { json!([]) } else { json!([token]) });
-    is_taken
+    let response = post(node, &format!("/subscriptions/{id}/{verb}"), &json!({"tokens": [token]}));
+    let is_accepted = response["acked"] == 1;
+    assert_eq!(response["expired"], if is_accepted { json!([]) } else { json!([token]) });
+    is_accepted
 }
 
 fn recreate(node: &Node, id: &str) {
@@ -73,7 +73,8 @@ fn first_event(node: &Node, last: &str) -> String {
     let connection = Connection::open(&node.address).expect("a connection");
     let mut socket = connection.writer().expect("a socket");
     let head = format!("host: {}\r\nlast-event-id: {last}", node.address);
-    write!(socket, "GET /subscriptions/s/stream HTTP/1.1\r\n{head}\r\n\r\n").expect("send the request");
+    write!(socket, "GET /subscriptions/s/stream HTTP/1.1\r\n{head}\r\n\r\n")
+        .expect("send the request");
     let mut lines = BufReader::new(socket).lines().map_while(Result::ok);
     lines.find_map(|line| line.strip_prefix("id: ").map(str::to_owned)).expect("an event")
 }

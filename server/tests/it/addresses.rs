@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::http::{get, request};
-use crate::nodes::{Nodes, all_healthy, vote};
+use crate::nodes::{Nodes, all_healthy, has_voters};
 use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, free_port, run};
 
 /// Publishes until a message with this id is acknowledged.
@@ -37,8 +37,8 @@ fn start_on_new_ports(nodes: &mut Nodes, (host, seed_host): (&str, &str), seeds:
 fn cluster_recovers_after_all_nodes_move() {
     let mut nodes = Nodes::new(3);
     start_on_new_ports(&mut nodes, ("127.0.0.1", "localhost"), 3);
-    nodes.settled("three voters", |shown| all_healthy(shown, 3) && vote(shown, 3));
-    nodes.voters_changed(3);
+    nodes.wait_for("three voters", |status| all_healthy(status, 3) && has_voters(status, 3));
+    nodes.wait_for_voter_change(3);
     publish(nodes.node(0), "before");
     nodes.kill_together(&[0, 1, 2]);
 
@@ -47,7 +47,7 @@ fn cluster_recovers_after_all_nodes_move() {
     let hosts = if has_ipv6 { ("::1", "[::1]") } else { ("127.0.0.1", "127.0.0.1") };
     start_on_new_ports(&mut nodes, hosts, 1);
     publish(nodes.node(1), "after");
-    nodes.settled("all nodes at their new addresses", |shown| all_healthy(shown, 3));
+    nodes.wait_for("all nodes at their new addresses", |status| all_healthy(status, 3));
     // Leadership may still be moving, which a client sees as 503 and retries.
     let page = eventually("a partition with a leader", || {
         let reply = get(&nodes.node(2).address, "/topics/t/messages?offset=0");
@@ -64,18 +64,18 @@ fn cluster_recovers_after_all_nodes_move() {
 fn seed_of_another_cluster_is_reported() {
     let mut nodes = Nodes::new(2);
     nodes.start_together(&[0, 1], &[]);
-    nodes.node(0).ready();
-    nodes.node(1).ready();
+    nodes.node(0).wait_until_ready();
+    nodes.node(1).wait_until_ready();
     nodes.kill(1);
     nodes.start(1);
-    let (node, wanted) = (nodes.node(1), format!("another cluster: {}", nodes.name(0)));
-    let shown = eventually("a finding about the seed", || {
+    let (node, expected) = (nodes.node(1), format!("another cluster: {}", nodes.name(0)));
+    let status = eventually("a finding about the seed", || {
         Some(get(&node.address, "/health").json())
-            .filter(|shown| shown.to_string().contains(&wanted))
+            .filter(|status| status.to_string().contains(&expected))
     });
-    assert_eq!(shown["status"], "warning");
+    assert_eq!(status["status"], "warning");
     let output =
         run(command(SPRAWLCTL).args(["-n", &format!("http://{}", node.address), "diagnose"]));
     let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(!output.status.success() && printed.contains(&wanted), "{printed}");
+    assert!(!output.status.success() && printed.contains(&expected), "{printed}");
 }

@@ -23,7 +23,7 @@ pub(crate) const GROWTH_BYTES_MAX: u64 = 32 << 20;
 const MESSAGES: usize = 100;
 
 #[track_caller]
-pub(crate) fn is_problem(reply: &Reply, status: u16, detail: &str, what: &str) -> Value {
+pub(crate) fn assert_problem(reply: &Reply, status: u16, detail: &str, what: &str) -> Value {
     let document = reply.json();
     assert_eq!(reply.status, status, "{what}: {document}");
     assert_eq!(reply.header("content-type"), Some("application/problem+json"), "{what}");
@@ -32,14 +32,14 @@ pub(crate) fn is_problem(reply: &Reply, status: u16, detail: &str, what: &str) -
     for field in ["type", "title", "detail"] {
         assert!(document[field].as_str().is_some_and(|text| !text.is_empty()), "{what}: {field}");
     }
-    let said = document["detail"].as_str().unwrap_or_default();
-    assert!(said.contains(detail), "{what}: {said:?} does not contain {detail:?}");
+    let actual = document["detail"].as_str().unwrap_or_default();
+    assert!(actual.contains(detail), "{what}: {actual:?} does not contain {detail:?}");
     document
 }
 
 /// Starts a node with messages in topic `t` and a subscription `s`.
 #[track_caller]
-fn filled(folder: &tempfile::TempDir) -> (Node, Vec<Value>) {
+fn start_with_messages(folder: &tempfile::TempDir) -> (Node, Vec<Value>) {
     let limit = format!("{BODY_BYTES_MAX}");
     let node = Node::start_with(&folder.path().join("data"), &["--body-max-size", &limit]);
     let at = &node.address;
@@ -55,7 +55,7 @@ fn filled(folder: &tempfile::TempDir) -> (Node, Vec<Value>) {
 
 /// Returns the node's resident memory, in bytes.
 #[track_caller]
-pub(crate) fn resident(node: &Node) -> u64 {
+pub(crate) fn resident_bytes(node: &Node) -> u64 {
     let metrics = get(&node.address, "/metrics?format=json").json();
     metrics["system"]["process_resident_bytes"].as_u64().expect("a number")
 }
@@ -68,7 +68,7 @@ fn send(at: &str, row: &Row) {
     let mut connection = Connection::open(at).expect("connect to the node");
     let reply = connection.send(method, path, body);
     let reply = reply.unwrap_or_else(|error| panic!("{what}: {error}"));
-    let document = is_problem(&reply, row.status, &row.detail, &what);
+    let document = assert_problem(&reply, row.status, &row.detail, &what);
     let publish = ["/publish", "/publish/batch", "/topics/{topic}/messages"];
     if method == "POST" && publish.contains(&&*row.template) {
         assert_eq!(document["stored"], "no", "{what}: {document}");
@@ -79,9 +79,9 @@ fn send(at: &str, row: &Row) {
 }
 
 #[test]
-fn every_endpoint_refuses_bad_input() {
+fn every_endpoint_rejects_bad_input() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (node, before) = filled(&folder);
+    let (node, before) = start_with_messages(&folder);
     let at = &node.address;
     let document = get(at, "/openapi.json").json();
     let rows = rows::rows(&document);
@@ -98,11 +98,11 @@ fn every_endpoint_refuses_bad_input() {
         assert!(tried.contains(&(&*method, path)), "no test cases for {method} {path}");
     }
     rows.iter().for_each(|row| send(at, row));
-    let resident_before = resident(&node);
+    let resident_before = resident_bytes(&node);
     for _ in 0..ROUNDS {
         rows.iter().for_each(|row| send(at, row));
     }
-    let resident_after = resident(&node);
+    let resident_after = resident_bytes(&node);
     println!("{} rows, resident {resident_before} before, {resident_after} after", rows.len());
     let grown = resident_after.saturating_sub(resident_before);
     assert!(grown < GROWTH_BYTES_MAX, "resident memory grew by {grown} bytes");
@@ -113,43 +113,47 @@ fn every_endpoint_refuses_bad_input() {
 }
 
 #[test]
-fn a_bad_message_does_not_spoil_its_batch() {
+fn invalid_message_does_not_fail_its_batch() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (node, before) = filled(&folder);
+    let (node, before) = start_with_messages(&folder);
     let at = &node.address;
     let bad: Vec<_> = rows::messages().collect();
     let mut lines: Vec<&str> = bad.iter().map(|(line, ..)| *line).collect();
     lines.push(r#"{"topic":"t","payload":"good"}"#);
     let reply = request(at, "POST", "/publish/batch", &lines.join("\n"));
     assert_eq!(reply.status, 207, "{}", reply.json());
-    let answers = reply.json();
-    let answers = answers.as_array().expect("one result per message");
-    assert_eq!(answers.len(), lines.len());
-    for (number, ((line, status, detail), answer)) in (1..).zip(bad.iter().zip(answers)) {
+    let responses = reply.json();
+    let responses = responses.as_array().expect("one result per message");
+    assert_eq!(responses.len(), lines.len());
+    for (number, ((line, status, detail), response)) in (1..).zip(bad.iter().zip(responses)) {
         assert_eq!(
-            (&answer["status"], &answer["stored"]),
+            (&response["status"], &response["stored"]),
             (&json!(status), &json!("no")),
             "{line}"
         );
-        let said = answer["detail"].as_str().unwrap_or_default();
-        assert!(said.contains(detail) && !said.contains("line 1"), "{answer}");
-        assert_eq!(said.starts_with(&format!("message {number}: ")), *status == 400, "{answer}");
+        let actual = response["detail"].as_str().unwrap_or_default();
+        assert!(actual.contains(detail) && !actual.contains("line 1"), "{response}");
+        assert_eq!(
+            actual.starts_with(&format!("message {number}: ")),
+            *status == 400,
+            "{response}"
+        );
     }
-    assert_eq!(answers.last().expect("the valid message's result")["offset"], before.len());
+    assert_eq!(responses.last().expect("the valid message's result")["offset"], before.len());
 }
 
 #[test]
-fn what_is_no_endpoint_is_said_and_the_id_of_a_refused_publish_too() {
+fn unknown_paths_and_invalid_publishes_get_problem_documents() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (node, _) = filled(&folder);
+    let (node, _) = start_with_messages(&folder);
     let at = &node.address;
     for path in ["/nowhere", "/topics/t/messages/x", "/topics//", "/%2e%2e/etc", "//publish"] {
-        is_problem(&get(at, path), 404, "no endpoint", path);
+        assert_problem(&get(at, path), 404, "no endpoint", path);
     }
     let given = r#"{"topic":"a b","payload":"x","id":"mine"}"#;
     assert_eq!(request(at, "POST", "/publish", given).json()["id"], "mine");
-    let made = request(at, "POST", "/publish", r#"{"topic":"a b","payload":"x"}"#).json();
-    assert!(made["id"].is_string(), "{made}");
+    let generated = request(at, "POST", "/publish", r#"{"topic":"a b","payload":"x"}"#).json();
+    assert!(generated["id"].is_string(), "{generated}");
     let many = "x".repeat(5_000);
     for (header, status, detail) in [
         ("sprawl-ttl: x", 400, "sprawl-ttl: "),
@@ -179,48 +183,49 @@ fn what_is_no_endpoint_is_said_and_the_id_of_a_refused_publish_too() {
         if status == 200 {
             assert_eq!(reply.status, 200, "{header}: {}", reply.json());
         } else {
-            let document = is_problem(&reply, status, detail, header);
+            let document = assert_problem(&reply, status, detail, header);
             assert_eq!(document["stored"], "no", "{header}");
         }
     }
     let head = b"POST /topics/t/messages HTTP/1.1\r\nhost: h\r\ncontent-length: 0\r\nsprawl-key: ";
     let mut connection = Connection::open(at).expect("connect to the node");
-    let reply = connection.send_raw(&[&head[..], b"\xff\r\n\r\n"].concat()).expect("get a response");
-    is_problem(&reply, 400, "sprawl-key: the header is not UTF-8", "a header of Latin-1");
+    let reply =
+        connection.send_raw(&[&head[..], b"\xff\r\n\r\n"].concat()).expect("get a response");
+    assert_problem(&reply, 400, "sprawl-key: the header is not UTF-8", "a header of Latin-1");
 }
 
 #[test]
-fn who_asks_only_for_the_head_of_messages_leases_none() {
+fn head_request_does_not_lease_messages() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (node, _) = filled(&folder);
+    let (node, _) = start_with_messages(&folder);
     let mut stream = TcpStream::connect(&node.address).expect("connect to the node");
     let head = "HEAD /subscriptions/s/messages HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n";
     stream.write_all(head.as_bytes()).expect("write the input");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("get a response");
-    let answer = answer.to_lowercase();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("get a response");
+    let response = response.to_lowercase();
     assert!(
-        answer.starts_with("http/1.1 405 ") && answer.contains("\r\nallow: get\r\n"),
-        "{answer}"
+        response.starts_with("http/1.1 405 ") && response.contains("\r\nallow: get\r\n"),
+        "{response}"
     );
 }
 
 #[test]
-fn what_is_too_large_is_refused_and_the_connection_is_understood() {
+fn oversized_requests_are_rejected_and_the_connection_stays_usable() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let (node, _) = filled(&folder);
+    let (node, _) = start_with_messages(&folder);
     let at = &node.address;
     let mut connection = Connection::open(at).expect("connect to the node");
     let large = format!(r#"{{"topic":"t","payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX));
     let reply = connection.send("POST", "/publish", large.as_bytes()).expect("get a response");
-    is_problem(&reply, 413, "at most 1048576 bytes", "a large body");
+    assert_problem(&reply, 413, "at most 1048576 bytes", "a large body");
     let fits = format!(r#"{{"topic":"t","payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX - 64));
     let reply = connection.send("POST", "/publish", fits.as_bytes()).expect("get a response");
     assert_eq!(reply.status, 200);
     let head = "POST /publish HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n";
     let chunks = format!("{head}{:x}\r\n{large}\r\n0\r\n\r\n", large.len());
     let reply = connection.send_raw(chunks.as_bytes()).expect("get a response");
-    is_problem(&reply, 413, "at most 1048576 bytes", "large chunks");
+    assert_problem(&reply, 413, "at most 1048576 bytes", "large chunks");
     let headers = "x: y\r\n".repeat(200);
     for (head, statuses) in [
         (format!("GET /health HTTP/1.1\r\nhost: h\r\n{headers}\r\n"), &[431][..]),

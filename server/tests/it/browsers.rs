@@ -44,11 +44,11 @@ fn start(folder: &tempfile::TempDir) -> Node {
 fn only_allowed_origins_use_the_api_from_a_page() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = start(&folder);
-    let asks = "access-control-request-method: POST\r\n\
+    let preflight = "access-control-request-method: POST\r\n\
                 access-control-request-headers: sprawl-header-region\r\n";
     let socket = "GET /subscriptions/s/ws";
     for (target, headers) in [
-        ("OPTIONS /publish", format!("{OTHER}{asks}")),
+        ("OPTIONS /publish", format!("{OTHER}{preflight}")),
         ("GET /subscriptions/s/messages", "referer: http://other.example/page\r\n".to_owned()),
         ("GET /subscriptions/s/stream", OTHER.to_owned()),
         (socket, format!("{OTHER}{UPGRADE}")),
@@ -60,14 +60,14 @@ fn only_allowed_origins_use_the_api_from_a_page() {
     assert_eq!(pulled["messages"][0]["attempt"], 1, "no page leased it: {pulled}");
 
     let allows = [" 204 ", ALLOWS_APP, "POST", "allow-headers: sprawl-header-region"];
-    expect_head(&node, "OPTIONS /topics/t/messages", &format!("{APP}{asks}"), &allows);
+    expect_head(&node, "OPTIONS /topics/t/messages", &format!("{APP}{preflight}"), &allows);
     expect_head(&node, "GET /topics/none", APP, &[" 404 ", ALLOWS_APP, "retry-after"]);
     expect_head(&node, "GET /subscriptions/s/stream", APP, &[" 200 ", ALLOWS_APP]);
     expect_head(&node, socket, &format!("{APP}{UPGRADE}"), &[" 101 "]);
 }
 
 #[test]
-fn the_last_event_id_in_the_query_acknowledges() {
+fn last_event_id_in_the_query_acknowledges() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = start(&folder);
     let mut lines = open(&node, "GET /subscriptions/s/stream?lastEventId=", "");

@@ -4,6 +4,8 @@
 mod cli;
 mod interface;
 mod openapi;
+#[cfg(not(no_compat))]
+mod rust_items;
 mod stored;
 
 use std::collections::BTreeSet;
@@ -11,8 +13,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use self::stored::Fixture;
 use crate::process::{SPRAWL, command};
+use stored::Fixture;
 
 /// Returns the entries of the fixtures folder whose names start with `prefix`; at least one.
 fn fixtures(prefix: &str) -> BTreeSet<PathBuf> {

@@ -9,14 +9,14 @@ use crate::http::{Connection, Reply, request};
 use crate::process::Node;
 
 #[track_caller]
-fn asked(address: &str, path: &str, accepts: &str) -> Reply {
+fn get_with_encoding(address: &str, path: &str, accepts: &str) -> Reply {
     let head = format!("GET {path} HTTP/1.1\r\nhost: h\r\naccept-encoding: {accepts}\r\n\r\n");
     let mut connection = Connection::open(address).expect("connect to the node");
     connection.send_raw(head.as_bytes()).expect("get a response")
 }
 
 #[test]
-fn a_compressed_answer_is_the_same_answer() {
+fn compressed_response_matches_the_plain_response() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
@@ -25,29 +25,34 @@ fn a_compressed_answer_is_the_same_answer() {
     let body = json!({"topic": "t", "payload": mixed}).to_string();
     assert_eq!(request(at, "POST", "/publish", &body).status, 200);
     let path = "/topics/t/messages";
-    let plain = asked(at, path, "identity");
+    let plain = get_with_encoding(at, path, "identity");
     assert_eq!(
         (plain.header("content-encoding"), plain.header("vary")),
         (None, Some("accept-encoding"))
     );
     assert!(plain.body.len() > mixed.len());
     for accepts in ["gzip", "zstd", "gzip, deflate, br, zstd", "br;q=1.0, gzip;q=0.5"] {
-        let packed = asked(at, path, accepts);
-        assert!(packed.body.len() < plain.body.len() * 3 / 4, "{accepts}: {}", packed.body.len());
-        let mut unpacked = Vec::new();
-        match packed.header("content-encoding") {
+        let compressed = get_with_encoding(at, path, accepts);
+        assert!(
+            compressed.body.len() < plain.body.len() * 3 / 4,
+            "{accepts}: {}",
+            compressed.body.len()
+        );
+        let mut decompressed = Vec::new();
+        match compressed.header("content-encoding") {
             Some("gzip") => {
-                let mut decoder = flate2::read::GzDecoder::new(&packed.body[..]);
-                decoder.read_to_end(&mut unpacked).expect("gzip");
+                let mut decoder = flate2::read::GzDecoder::new(&compressed.body[..]);
+                decoder.read_to_end(&mut decompressed).expect("gzip");
             }
             Some("zstd") => {
-                unpacked.resize(plain.body.len() + 1, 0);
-                let length = zstd_safe::decompress(&mut unpacked[..], &packed.body).expect("zstd");
-                unpacked.truncate(length);
+                decompressed.resize(plain.body.len() + 1, 0);
+                let length =
+                    zstd_safe::decompress(&mut decompressed[..], &compressed.body).expect("zstd");
+                decompressed.truncate(length);
             }
             other => panic!("{accepts}: {other:?}"),
         }
-        assert!(unpacked == plain.body, "{accepts}: the decompressed body differs");
+        assert!(decompressed == plain.body, "{accepts}: the decompressed body differs");
     }
     let mut curl = Command::new("curl");
     curl.args(["-sSf", "--max-time", "60", "--compressed", "-H", "accept-encoding: gzip"]);
@@ -55,13 +60,13 @@ fn a_compressed_answer_is_the_same_answer() {
     let read: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(read["messages"][0]["payload"], mixed);
     // Short responses are not compressed.
-    let short = asked(at, "/topics/t", "gzip, zstd");
+    let short = get_with_encoding(at, "/topics/t", "gzip, zstd");
     assert_eq!((short.status, short.header("content-encoding")), (200, None));
     assert_eq!(short.header("vary"), None);
 }
 
 #[test]
-fn a_compressed_request_is_refused_and_not_stored_as_it_is() {
+fn compressed_request_is_rejected() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let mut connection = Connection::open(&node.address).expect("connect to the node");

@@ -9,25 +9,26 @@ use crate::process::{Node, SPRAWL, command, eventually, free_port, run, signal};
 
 /// Runs a node that must fail to start, and returns its one-line error.
 #[track_caller]
-fn refuses(arguments: &[&str], variables: &[(&str, &str)]) -> String {
+fn startup_error(arguments: &[&str], variables: &[(&str, &str)]) -> String {
     let folder = tempfile::tempdir().expect("create temp dir");
     let output = run(command(SPRAWL)
         .args(arguments)
         .envs(variables.iter().copied())
         .current_dir(folder.path()));
-    let said = String::from_utf8(output.stderr).expect("valid text");
-    assert_eq!(output.status.code(), Some(1), "{arguments:?}: {said}");
-    assert_eq!(said.trim_end().lines().count(), 1, "{arguments:?}: {said:?}");
+    let message = String::from_utf8(output.stderr).expect("valid text");
+    assert_eq!(output.status.code(), Some(1), "{arguments:?}: {message}");
+    assert_eq!(message.trim_end().lines().count(), 1, "{arguments:?}: {message:?}");
     assert!(output.stdout.is_empty(), "{arguments:?}");
-    assert!(said.starts_with("sprawl: "), "{arguments:?}: {said}");
-    said
+    assert!(message.starts_with("sprawl: "), "{arguments:?}: {message}");
+    message
 }
 
 #[test]
-fn a_flag_goes_before_a_variable_before_the_file() {
+fn flags_override_variables_which_override_the_file() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let file = folder.path().join("node.toml");
-    fs::write(&file, "node_id = 'of-file'\nbind_port = 21001\nhttp_port = 0\n").expect("write the file");
+    fs::write(&file, "node_id = 'of-file'\nbind_port = 21001\nhttp_port = 0\n")
+        .expect("write the file");
     let start = |name: &str, flags: &[&str], variables: &[(&str, &str)]| {
         let mut starting = command(SPRAWL);
         starting.arg("--data-dir").arg(folder.path().join(name)).args(flags);
@@ -50,7 +51,7 @@ fn a_flag_goes_before_a_variable_before_the_file() {
 }
 
 #[test]
-fn bare_nodes_share_a_folder_and_keep_their_names() {
+fn default_nodes_share_a_working_directory_and_keep_their_names() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let start = |port: &str| {
         let mut starting = command(SPRAWL);
@@ -59,13 +60,13 @@ fn bare_nodes_share_a_folder_and_keep_their_names() {
     };
     let (one, two) = (start("7001"), start("7002"));
     assert_ne!(one.address, two.address);
-    let wanted = format!(
+    let expected = format!(
         "sprawl {}: node 127.0.0.1:7001 at 127.0.0.1:7001, HTTP on http://{}, data in \
          data/node-7001\n",
         env!("CARGO_PKG_VERSION"),
         one.address
     );
-    assert_eq!(one.line, wanted);
+    assert_eq!(one.line, expected);
     assert!(folder.path().join("data/node-7002/identity").exists());
     drop((one, two));
     let mut moved = command(SPRAWL);
@@ -82,10 +83,11 @@ fn bare_nodes_share_a_folder_and_keep_their_names() {
 }
 
 #[test]
-fn health_has_a_port_of_its_own_that_answers_while_the_node_stops() {
+fn health_port_responds_during_shutdown() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(&folder.path().join("data"), &["--health-port", "0"]);
-    let (_, health) = node.line.split_once("health on http://").expect("the startup line has the address");
+    let (_, health) =
+        node.line.split_once("health on http://").expect("the startup line has the address");
     let health = health.split(',').next().expect("an address").to_owned();
     assert_eq!(get(&health, "/health").json()["status"], "ok");
     assert_eq!(get(&health, "/health/ready").status, 200);
@@ -97,21 +99,21 @@ fn health_has_a_port_of_its_own_that_answers_while_the_node_stops() {
     let body = br#"{"topic":"t","payload":"x"}"#;
     let head = "POST /publish HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: ";
     write!(client, "{head}{}\r\n\r\n", body.len()).expect("write to the socket");
-    let mut go_on = [0; 25];
-    client.read_exact(&mut go_on).expect("get a response");
-    assert!(go_on.starts_with(b"HTTP/1.1 100"), "{go_on:?}");
+    let mut interim = [0; 25];
+    client.read_exact(&mut interim).expect("get a response");
+    assert!(interim.starts_with(b"HTTP/1.1 100"), "{interim:?}");
     signal(node.pid(), "TERM");
-    let said = eventually("a node that is not ready any more", || {
+    let message = eventually("a node that is not ready any more", || {
         let ready = get(&health, "/health/ready");
         (ready.status == 503).then(|| detail(&ready))
     });
-    assert!(said.contains("the node is stopping"), "{said}");
+    assert!(message.contains("the node is stopping"), "{message}");
     client.write_all(body).expect("write to the socket");
-    assert_eq!(node.ended().code(), Some(0));
+    assert_eq!(node.wait_for_exit().code(), Some(0));
 }
 
 #[test]
-fn a_node_without_a_disk_leaves_nothing() {
+fn in_memory_node_leaves_no_data() {
     let (folder, port) = (tempfile::tempdir().expect("create temp dir"), free_port());
     let start = || {
         let mut command = command(SPRAWL);
@@ -120,15 +122,20 @@ fn a_node_without_a_disk_leaves_nothing() {
         Node::spawn(command, folder.path().join("log"))
     };
     let node = start();
-    let (_, place) = node.line.trim().split_once("data in ").expect("the startup line has the data directory");
-    let place = std::path::PathBuf::from(place);
+    let (_, data_dir) =
+        node.line.trim().split_once("data in ").expect("the startup line has the data directory");
+    let data_dir = std::path::PathBuf::from(data_dir);
     request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
     assert_eq!(get(&node.address, "/store").json()["storage_type"], "memory");
     assert_eq!(get(&node.address, "/health").json()["status"], "warning");
-    assert!(place.starts_with("/dev/shm") && place.exists());
+    assert!(data_dir.starts_with("/dev/shm") && data_dir.exists());
     node.kill();
     let node = start();
-    assert_eq!(get(&node.address, "/topics").json()["count"], 0, "the killed node's data is removed");
+    assert_eq!(
+        get(&node.address, "/topics").json()["count"],
+        0,
+        "the killed node's data is removed"
+    );
     // No node may depend on an in-memory node, so a joining node gets a cluster key mismatch.
     let mut joiner = command(SPRAWL);
     joiner.args(["--http-port", "0", "--seeds", &format!("127.0.0.1:{port}")]);
@@ -139,24 +146,26 @@ fn a_node_without_a_disk_leaves_nothing() {
     });
     drop(joiner);
     assert_eq!(node.stop().code(), Some(0));
-    assert!(!place.exists(), "{place:?} was not removed");
+    assert!(!data_dir.exists(), "{data_dir:?} was not removed");
 }
 
 #[test]
-fn what_cannot_be_served_stops_the_start_in_one_line() {
+fn invalid_options_fail_startup_with_one_line() {
     let foreign = "it is nothing without --storage-type s3";
-    assert!(refuses(&["-s3Bucket=b"], &[]).contains(foreign));
-    assert!(refuses(&[], &[("SPRAWL_STORAGE_S3_BUCKET", "x")]).contains(foreign));
-    assert!(refuses(&["-storageType=s3"], &[]).contains("the storage type needs --s3-bucket"));
-    assert!(refuses(&["-storageType=tape"], &[]).contains("disk, memory, folder or s3"));
-    assert!(refuses(&["-storageType=memory", "--seeds=a:1"], &[]).contains("is alone"));
-    assert!(refuses(&["--seeds=a"], &[]).contains("'a' is no seed"));
-    assert!(refuses(&["--colour=red"], &[]).contains("--colour"));
-    assert!(refuses(&[], &[("SPRAWL_HTTP_PORT", "x")]).contains("SPRAWL_HTTP_PORT: 'x'"));
+    assert!(startup_error(&["-s3Bucket=b"], &[]).contains(foreign));
+    assert!(startup_error(&[], &[("SPRAWL_STORAGE_S3_BUCKET", "x")]).contains(foreign));
+    assert!(
+        startup_error(&["-storageType=s3"], &[]).contains("the storage type needs --s3-bucket")
+    );
+    assert!(startup_error(&["-storageType=tape"], &[]).contains("disk, memory, folder or s3"));
+    assert!(startup_error(&["-storageType=memory", "--seeds=a:1"], &[]).contains("is alone"));
+    assert!(startup_error(&["--seeds=a"], &[]).contains("'a' is no seed"));
+    assert!(startup_error(&["--colour=red"], &[]).contains("--colour"));
+    assert!(startup_error(&[], &[("SPRAWL_HTTP_PORT", "x")]).contains("SPRAWL_HTTP_PORT: 'x'"));
 }
 
 #[test]
-fn variables_that_other_programs_use_too_stop_no_start() {
+fn variables_shared_with_other_programs_do_not_fail_startup() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let mut starting = command(SPRAWL);
     starting.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("data"));
@@ -166,7 +175,7 @@ fn variables_that_other_programs_use_too_stop_no_start() {
 }
 
 #[test]
-fn a_node_that_finds_no_keys_for_its_bucket_says_so_and_serves() {
+fn node_without_s3_credentials_warns_and_serves() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let mut starting = command(SPRAWL);
     starting.args(["-storageType=s3", "-s3Bucket=b", "--http-port", "0", "--data-dir"]);
@@ -174,12 +183,12 @@ fn a_node_that_finds_no_keys_for_its_bucket_says_so_and_serves() {
     starting.envs([("AWS_EC2_METADATA_DISABLED", "true"), ("HOME", "/nowhere")]);
     let node = Node::spawn(starting, folder.path().join("log"));
     assert!(node.log().contains("no keys for the bucket: give --s3-access-key"), "{}", node.log());
-    let answer = request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
-    assert_eq!(answer.status, 200);
+    let response = request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
+    assert_eq!(response.status, 200);
 }
 
 #[test]
-fn who_belongs_to_a_cluster_does_without_a_seed_that_has_no_address() {
+fn cluster_member_starts_with_an_unresolvable_seed() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     assert_eq!(Node::start(&data).stop().code(), Some(0));
@@ -188,49 +197,55 @@ fn who_belongs_to_a_cluster_does_without_a_seed_that_has_no_address() {
 }
 
 #[test]
-fn a_place_that_is_taken_stops_the_start_in_one_line() {
+fn unusable_port_or_data_directory_fails_startup_with_one_line() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let path = data.to_str().expect("UTF-8");
     let node = Node::start_with(&data, &["--node-id", "first"]);
     let port = node.address.rsplit(':').next().expect("a port");
-    let said = refuses(&["--http-port", port], &[]);
-    assert!(said.contains(&format!("cannot listen on 127.0.0.1:{port}")), "{said}");
-    let said = refuses(&["--http-port", "0", "--data-dir", path], &[]);
-    assert!(said.contains("in use by another process"), "{said}");
+    let message = startup_error(&["--http-port", port], &[]);
+    assert!(message.contains(&format!("cannot listen on 127.0.0.1:{port}")), "{message}");
+    let message = startup_error(&["--http-port", "0", "--data-dir", path], &[]);
+    assert!(message.contains("in use by another process"), "{message}");
     assert_eq!(get(&node.address, "/health").status, 200, "the first node is unaffected");
     assert_eq!(node.stop().code(), Some(0));
     let other = ["--http-port", "0", "--data-dir", path, "--node-id", "second"];
-    let said = refuses(&other, &[]);
-    assert!(said.contains("belongs to node 'first', not to 'second'"), "{said}");
+    let message = startup_error(&other, &[]);
+    assert!(message.contains("belongs to node 'first', not to 'second'"), "{message}");
     let identity = fs::read_to_string(data.join("identity")).expect("a file");
     fs::write(data.join("identity"), identity.replace("first", "f1rst")).expect("write the file");
-    let said = refuses(&other[..4], &[]);
-    assert!(said.contains("the identity file is damaged"), "{said}");
+    let message = startup_error(&other[..4], &[]);
+    assert!(message.contains("the identity file is damaged"), "{message}");
     fs::remove_file(data.join("identity")).expect("remove the file");
-    let said = refuses(&other[..4], &[]);
-    assert!(said.contains("a database but no identity file"), "{said}");
+    let message = startup_error(&other[..4], &[]);
+    assert!(message.contains("a database but no identity file"), "{message}");
 }
 
 #[test]
-fn a_wrong_file_stops_the_start_in_one_line() {
+fn invalid_config_file_fails_startup_with_one_line() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let file = folder.path().join("node.toml");
     fs::write(&file, "htp_port = 1\n").expect("write the file");
-    let said = refuses(&["--config", file.to_str().expect("UTF-8")], &[]);
-    assert!(said.contains("unknown key 'htp_port'") && said.contains("http_port"), "{said}");
+    let message = startup_error(&["--config", file.to_str().expect("UTF-8")], &[]);
+    assert!(
+        message.contains("unknown key 'htp_port'") && message.contains("http_port"),
+        "{message}"
+    );
 }
 
 #[test]
-fn both_programs_know_their_version_and_help() {
+fn both_binaries_print_version_and_help() {
     for program in [SPRAWL, env!("CARGO_BIN_EXE_sprawlctl")] {
         let version = run(command(program).arg("--version"));
-        let said = String::from_utf8(version.stdout).expect("valid text");
-        assert!(version.status.success() && said.contains(env!("CARGO_PKG_VERSION")), "{said}");
+        let message = String::from_utf8(version.stdout).expect("valid text");
+        assert!(
+            version.status.success() && message.contains(env!("CARGO_PKG_VERSION")),
+            "{message}"
+        );
         let help = run(command(program).arg("--help"));
         assert!(help.status.success() && help.stdout.len() > 500, "{program}");
     }
     let port = free_port();
-    let said = refuses(&["--http-port", &port, "--http-addr", "203.0.113.1"], &[]);
-    assert!(said.contains("cannot listen on 203.0.113.1"), "{said}");
+    let message = startup_error(&["--http-port", &port, "--http-addr", "203.0.113.1"], &[]);
+    assert!(message.contains("cannot listen on 203.0.113.1"), "{message}");
 }

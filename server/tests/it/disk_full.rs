@@ -7,7 +7,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use crate::http::{Connection, get, read_all, request};
-use crate::nodes::{Nodes, all_healthy, nodes_of, vote};
+use crate::nodes::{Nodes, all_healthy, has_voters, nodes_of};
 use crate::process::{Node, eventually};
 
 /// The size of the payloads that fill the disk.
@@ -16,7 +16,7 @@ const PAYLOAD_BYTES: usize = 1 << 20;
 const PUBLISHES_MAX: usize = 1_000;
 
 /// Returns a payload that compresses poorly.
-pub(crate) fn noise(seed: u64) -> String {
+pub(crate) fn random_payload(seed: u64) -> String {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let letter = || {
         state ^= state << 13;
@@ -31,7 +31,7 @@ pub(crate) fn noise(seed: u64) -> String {
 fn fill(address: &str) -> usize {
     let mut connection = Connection::open(address).expect("connect to the node");
     for number in 0..PUBLISHES_MAX {
-        let payload = noise(number as u64);
+        let payload = random_payload(number as u64);
         let body = json!({"topic": "t", "id": format!("m-{number}"), "payload": payload});
         let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
         let reply = reply.expect("get a response");
@@ -58,11 +58,11 @@ fn fill(address: &str) -> usize {
     panic!("{PUBLISHES_MAX} messages of {PAYLOAD_BYTES} bytes did not fill the disk");
 }
 
-fn says_so_and_reads_on(address: &str, acked: usize) {
+fn assert_critical_but_readable(address: &str, acked: usize) {
     let health = get(address, "/health");
-    let said = health.json();
-    assert_eq!((health.status, &said["status"]), (503, &json!("critical")), "{said}");
-    assert_eq!(said["findings"][0]["subject"], "disk", "{said}");
+    let report = health.json();
+    assert_eq!((health.status, &report["status"]), (503, &json!("critical")), "{report}");
+    assert_eq!(report["findings"][0]["subject"], "disk", "{report}");
     let found = read_all(address, "t");
     assert!(found.len() >= acked, "{acked} acknowledged, {} found", found.len());
     for (number, message) in found.iter().take(acked).enumerate() {
@@ -71,7 +71,7 @@ fn says_so_and_reads_on(address: &str, acked: usize) {
 }
 
 /// Asserts that deleting the topic frees space without a restart.
-fn takes_again_when_the_topic_is_deleted(address: &str) {
+fn assert_topic_deletion_frees_space(address: &str) {
     let began = Instant::now();
     let deleted = eventually("a topic that is deleted", || {
         let status = request(address, "DELETE", "/topics/t", "").status;
@@ -87,28 +87,28 @@ fn takes_again_when_the_topic_is_deleted(address: &str) {
 }
 
 #[test]
-fn the_configured_bound_refuses_publishes_and_reads_go_on() {
+fn disk_limit_rejects_publishes_but_allows_reads() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let node = Node::start_with(&data, &["--disk-max-size", "64MiB"]);
     let acked = fill(&node.address);
     assert!(acked > 10, "only {acked} messages fit");
-    says_so_and_reads_on(&node.address, acked);
+    assert_critical_but_readable(&node.address, acked);
     assert_eq!(node.stop().code(), Some(0));
     let node = Node::start(&data);
     assert_eq!(get(&node.address, "/health").status, 200, "there is free space without the limit");
     assert!(read_all(&node.address, "t").len() >= acked);
     assert_eq!(node.stop().code(), Some(0));
     let node = Node::start_with(&data, &["--disk-max-size", "64MiB"]);
-    takes_again_when_the_topic_is_deleted(&node.address);
+    assert_topic_deletion_frees_space(&node.address);
 }
 
 #[test]
-fn room_comes_back_unasked_on_a_disk_that_is_not_full() {
+fn space_is_reclaimed_automatically_before_the_disk_is_full() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(folder.path(), &["--disk-max-size", "256MiB"]);
     for number in 0..64 {
-        let body = json!({"topic": "t", "payload": noise(number)}).to_string();
+        let body = json!({"topic": "t", "payload": random_payload(number)}).to_string();
         assert_eq!(request(&node.address, "POST", "/publish", &body).status, 200);
     }
     let used = || get(&node.address, "/store").json()["disk"]["used_bytes"].as_u64();
@@ -147,7 +147,7 @@ impl Drop for Tmpfs {
 }
 
 #[test]
-fn a_full_disk_refuses_publishes_until_there_is_room_again() {
+fn full_disk_rejects_publishes_until_space_is_added() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let Some(disk) = Tmpfs::mount(&folder.path().join("disk"), 100) else {
         println!("SKIPPED: no permission to mount a tmpfs");
@@ -156,7 +156,7 @@ fn a_full_disk_refuses_publishes_until_there_is_room_again() {
     let node = Node::start(&disk.0.join("data"));
     let acked = fill(&node.address);
     assert!(acked > 10, "only {acked} messages fit");
-    says_so_and_reads_on(&node.address, acked);
+    assert_critical_but_readable(&node.address, acked);
     disk.grow(400);
     let body = r#"{"topic":"t","id":"after","payload":"there is room"}"#;
     eventually("an accepted publish", || {
@@ -171,7 +171,7 @@ fn a_full_disk_refuses_publishes_until_there_is_room_again() {
 }
 
 #[test]
-fn on_a_small_disk_what_is_deleted_goes_past_what_finds_no_room() {
+fn deletion_overtakes_writes_blocked_by_a_full_disk() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let Some(disk) = Tmpfs::mount(&folder.path().join("disk"), 100) else {
         println!("SKIPPED: no permission to mount a tmpfs");
@@ -179,18 +179,18 @@ fn on_a_small_disk_what_is_deleted_goes_past_what_finds_no_room() {
     };
     let node = Node::start(&disk.0.join("data"));
     fill(&node.address);
-    takes_again_when_the_topic_is_deleted(&node.address);
+    assert_topic_deletion_frees_space(&node.address);
     drop(node);
 }
 
 #[test]
-fn of_three_nodes_one_with_a_full_disk_leads_nothing() {
+fn node_with_a_full_disk_gives_up_leadership() {
     let mut nodes = Nodes::new(3);
     nodes.start_with(0, &["--disk-max-size", "64MiB"]);
     nodes.start_with(1, &[]);
     nodes.start_with(2, &[]);
-    nodes.settled("a cluster in which all nodes are voters", |shown| {
-        all_healthy(shown, 3) && vote(shown, 3)
+    nodes.wait_for("a cluster in which all nodes are voters", |status| {
+        all_healthy(status, 3) && has_voters(status, 3)
     });
     let publish = |number: usize, payload: &str| {
         let topic = format!("t{}", number % 6);
@@ -198,19 +198,19 @@ fn of_three_nodes_one_with_a_full_disk_leads_nothing() {
         request(&nodes.node(1).address, "POST", "/publish", &body.to_string()).status
     };
     let full = (0..PUBLISHES_MAX).find(|&number| {
-        publish(number, &noise(number as u64));
+        publish(number, &random_payload(number as u64));
         get(&nodes.node(0).address, "/health").status == 503
     });
     let full = full.expect("the 64 MiB disk fills up");
     let began = Instant::now();
     let name = nodes.name(0);
-    nodes.settled("the full node leads no partition", |shown| {
-        let of_name = nodes_of(shown).iter().find(|node| node["node_id"] == name.as_str());
+    nodes.wait_for("the full node leads no partition", |status| {
+        let of_name = nodes_of(status).iter().find(|node| node["node_id"] == name.as_str());
         of_name.is_some_and(|node| node["leads"] == 0)
     });
     println!("leadership moved away in {:?}, after {full} messages", began.elapsed());
     for number in full + 1..full + 13 {
-        let taken = || (publish(number, "there is room elsewhere") == 200).then_some(());
-        eventually("an accepted publish", taken);
+        let is_accepted = || (publish(number, "there is room elsewhere") == 200).then_some(());
+        eventually("an accepted publish", is_accepted);
     }
 }

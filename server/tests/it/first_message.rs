@@ -12,7 +12,7 @@ use crate::process::{Node, eventually};
 use crate::shutdown::connections_to;
 
 #[test]
-fn a_message_comes_back_as_it_was() {
+fn published_message_is_read_back_unchanged() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
@@ -55,15 +55,15 @@ fn a_message_comes_back_as_it_was() {
 }
 
 #[test]
-fn a_subscription_gives_a_message_until_it_is_acknowledged() {
+fn message_is_redelivered_until_acknowledged() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     request(at, "POST", "/publish", r#"{"topic":"t","payload":"before"}"#);
     let wanted = r#"{"id":"s","topics":["t","other"],"ack_wait":"200ms"}"#;
-    let made = request(at, "POST", "/subscribe", wanted).json();
-    assert_eq!(made["status"], "subscribed", "{made}");
-    assert_eq!(made["topics"], json!(["other", "t"]));
+    let created = request(at, "POST", "/subscribe", wanted).json();
+    assert_eq!(created["status"], "subscribed", "{created}");
+    assert_eq!(created["topics"], json!(["other", "t"]));
     request(at, "POST", "/publish", r#"{"topic":"t","payload":"after"}"#);
     let pull = || {
         let page = get(at, "/subscriptions/s/messages?wait=10s").json();
@@ -86,7 +86,7 @@ fn a_subscription_gives_a_message_until_it_is_acknowledged() {
 
 /// The message does not lose a delivery attempt either.
 #[test]
-fn a_client_that_has_gone_takes_no_message() {
+fn disconnected_poller_does_not_lease_a_message() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
@@ -107,7 +107,7 @@ fn a_client_that_has_gone_takes_no_message() {
 }
 
 #[test]
-fn what_the_node_says_of_itself_agrees() {
+fn status_endpoints_and_metrics_are_consistent() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
@@ -121,9 +121,9 @@ fn what_the_node_says_of_itself_agrees() {
     assert_eq!((&topics["count"], &topic["name"]), (&json!(1), &json!("t")), "{topics}");
     assert_eq!(topic["message_count"], json!(3), "{topics}");
     assert_eq!((&topic["subscriber_count"], &topic["storage_tier"]), (&json!(1), &json!("disk")));
-    let shown = get(at, "/topics/t").json();
-    assert_eq!(shown["partitions"][0]["end_offset"], json!(3), "{shown}");
-    assert_eq!(shown["partitions"][0]["serving"], json!(true), "{shown}");
+    let described = get(at, "/topics/t").json();
+    assert_eq!(described["partitions"][0]["end_offset"], json!(3), "{described}");
+    assert_eq!(described["partitions"][0]["serving"], json!(true), "{described}");
     let health = get(at, "/health");
     assert_eq!((health.status, &health.json()["cluster_size"]), (200, &json!(1)));
     assert_eq!(health.json()["nodeId"], get(at, "/status").json()["node_id"]);
@@ -141,7 +141,7 @@ fn what_the_node_says_of_itself_agrees() {
 }
 
 #[test]
-fn light_load_is_never_refused_and_survives_a_kill() {
+fn light_load_is_never_rejected_and_survives_a_kill() {
     const MESSAGES: u64 = 500;
     const PARALLEL: usize = 20;
     let folder = tempfile::tempdir().expect("create temp dir");
@@ -167,13 +167,13 @@ fn light_load_is_never_refused_and_survives_a_kill() {
         }
     });
     let before = read_all(&node.address, "t");
-    all_there(&before, MESSAGES);
+    assert_all_stored(&before, MESSAGES);
     node.kill();
     let node = Node::start(&data);
     assert_eq!(read_all(&node.address, "t"), before, "the same after the kill");
 }
 
-fn all_there(messages: &[Value], count: u64) {
+fn assert_all_stored(messages: &[Value], count: u64) {
     let by_id: BTreeMap<&str, &Value> = messages
         .iter()
         .map(|message| (message["id"].as_str().expect("an id"), &message["payload"]))

@@ -6,18 +6,18 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use crate::http::{Reply, get, read_all, request};
-use crate::nodes::{Nodes, all_healthy, copies, vote};
+use crate::nodes::{Nodes, all_healthy, effective_replicas, has_voters};
 use crate::process::eventually;
 
 const TOPICS: usize = 20;
 /// Messages per topic.
 const MESSAGES: usize = 3;
 
-fn three() -> Nodes {
+fn start_three_voters() -> Nodes {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
-    let voting = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    nodes.settled("a cluster in which all nodes are voters", voting);
+    let voting = |status: &Value| all_healthy(status, 3) && has_voters(status, 3);
+    nodes.wait_for("a cluster in which all nodes are voters", voting);
     nodes
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn post(nodes: &Nodes, at: usize, path: &str, body: &Value) -> Reply 
 }
 
 #[track_caller]
-pub(crate) fn good(reply: &Reply) -> Value {
+pub(crate) fn expect_ok(reply: &Reply) -> Value {
     assert_eq!(reply.status, 200, "{}", reply.json());
     reply.json()
 }
@@ -38,12 +38,12 @@ pub(crate) fn receive(nodes: &Nodes, at: usize, id: &str, count: usize) -> Vec<S
     let mut got = Vec::new();
     while got.len() < count {
         let path = format!("/subscriptions/{id}/messages?max=100&wait=10");
-        let page = good(&get(&nodes.node(at % nodes.nodes.len()).address, &path));
+        let page = expect_ok(&get(&nodes.node(at % nodes.nodes.len()).address, &path));
         let messages = page["messages"].as_array().expect("messages");
         assert!(!messages.is_empty(), "{id} has {got:?} of {count}");
         let tokens: Vec<&Value> = messages.iter().map(|one| &one["ack_token"]).collect();
         let path = format!("/subscriptions/{id}/ack");
-        let acked = good(&post(nodes, at + 1, &path, &json!({ "tokens": tokens })));
+        let acked = expect_ok(&post(nodes, at + 1, &path, &json!({ "tokens": tokens })));
         assert_eq!(acked["acked"], tokens.len(), "{acked}");
         let payload = |one: &Value| one["payload"].as_str().expect("a text").to_owned();
         got.extend(messages.iter().map(payload));
@@ -52,24 +52,24 @@ pub(crate) fn receive(nodes: &Nodes, at: usize, id: &str, count: usize) -> Vec<S
 }
 
 /// The sum of a counter over all nodes.
-fn counted(nodes: &Nodes, field: &str) -> u64 {
+fn counter_sum(nodes: &Nodes, field: &str) -> u64 {
     let of = |at| get(&nodes.node(at).address, "/metrics?format=json").json();
     nodes.live().map(|at| of(at)["router"][field].as_u64().expect("a counter")).sum()
 }
 
 #[test]
-fn what_is_published_through_any_node_is_received_once_through_another() {
-    let nodes = three();
+fn message_published_on_any_node_is_received_once_on_another() {
+    let nodes = start_three_voters();
     for number in 0..TOPICS {
         let body = json!({
             "id": format!("s{number}"), "topics": [format!("t{number}")], "from": "latest",
         });
-        good(&post(&nodes, number * 7, "/subscribe", &body));
+        expect_ok(&post(&nodes, number * 7, "/subscribe", &body));
         // The subscription must take effect immediately, on every node.
         for message in 0..MESSAGES {
             let payload = format!("{number}-{message}");
             let body = json!({ "topic": format!("t{number}"), "payload": payload });
-            let published = good(&post(&nodes, number * 5 + message, "/publish", &body));
+            let published = expect_ok(&post(&nodes, number * 5 + message, "/publish", &body));
             assert_eq!(published["offset"], message, "{published}");
         }
     }
@@ -85,16 +85,19 @@ fn what_is_published_through_any_node_is_received_once_through_another() {
             assert_eq!(read.len(), MESSAGES, "through node {at}");
         }
     }
-    let (calls, asked) = (counted(&nodes, "calls"), counted(&nodes, "asked"));
-    println!("{calls} calls between nodes, {} of them retries", counted(&nodes, "call_retries"));
+    let (calls, asked) = (counter_sum(&nodes, "calls"), counter_sum(&nodes, "asked"));
+    println!(
+        "{calls} calls between nodes, {} of them retries",
+        counter_sum(&nodes, "call_retries")
+    );
     assert!(asked > 0 && calls >= asked, "{calls} calls sent, {asked} received");
 }
 
 #[test]
-fn a_subscription_whose_partitions_several_nodes_lead_is_served_by_each() {
-    let nodes = three();
+fn subscription_spanning_several_leaders_is_served_by_every_node() {
+    let nodes = start_three_voters();
     let body = json!({ "id": "wide", "topics": ["wide.*"], "from": "earliest" });
-    good(&post(&nodes, 0, "/subscribe", &body));
+    expect_ok(&post(&nodes, 0, "/subscribe", &body));
     // The subscription matches no partition yet, so its creation did not wait for the other nodes.
     eventually("a subscription that every node knows", || {
         let knows = |at| get(&nodes.node(at).address, "/subscriptions/wide").status == 200;
@@ -109,7 +112,7 @@ fn a_subscription_whose_partitions_several_nodes_lead_is_served_by_each() {
                 json!({ "topic": topic, "payload": number.to_string() })
             })
             .collect();
-        let stored = good(&post(&nodes, 1, "/publish/batch", &Value::Array(items)));
+        let stored = expect_ok(&post(&nodes, 1, "/publish/batch", &Value::Array(items)));
         let outcomes = stored.as_array().or(stored["results"].as_array()).expect("outcomes");
         assert_eq!(outcomes.len(), TOPICS, "{stored}");
         waiting.join().expect("the receiver succeeds")
@@ -123,20 +126,25 @@ fn a_subscription_whose_partitions_several_nodes_lead_is_served_by_each() {
 }
 
 #[test]
-fn when_a_leader_dies_what_it_acknowledged_is_read_and_more_is_published() {
-    let mut nodes = three();
+fn acknowledged_messages_survive_leader_death_and_publishing_resumes() {
+    let mut nodes = start_three_voters();
     for number in 0..TOPICS {
         let body = json!({ "topic": format!("t{number}"), "payload": "before" });
-        good(&post(&nodes, number, "/publish", &body));
+        expect_ok(&post(&nodes, number, "/publish", &body));
     }
     eventually("three replicas of each topic", || {
-        (0..TOPICS).all(|number| copies(&nodes, 0, &format!("t{number}")) == 3).then_some(())
+        (0..TOPICS)
+            .all(|number| effective_replicas(&nodes, 0, &format!("t{number}")) == 3)
+            .then_some(())
     });
     let owners = nodes.owners();
     nodes.kill(2);
     let lost = nodes.name(2);
     let of = |is_lost: bool| owners.iter().find(|(_, owner)| (**owner == lost) == is_lost);
-    let (gone, there) = (of(true).expect("a matching topic exists").0, of(false).expect("a matching topic exists").0);
+    let (gone, there) = (
+        of(true).expect("a matching topic exists").0,
+        of(false).expect("a matching topic exists").0,
+    );
     let publish = |topic: &str| {
         let body = json!({ "topic": topic, "payload": "after", "id": "one" });
         post(&nodes, 0, "/publish", &body)
@@ -156,14 +164,14 @@ fn when_a_leader_dies_what_it_acknowledged_is_read_and_more_is_published() {
             .collect();
         assert_eq!(payloads, ["before", "after"], "through node {at}: {read}");
     }
-    let copies_lack = |nodes: &Nodes, count: usize| {
-        let shown = get(&nodes.node(0).address, "/cluster/status").json();
-        let partitions = &shown["partitions"];
+    let under_replicated = |nodes: &Nodes, count: usize| {
+        let status = get(&nodes.node(0).address, "/cluster/status").json();
+        let partitions = &status["partitions"];
         let named = partitions["under_replicated_partitions"].as_array().expect("a list").len();
         assert!(partitions["under_replicated"] == named, "{partitions}");
         (partitions["leaderless"] == 0 && named == count).then_some(())
     };
-    eventually("every topic is under-replicated", || copies_lack(&nodes, TOPICS));
+    eventually("every topic is under-replicated", || under_replicated(&nodes, TOPICS));
     nodes.start(2);
-    eventually("no topic is under-replicated", || copies_lack(&nodes, 0));
+    eventually("no topic is under-replicated", || under_replicated(&nodes, 0));
 }

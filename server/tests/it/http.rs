@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 /// The read and write timeout.
-const WAIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP response.
 #[derive(Debug)]
@@ -41,8 +41,8 @@ impl Connection {
     /// Connects to `host:port`.
     pub(crate) fn open(address: &str) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(WAIT))?;
-        stream.set_write_timeout(Some(WAIT))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, read: Vec::new() })
     }
@@ -66,8 +66,8 @@ impl Connection {
     }
 
     /// Sets the timeout for responses.
-    pub(crate) fn waits(&self, span: Duration) {
-        self.stream.set_read_timeout(Some(span)).expect("the timeout is not zero");
+    pub(crate) fn set_timeout(&self, timeout: Duration) {
+        self.stream.set_read_timeout(Some(timeout)).expect("the timeout is not zero");
     }
 
     /// Returns a second handle to the socket, for writing.

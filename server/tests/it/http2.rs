@@ -26,18 +26,18 @@ fn curl(arguments: &[&str]) -> Command {
 
 /// Runs curl, which times out after a minute.
 #[track_caller]
-fn sent(curl: &mut Command) -> Output {
+fn run_curl(curl: &mut Command) -> Output {
     curl.output().expect("curl runs")
 }
 
 #[track_caller]
-fn said(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout.clone()).expect("valid text")
 }
 
 #[test]
-fn curl_speaks_http2_to_the_same_port() {
+fn http2_is_served_on_the_same_port() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let url = |path: &str| format!("http://{}{path}", node.address);
@@ -46,14 +46,14 @@ fn curl_speaks_http2_to_the_same_port() {
     let file = folder.path().join("body");
     std::fs::write(&file, &body).expect("write the file");
     let data = format!("@{}", file.display());
-    let publish = sent(curl(&version).args(["--data-binary", &data, &url("/publish")]));
-    assert_eq!(said(&publish), "2 200\n");
+    let publish = run_curl(curl(&version).args(["--data-binary", &data, &url("/publish")]));
+    assert_eq!(stdout_of(&publish), "2 200\n");
     // The response exceeds the stream window, so it is sent in several parts.
-    let read = sent(&mut curl(&[&url("/topics/t/messages")]));
-    let read: Value = serde_json::from_str(&said(&read)).expect("JSON");
+    let read = run_curl(&mut curl(&[&url("/topics/t/messages")]));
+    let read: Value = serde_json::from_str(&stdout_of(&read)).expect("JSON");
     assert_eq!(read["messages"][0]["payload"].as_str().map(str::len), Some(1 << 20));
-    let absent = sent(curl(&version).arg(url("/nowhere")));
-    assert_eq!(said(&absent), "2 404\n");
+    let absent = run_curl(curl(&version).arg(url("/nowhere")));
+    assert_eq!(stdout_of(&absent), "2 404\n");
     // HTTP/1 still works on the same port.
     assert_eq!(get(&node.address, "/health").status, 200);
 }
@@ -67,15 +67,17 @@ async fn connect(address: &str) -> SendRequest<Empty<Bytes>> {
     requests
 }
 
-fn read(address: &str, path: &str) -> hyper::Request<Empty<Bytes>> {
+fn get_request(address: &str, path: &str) -> hyper::Request<Empty<Bytes>> {
     let uri = format!("http://{address}{path}");
     hyper::Request::get(uri).body(Empty::new()).expect("a request")
 }
 
 /// Awaits a future, and panics after a minute.
-async fn soon<T>(what: &str, comes: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     let limit = Duration::from_secs(60);
-    tokio::time::timeout(limit, comes).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
+    tokio::time::timeout(limit, future)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 #[tokio::test]
@@ -83,33 +85,33 @@ async fn many_requests_share_a_connection() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let requests = connect(&node.address).await;
-    let answers = (0..1_000).map(|number| {
+    let responses = (0..1_000).map(|number| {
         let mut requests = requests.clone();
-        let request = read(&node.address, &format!("/topics/{number}"));
+        let request = get_request(&node.address, &format!("/topics/{number}"));
         async move {
-            let answer = requests.send_request(request).await.expect("get a response");
-            let status = answer.status().as_u16();
-            (status, answer.collect().await.expect("a body").to_bytes().len() > 100)
+            let response = requests.send_request(request).await.expect("get a response");
+            let status = response.status().as_u16();
+            (status, response.collect().await.expect("a body").to_bytes().len() > 100)
         }
     });
-    let answers = soon("the responses", futures_util::future::join_all(answers)).await;
-    assert_eq!(answers, [(404, true); 1_000]);
+    let responses = with_timeout("the responses", futures_util::future::join_all(responses)).await;
+    assert_eq!(responses, [(404, true); 1_000]);
 }
 
 #[tokio::test]
-async fn a_stream_whose_reader_takes_nothing_is_reset_and_its_connection_lives() {
+async fn stalled_stream_is_reset_and_its_connection_survives() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(&folder.path().join("data"), &["--log-level", "debug"]);
     let body = json!({"topic": "t", "payload": "x".repeat(4 << 20)}).to_string();
     assert_eq!(request(&node.address, "POST", "/publish", &body).status, 200);
     let mut requests = connect(&node.address).await;
-    let asked = requests.send_request(read(&node.address, "/topics/t/messages")).await;
-    let mut answer = asked.expect("get a response");
+    let result = requests.send_request(get_request(&node.address, "/topics/t/messages")).await;
+    let mut response = result.expect("get a response");
     let mut pause = tokio::time::interval(Duration::from_millis(50));
     // The body is never polled, so the flow-control window never reopens.
     let reset = async {
         loop {
-            let health = requests.send_request(read(&node.address, "/health")).await;
+            let health = requests.send_request(get_request(&node.address, "/health")).await;
             assert_eq!(health.expect("get a response").status(), 200);
             if node.log().contains("takes nothing is reset") {
                 return;
@@ -117,42 +119,43 @@ async fn a_stream_whose_reader_takes_nothing_is_reset_and_its_connection_lives()
             pause.tick().await;
         }
     };
-    soon("the reset", reset).await;
+    with_timeout("the reset", reset).await;
     let mut taken = 0;
     let ended = loop {
-        match answer.frame().await.expect("the stream ends with an error") {
+        match response.frame().await.expect("the stream ends with an error") {
             Ok(frame) => taken += frame.data_ref().map_or(0, Bytes::len),
             Err(error) => break error,
         }
     };
     assert!(taken < 4 << 20, "{taken}: {ended}");
-    let health = requests.send_request(read(&node.address, "/health")).await;
+    let health = requests.send_request(get_request(&node.address, "/health")).await;
     assert_eq!(health.expect("get a response").status(), 200);
 }
 
 #[tokio::test]
-async fn a_poll_over_http2_does_not_hold_up_the_end() {
+async fn http2_long_poll_does_not_delay_shutdown() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
     let mut requests = connect(&node.address).await;
-    let polled = requests.send_request(read(&node.address, "/topics/t/messages?offset=1&wait=30s"));
+    let polled =
+        requests.send_request(get_request(&node.address, "/topics/t/messages?offset=1&wait=30s"));
     // Requests on one connection arrive in order, so this response shows that the poll has arrived.
-    let health = requests.send_request(read(&node.address, "/health")).await;
+    let health = requests.send_request(get_request(&node.address, "/health")).await;
     assert_eq!(health.expect("get a response").status(), 200);
     let began = Instant::now();
     let stopped = tokio::task::spawn_blocking(move || node.stop());
-    let answer = soon("the poll", polled).await.expect("get a response");
-    let answer = answer.collect().await.expect("a body").to_bytes();
-    let answer: Value = serde_json::from_slice(&answer).expect("JSON");
-    assert_eq!(answer["messages"], json!([]));
+    let response = with_timeout("the poll", polled).await.expect("get a response");
+    let response = response.collect().await.expect("a body").to_bytes();
+    let response: Value = serde_json::from_slice(&response).expect("JSON");
+    assert_eq!(response["messages"], json!([]));
     drop(requests);
     assert_eq!(stopped.await.expect("the thread finishes").code(), Some(0));
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 }
 
 #[test]
-fn whoever_does_not_get_to_the_point_is_cut_off() {
+fn incomplete_or_invalid_preface_closes_the_connection() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let starts = [&b""[..], b"P", b"PRI * HTTP/2.0\r\n", b"GET / HTTP/1.1\r\nhost: "];

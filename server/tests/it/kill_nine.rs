@@ -26,7 +26,7 @@ fn write(
     address: &str,
     stop: &AtomicBool,
     count: &AtomicU64,
-    tries: &AtomicU64,
+    attempts: &AtomicU64,
 ) -> Acked {
     let topic = format!("load-{}", writer % 2);
     let mut acked = Acked::new();
@@ -42,7 +42,7 @@ fn write(
             if connection.is_none() {
                 connection = Connection::open(address).ok();
             }
-            tries.fetch_add(1, Ordering::SeqCst);
+            attempts.fetch_add(1, Ordering::SeqCst);
             match connection.as_mut()?.send("POST", "/publish", body.as_bytes()) {
                 Ok(reply) if reply.status == 200 => reply.json()["offset"].as_u64(),
                 Ok(reply) => {
@@ -67,20 +67,21 @@ fn start(data: &Path, port: &str) -> Node {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_doubled_or_moved() {
+fn acknowledged_messages_are_not_lost_duplicated_or_moved() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
-    let (stop, count, tries) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let (stop, count, attempts) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let acked: Mutex<Acked> = Mutex::default();
     let node = std::thread::scope(|scope| {
         let mut node = start(&data, &port);
         for writer in 0..WRITERS {
-            let (address, stop, count, tries, acked) = (&address, &stop, &count, &tries, &acked);
+            let (address, stop, count, attempts, acked) =
+                (&address, &stop, &count, &attempts, &acked);
             scope.spawn(move || {
-                let told = write(writer, address, stop, count, tries);
-                acked.lock().expect("no writer failed").extend(told);
+                let expected = write(writer, address, stop, count, attempts);
+                acked.lock().expect("no writer failed").extend(expected);
             });
         }
         for kill in 0..KILLS {
@@ -96,30 +97,33 @@ fn nothing_acknowledged_is_lost_doubled_or_moved() {
         node
     });
     let acked = acked.into_inner().expect("no writer failed");
-    let (count, tries) = (count.into_inner(), tries.into_inner());
+    let (count, attempts) = (count.into_inner(), attempts.into_inner());
     assert!(count >= KILLS * ACKED_BETWEEN && acked.len() as u64 == count, "{count} acknowledged");
-    assert!(tries > count, "no attempt was interrupted by a kill: {tries} attempts for {count} messages");
+    assert!(
+        attempts > count,
+        "no attempt was interrupted by a kill: {attempts} attempts for {count} messages"
+    );
     let mut found: BTreeMap<String, (String, u64, String)> = BTreeMap::new();
     for topic in ["load-0", "load-1"] {
         for (at, message) in read_all(&node.address, topic).iter().enumerate() {
             let text = |field: &str| message[field].as_str().expect("valid text").to_owned();
             let offset = message["offset"].as_u64().expect("a number");
             assert_eq!(offset, at as u64, "offsets are dense");
-            let place = (topic.to_owned(), offset, text("payload"));
-            let other = found.insert(text("id"), place);
+            let position = (topic.to_owned(), offset, text("payload"));
+            let other = found.insert(text("id"), position);
             assert_eq!(other, None, "{} is stored twice", text("id"));
         }
     }
-    for (id, told) in &acked {
-        assert_eq!(found.get(id), Some(told), "{id} is not at its acknowledged position");
+    for (id, expected) in &acked {
+        assert_eq!(found.get(id), Some(expected), "{id} is not at its acknowledged position");
     }
     assert_eq!(found.len(), acked.len(), "each id was retried until it was acknowledged");
-    repeats_find_the_first(&address, &acked);
+    assert_retries_are_deduplicated(&address, &acked);
 }
 
 /// Asserts that each publisher's last message is still in the deduplication window after all the
 /// kills.
-fn repeats_find_the_first(address: &str, acked: &Acked) {
+fn assert_retries_are_deduplicated(address: &str, acked: &Acked) {
     let mut connection = Connection::open(address).expect("connect to the node");
     for writer in 0..WRITERS {
         let mine = acked.iter().filter(|(id, _)| id.starts_with(&format!("w{writer}-")));

@@ -22,7 +22,9 @@ fn too_many_connections_do_not_starve_the_database() {
     let first = &mut held[0];
     for number in 0..20 {
         let body = format!(r#"{{"topic":"t-{number}","payload":"x"}}"#);
-        let reply = first.send("POST", "/publish", body.as_bytes()).expect("the first connection is served");
+        let reply = first
+            .send("POST", "/publish", body.as_bytes())
+            .expect("the first connection is served");
         assert_eq!(reply.status, 200, "{}", reply.json());
     }
     // Queued connections are served when the others close.

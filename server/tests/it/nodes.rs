@@ -20,17 +20,17 @@ pub(crate) struct Nodes {
     pub(crate) folder: tempfile::TempDir,
     /// Lock that lets only one large-cluster test run at a time, so that such tests do not starve
     /// the others of CPU.
-    _crowd: Option<MutexGuard<'static, ()>>,
+    _large_cluster_lock: Option<MutexGuard<'static, ()>>,
 }
 
 /// The smallest cluster that takes the large-cluster lock.
-const CROWD: usize = 5;
+const LARGE_CLUSTER_NODES: usize = 5;
 
 impl Nodes {
     pub(crate) fn new(count: usize) -> Self {
-        static CROWDED: Mutex<()> = Mutex::new(());
-        let crowd = || CROWDED.lock().unwrap_or_else(PoisonError::into_inner);
-        let crowd = (count >= CROWD).then(crowd);
+        static LARGE_CLUSTER_LOCK: Mutex<()> = Mutex::new(());
+        let lock = || LARGE_CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = (count >= LARGE_CLUSTER_NODES).then(lock);
         let ports: Vec<String> = (0..count).map(|_| free_port()).collect();
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         Self {
@@ -38,7 +38,7 @@ impl Nodes {
             ports,
             seeds: addresses.join(","),
             nodes: (0..count).map(|_| None).collect(),
-            _crowd: crowd,
+            _large_cluster_lock: lock,
         }
     }
 
@@ -88,7 +88,7 @@ impl Nodes {
 
     /// Copies a node's data directory. The node must not write meanwhile, or the copy would be
     /// inconsistent and fail for that reason first.
-    pub(crate) fn copy(&self, at: usize, name: &str) -> PathBuf {
+    pub(crate) fn clone_data_dir(&self, at: usize, name: &str) -> PathBuf {
         let to = self.folder.path().join(name);
         let copied = Command::new("cp").arg("-a").arg(self.data(at)).arg(&to).status();
         assert!(copied.expect("cp runs").success(), "a copy of node {at}");
@@ -98,25 +98,25 @@ impl Nodes {
     /// Starts a node from `data` on a free port, expects it to be refused, and returns its one-line
     /// error.
     #[track_caller]
-    pub(crate) fn refused(&self, data: &Path) -> String {
-        self.refused_at(data, "0")
+    pub(crate) fn expect_refusal(&self, data: &Path) -> String {
+        self.expect_refusal_on_port(data, "0")
     }
 
     /// Like `expect_refusal`, on the given peer port.
     #[track_caller]
-    pub(crate) fn refused_at(&self, data: &Path, port: &str) -> String {
+    pub(crate) fn expect_refusal_on_port(&self, data: &Path, port: &str) -> String {
         let mut command = command(SPRAWL);
         command.current_dir(self.folder.path()).args(["--http-port", "0", "--data-dir"]).arg(data);
         command.args(["--bind-port", port]);
         let began = Instant::now();
         let output = run(&mut command);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(1), "{said}");
-        let mut lines = said.lines().filter(|line| line.starts_with("sprawl: "));
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        let mut lines = stderr.lines().filter(|line| line.starts_with("sprawl: "));
         let (Some(line), None) = (lines.next(), lines.next()) else {
-            panic!("expected exactly one error line: {said}");
+            panic!("expected exactly one error line: {stderr}");
         };
-        assert_eq!(said.lines().last(), Some(line), "the error is the last line");
+        assert_eq!(stderr.lines().last(), Some(line), "the error is the last line");
         println!("{line}: after {:?}", began.elapsed());
         line.to_owned()
     }
@@ -152,7 +152,7 @@ impl Nodes {
 
     /// Returns the index of the node with this name.
     #[track_caller]
-    pub(crate) fn at(&self, name: &Value) -> usize {
+    pub(crate) fn index_of(&self, name: &Value) -> usize {
         let found = (0..self.nodes.len()).find(|at| *name == self.name(*at).as_str());
         found.expect("a node has this name")
     }
@@ -162,84 +162,88 @@ impl Nodes {
     #[track_caller]
     pub(crate) fn owners(&self) -> BTreeMap<String, String> {
         let table = |at| {
-            let mut shown = get(&self.node(at).address, "/dht").json();
-            assert_eq!(shown["node_id"].take(), self.name(at).as_str(), "the node reports its own id");
-            shown
+            let mut view = get(&self.node(at).address, "/dht").json();
+            assert_eq!(
+                view["node_id"].take(),
+                self.name(at).as_str(),
+                "the node reports its own id"
+            );
+            view
         };
         eventually("the same topic map on every node", || {
-            let mut shown = self.live().map(table);
-            let first = shown.next()?;
-            shown.all(|other| other == first).then(|| owners_in(&first))
+            let mut view = self.live().map(table);
+            let first = view.next()?;
+            view.all(|other| other == first).then(|| owners_in(&first))
         })
     }
 
     /// Waits until all live nodes report the same cluster and leader, and a status that satisfies
     /// `condition`. Returns the first node's status.
     #[track_caller]
-    pub(crate) fn settled(&self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
-        self.settled_among(what, &self.live().collect::<Vec<_>>(), fits)
+    pub(crate) fn wait_for(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        self.wait_for_among(what, &self.live().collect::<Vec<_>>(), condition)
     }
 
     /// Waits until a membership change to `count` voters is complete. Nodes report the new voters
     /// from the joint configuration on, while the old ones are still needed.
     #[track_caller]
-    pub(crate) fn voters_changed(&self, count: usize) {
-        let fits = |line: &str| {
+    pub(crate) fn wait_for_voter_change(&self, count: usize) {
+        let condition = |line: &str| {
             line.contains("has changed change=Voters") && line.matches("NodeId(").count() == count
         };
         eventually("the voter change completes", || {
-            self.live().any(|at| self.node(at).log().lines().any(fits)).then_some(())
+            self.live().any(|at| self.node(at).log().lines().any(condition)).then_some(())
         });
     }
 
     /// Like `wait_for`, for a subset of the nodes.
     #[track_caller]
-    pub(crate) fn settled_among(
+    pub(crate) fn wait_for_among(
         &self,
         what: &str,
-        some: &[usize],
-        fits: impl Fn(&Value) -> bool,
+        subset: &[usize],
+        condition: impl Fn(&Value) -> bool,
     ) -> Value {
         eventually(what, || {
-            let shown: Vec<Value> =
-                some.iter().map(|at| ask(self.node(*at))).collect::<Option<_>>()?;
+            let view: Vec<Value> =
+                subset.iter().map(|at| cluster_status(self.node(*at))).collect::<Option<_>>()?;
             let same = |one: &Value| {
-                ["cluster_id", "leader"].iter().all(|field| one[field] == shown[0][field])
+                ["cluster_id", "leader"].iter().all(|field| one[field] == view[0][field])
             };
-            let known = shown[0]["cluster_id"].is_string() && shown[0]["leader"].is_string();
-            (known && shown.iter().all(|one| same(one) && fits(one))).then(|| shown[0].clone())
+            let known = view[0]["cluster_id"].is_string() && view[0]["leader"].is_string();
+            (known && view.iter().all(|one| same(one) && condition(one))).then(|| view[0].clone())
         })
     }
 }
 
 /// Returns a node's `/cluster/status`, or `None` if it is unavailable.
-pub(crate) fn ask(node: &Node) -> Option<Value> {
+pub(crate) fn cluster_status(node: &Node) -> Option<Value> {
     let mut connection = Connection::open(&node.address).ok()?;
     let reply = connection.send("GET", "/cluster/status", b"").ok()?;
     (reply.status == 200).then(|| reply.json())
 }
 
-pub(crate) fn nodes_of(shown: &Value) -> &[Value] {
-    shown["nodes"].as_array().map_or(&[], Vec::as_slice)
+pub(crate) fn nodes_of(view: &Value) -> &[Value] {
+    view["nodes"].as_array().map_or(&[], Vec::as_slice)
 }
 
-pub(crate) fn all_healthy(shown: &Value, count: usize) -> bool {
-    let nodes = nodes_of(shown);
+pub(crate) fn all_healthy(view: &Value, count: usize) -> bool {
+    let nodes = nodes_of(view);
     nodes.len() == count
         && nodes.iter().all(|node| node["state"] == "healthy" && node["down_since"].is_null())
 }
 
 /// Whether exactly `count` nodes are voters. A joining node starts as a learner.
-pub(crate) fn vote(shown: &Value, count: usize) -> bool {
-    nodes_of(shown).iter().filter(|node| votes(node)).count() == count
+pub(crate) fn has_voters(view: &Value, count: usize) -> bool {
+    nodes_of(view).iter().filter(|node| is_voter(node)).count() == count
 }
 
-pub(crate) fn votes(node: &Value) -> bool {
+pub(crate) fn is_voter(node: &Value) -> bool {
     node["role"] == "leader" || node["role"] == "voter"
 }
 
-pub(crate) fn boot(shown: &Value, name: &str) -> u64 {
-    let node = nodes_of(shown).iter().find(|node| node["node_id"] == name);
+pub(crate) fn boot_number(view: &Value, name: &str) -> u64 {
+    let node = nodes_of(view).iter().find(|node| node["node_id"] == name);
     node.and_then(|node| node["boot"].as_u64()).unwrap_or(0)
 }
 
@@ -248,33 +252,33 @@ pub(crate) fn owners(node: &Node) -> BTreeMap<String, String> {
     owners_in(&get(&node.address, "/dht").json())
 }
 
-fn owners_in(shown: &Value) -> BTreeMap<String, String> {
-    let topics = shown["topic_map"].as_object().expect("a table").values();
+fn owners_in(view: &Value) -> BTreeMap<String, String> {
+    let topics = view["topic_map"].as_object().expect("a table").values();
     let text = |value: &Value| value.as_str().expect("a name").to_owned();
     let owner = |topic: &Value| (text(&topic[0]["topic"]), text(&topic[0]["owners"][0]));
     topics.map(owner).collect()
 }
 
 /// Returns the number of partitions that each node holds and leads.
-pub(crate) fn loads(shown: &Value) -> Vec<(u64, u64)> {
+pub(crate) fn loads(view: &Value) -> Vec<(u64, u64)> {
     let number = |value: &Value| value.as_u64().expect("a number");
     let load = |node: &Value| (number(&node["partitions"]), number(&node["leads"]));
-    nodes_of(shown).iter().map(load).collect()
+    nodes_of(view).iter().map(load).collect()
 }
 
 /// Whether the nodes' replica counts, and their leader counts, differ by at most one.
-pub(crate) fn even(shown: &Value) -> bool {
+pub(crate) fn is_balanced(view: &Value) -> bool {
     let within = |all: Vec<u64>| all.iter().max() <= all.iter().min().map(|min| min + 1).as_ref();
-    let (held, led): (Vec<u64>, Vec<u64>) = loads(shown).into_iter().unzip();
+    let (held, led): (Vec<u64>, Vec<u64>) = loads(view).into_iter().unzip();
     within(held) && within(led)
 }
 
 /// Returns a topic's `replication_in_effect` as node `at` reports it, or 0 if the node does not
 /// know the topic.
-pub(crate) fn copies(nodes: &Nodes, at: usize, topic: &str) -> u64 {
-    let shown = get(&nodes.node(at).address, &format!("/topics/{topic}"));
-    if shown.status != 200 {
+pub(crate) fn effective_replicas(nodes: &Nodes, at: usize, topic: &str) -> u64 {
+    let view = get(&nodes.node(at).address, &format!("/topics/{topic}"));
+    if view.status != 200 {
         return 0;
     }
-    shown.json()["replication_in_effect"].as_u64().expect("a number")
+    view.json()["replication_in_effect"].as_u64().expect("a number")
 }

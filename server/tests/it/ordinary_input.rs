@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::bad_input::{GROWTH_BYTES_MAX, is_problem, resident};
+use crate::bad_input::{GROWTH_BYTES_MAX, assert_problem, resident_bytes};
 use crate::http::{Connection, get, read_all, request};
 use crate::process::{Node, SPRAWL, command};
 
@@ -15,7 +15,7 @@ fn accepted(node: &Node, method: &str, path: &str, body: &str) -> Value {
 }
 
 #[test]
-fn batches_are_stored_as_tools_save_them() {
+fn batches_are_accepted_in_common_file_formats() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let [one, two] = ["one", "two"].map(|payload| json!({"topic": "t", "payload": payload}));
@@ -31,14 +31,14 @@ fn batches_are_stored_as_tools_save_them() {
     let utf16: Vec<u8> = bodies[1].encode_utf16().flat_map(u16::to_le_bytes).collect();
     let mut connection = Connection::open(&node.address).expect("the node listens");
     let reply = connection.send("POST", "/publish/batch", &utf16).expect("a response");
-    is_problem(&reply, 400, "UTF-16", "a batch from PowerShell");
+    assert_problem(&reply, 400, "UTF-16", "a batch from PowerShell");
     let stored = read_all(&node.address, "t");
     let payloads: Vec<_> = stored.iter().filter_map(|one| one["payload"].as_str()).collect();
     assert_eq!(payloads, ["one", "two"].repeat(bodies.len()));
 }
 
 #[test]
-fn fields_are_read_as_people_write_them() {
+fn fields_are_accepted_in_common_spellings() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     for body in [
@@ -57,7 +57,7 @@ fn fields_are_read_as_people_write_them() {
     assert_eq!(stored[1]["headers"], json!({"a": "1, 2"}));
     let millis = |field: &str| {
         let text = stored[0][field].as_str().expect("a time");
-        sprawl_server::duration::moment(text).expect("RFC 3339").0
+        sprawl_server::duration::parse_time(text).expect("RFC 3339").0
     };
     assert_eq!(millis("expires_at") - millis("timestamp"), 5_400_000);
 
@@ -78,7 +78,7 @@ fn many_small_values_are_rejected_without_being_built() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     accepted(&node, "POST", "/subscribe", r#"{"id":"s","topics":["t"]}"#);
-    let before = resident(&node);
+    let before = resident_bytes(&node);
     let many = |item: &str| item.repeat((4 << 20) / item.len());
     let (objects, strings, fields) = (many(r#"{"a":1},"#), many(r#""a","#), many(r#""a":"a","#));
     for (path, body, status) in [
@@ -88,19 +88,19 @@ fn many_small_values_are_rejected_without_being_built() {
         ("/publish/batch", format!("[{strings}1]"), 413),
     ] {
         let cause = if status == 413 { "at most 10000 messages" } else { "20000 JSON values" };
-        is_problem(&request(&node.address, "POST", path, &body), status, cause, path);
+        assert_problem(&request(&node.address, "POST", path, &body), status, cause, path);
     }
-    let grown = resident(&node).saturating_sub(before);
+    let grown = resident_bytes(&node).saturating_sub(before);
     assert!(grown < 2 * GROWTH_BYTES_MAX, "resident memory grew by {grown} bytes");
     let query = format!("/topics?{}", "a&".repeat(1_000));
-    is_problem(&get(&node.address, &query), 400, "more than 64 parameters", "a long query");
+    assert_problem(&get(&node.address, &query), 400, "more than 64 parameters", "a long query");
     let payload = format!("[{}1]", "1,".repeat(50_000));
     accepted(&node, "POST", "/publish", &format!(r#"{{"topic":"t","payload":{payload}}}"#));
     assert_eq!(read_all(&node.address, "t")[0]["payload"], payload);
 }
 
 #[test]
-fn a_node_expands_its_home_and_warns_about_unused_variables() {
+fn node_expands_home_and_warns_about_unused_variables() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let home = folder.path().join("home");
     let start = |log: &str| {

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use crate::http;
 
 /// The timeout of `eventually`.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The polling interval of `eventually`.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The binary under test.
 pub(crate) const SPRAWL: &str = env!("CARGO_BIN_EXE_sprawl");
@@ -22,21 +22,21 @@ pub(crate) const SPRAWLCTL: &str = env!("CARGO_BIN_EXE_sprawlctl");
 
 /// Polls until `poll` returns a value. Panics after a minute.
 #[track_caller]
-pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(began.elapsed() < LIMIT, "timed out after {LIMIT:?} waiting for: {what}");
-        std::thread::park_timeout(PAUSE);
+        assert!(began.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting for: {what}");
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }
 
 /// Reads a number from an environment variable, or returns `default` if it is unset.
-pub(crate) fn asked(variable: &str, otherwise: usize) -> usize {
-    let Some(asked) = std::env::var_os(variable) else { return otherwise };
-    let number = asked.to_str().and_then(|asked| asked.parse().ok());
+pub(crate) fn env_count(variable: &str, default: usize) -> usize {
+    let Some(value) = std::env::var_os(variable) else { return default };
+    let number = value.to_str().and_then(|value| value.parse().ok());
     number.unwrap_or_else(|| panic!("{variable} must be a number"))
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn run(command: &mut Command) -> Output {
         .expect("the program starts");
     let stdout = drain(child.stdout.take().expect("the stream is piped"));
     let stderr = drain(child.stderr.take().expect("the stream is piped"));
-    let status = end_of(&mut child);
+    let status = wait_for_exit(&mut child);
     let [stdout, stderr] = [stdout, stderr].map(|reader| reader.join().expect("the pipe is read"));
     Output { status, stdout, stderr }
 }
@@ -82,7 +82,7 @@ fn drain(mut pipe: impl std::io::Read + Send + 'static) -> std::thread::JoinHand
 }
 
 #[track_caller]
-pub(crate) fn end_of(child: &mut Child) -> ExitStatus {
+pub(crate) fn wait_for_exit(child: &mut Child) -> ExitStatus {
     eventually("the process exits", || child.try_wait().expect("poll the child process"))
 }
 
@@ -126,7 +126,7 @@ impl Node {
     #[track_caller]
     pub(crate) fn spawn(command: Command, log: PathBuf) -> Self {
         let node = Self::launch(command, log);
-        node.ready();
+        node.wait_until_ready();
         node
     }
 
@@ -142,15 +142,15 @@ impl Node {
         out.read_line(&mut line).expect("its output is text");
         let address = line.split("http://").nth(1).and_then(|rest| rest.split(',').next());
         let Some(address) = address.map(str::to_owned) else {
-            let said = std::fs::read_to_string(&log).unwrap_or_default();
-            panic!("the node printed {line:?} and logged {said:?}");
+            let logged = std::fs::read_to_string(&log).unwrap_or_default();
+            panic!("the node printed {line:?} and logged {logged:?}");
         };
         Self { child, address, line, log }
     }
 
     /// Waits until the node is ready.
     #[track_caller]
-    pub(crate) fn ready(&self) {
+    pub(crate) fn wait_until_ready(&self) {
         eventually("a node that is ready", || {
             (http::get(&self.address, "/health/ready").status == 200).then_some(())
         });
@@ -177,13 +177,13 @@ impl Node {
     #[track_caller]
     pub(crate) fn stop(mut self) -> ExitStatus {
         signal(self.pid(), "TERM");
-        end_of(&mut self.child)
+        wait_for_exit(&mut self.child)
     }
 
     /// Waits for the node to exit by itself.
     #[track_caller]
-    pub(crate) fn ended(mut self) -> ExitStatus {
-        end_of(&mut self.child)
+    pub(crate) fn wait_for_exit(mut self) -> ExitStatus {
+        wait_for_exit(&mut self.child)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::http::{get, request};
-use crate::nodes::{Nodes, all_healthy, ask, copies, nodes_of, vote};
+use crate::nodes::{Nodes, all_healthy, cluster_status, effective_replicas, has_voters, nodes_of};
 use crate::process::{SPRAWLCTL, command, eventually, run};
 
 /// Runs `sprawlctl cluster recover` on a node's directory. Returns the exit code and the output.
@@ -24,21 +24,21 @@ fn publish(nodes: &Nodes, at: usize, topic: &str) -> u16 {
 }
 
 #[test]
-fn the_last_node_goes_on_without_the_lost_ones() {
+fn last_node_recovers_without_the_lost_ones() {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
-    let voting = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    let before = nodes.settled("a cluster in which all nodes are voters", voting);
+    let voting = |status: &Value| all_healthy(status, 3) && has_voters(status, 3);
+    let before = nodes.wait_for("a cluster in which all nodes are voters", voting);
     let topics: Vec<String> = (0..12).map(|number| format!("t{number}")).collect();
     for topic in &topics {
         eventually("the topic is created", || (publish(&nodes, 2, topic) == 200).then_some(()));
     }
     eventually("three replicas of each topic", || {
-        topics.iter().all(|topic| copies(&nodes, 2, topic) == 3).then_some(())
+        topics.iter().all(|topic| effective_replicas(&nodes, 2, topic) == 3).then_some(())
     });
 
-    let (code, said) = recover(&nodes, 2, &["--unsafe"]);
-    assert!(code == Some(1) && said.contains("in use"), "recovery of a running node: {said}");
+    let (code, printed) = recover(&nodes, 2, &["--unsafe"]);
+    assert!(code == Some(1) && printed.contains("in use"), "recovery of a running node: {printed}");
     nodes.kill(0);
     nodes.kill(1);
     // The survivor may have been the leader, but it no longer has a majority.
@@ -47,32 +47,35 @@ fn the_last_node_goes_on_without_the_lost_ones() {
         let is_critical = get(address, "/health").status == 503;
         let metrics = String::from_utf8(get(address, "/metrics").body).expect("valid text");
         let counts_none = metrics.contains("sprawl_raft_has_leader 0");
-        (ask(nodes.node(2))?["leader"].is_null() && is_critical && counts_none).then_some(())
+        (cluster_status(nodes.node(2))?["leader"].is_null() && is_critical && counts_none)
+            .then_some(())
     });
     nodes.kill(2);
-    let (code, said) = recover(&nodes, 2, &["--keep", &nodes.name(1), "--unsafe"]);
-    assert!(code == Some(1) && said.contains("have a majority"), "two of three: {said}");
-    let (code, said) = recover(&nodes, 2, &[]);
-    assert!(code == Some(1) && said.contains("nothing was changed"), "{said}");
+    let (code, printed) = recover(&nodes, 2, &["--keep", &nodes.name(1), "--unsafe"]);
+    assert!(code == Some(1) && printed.contains("have a majority"), "two of three: {printed}");
+    let (code, printed) = recover(&nodes, 2, &[]);
+    assert!(code == Some(1) && printed.contains("nothing was changed"), "{printed}");
     for lost in [0, 1] {
-        assert!(said.contains(&nodes.name(lost)), "{said}");
+        assert!(printed.contains(&nodes.name(lost)), "{printed}");
     }
-    assert!(said.matches("WARNING").count() >= 3, "{said}");
-    assert!(said.contains("every partition is on a node that stays"), "{said}");
+    assert!(printed.matches("WARNING").count() >= 3, "{printed}");
+    assert!(printed.contains("every partition is on a node that stays"), "{printed}");
     // The dry run changed nothing, so the node still has no quorum.
     nodes.start_bare(2, &[]);
-    let own_view = eventually("the node reports its cluster status", || ask(nodes.node(2)));
+    let own_view =
+        eventually("the node reports its cluster status", || cluster_status(nodes.node(2)));
     assert_eq!(own_view["registered"], false, "{own_view}");
     assert_ne!(get(&nodes.node(2).address, "/health/ready").status, 200);
     nodes.kill(2);
 
-    let (code, said) = recover(&nodes, 2, &["--unsafe"]);
-    assert!(code == Some(0) && said.contains("done"), "{said}");
+    let (code, printed) = recover(&nodes, 2, &["--unsafe"]);
+    assert!(code == Some(0) && printed.contains("done"), "{printed}");
     let began = Instant::now();
     nodes.start_bare(2, &[]);
-    let shown = nodes.settled("a cluster of one", |shown| all_healthy(shown, 1) && vote(shown, 1));
+    let status = nodes
+        .wait_for("a cluster of one", |status| all_healthy(status, 1) && has_voters(status, 1));
     println!("the last node leads {:?} after its start", began.elapsed());
-    assert_eq!(shown["cluster_id"], before["cluster_id"]);
+    assert_eq!(status["cluster_id"], before["cluster_id"]);
     for topic in &topics {
         eventually("a publish to a topic with a surviving replica", || {
             (publish(&nodes, 2, topic) == 200).then_some(())
@@ -84,7 +87,7 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     let (first, second) = std::thread::scope(|scope| {
         let both = [0, 1].map(|at| {
             let nodes = &nodes;
-            scope.spawn(move || nodes.refused_at(&nodes.data(at), &nodes.ports[at]))
+            scope.spawn(move || nodes.expect_refusal_on_port(&nodes.data(at), &nodes.ports[at]))
         });
         let [first, second] = both.map(|refused| refused.join().expect("the thread finishes"));
         (first, second)
@@ -92,7 +95,8 @@ fn the_last_node_goes_on_without_the_lost_ones() {
     for line in [first, second] {
         assert!(line.contains("retired from the cluster"), "{line}");
     }
-    let after = nodes.settled("the same cluster", |shown| all_healthy(shown, 1) && vote(shown, 1));
+    let after = nodes
+        .wait_for("the same cluster", |status| all_healthy(status, 1) && has_voters(status, 1));
     assert_eq!(after["cluster_id"], before["cluster_id"]);
     eventually("a publish after the refusals", || (publish(&nodes, 2, "new") == 200).then_some(()));
 
@@ -101,17 +105,17 @@ fn the_last_node_goes_on_without_the_lost_ones() {
         std::fs::remove_dir_all(nodes.data(at)).expect("remove the data directory");
     }
     nodes.start_all(&[0, 1]);
-    let whole = nodes.settled("three voters", voting);
-    assert_eq!(whole["cluster_id"], before["cluster_id"]);
+    let healthy = nodes.wait_for("three voters", voting);
+    assert_eq!(healthy["cluster_id"], before["cluster_id"]);
 }
 
 #[test]
-fn who_is_kept_follows_the_node_that_goes_on() {
+fn kept_nodes_follow_the_recovered_node() {
     let mut nodes = Nodes::new(5);
     nodes.start_all(&[0, 1, 2, 3, 4]);
-    let whole = |shown: &Value| all_healthy(shown, 5) && vote(shown, 3);
-    let before = nodes.settled("one cluster of five with three voters", whole);
-    nodes.voters_changed(3);
+    let healthy = |status: &Value| all_healthy(status, 5) && has_voters(status, 3);
+    let before = nodes.wait_for("one cluster of five with three voters", healthy);
+    nodes.wait_for_voter_change(3);
     let votes = |name: &String| {
         let of_name = |node: &&Value| node["node_id"] == name.as_str();
         let votes = |node: &Value| node["role"] == "leader" || node["role"] == "voter";
@@ -125,20 +129,20 @@ fn who_is_kept_follows_the_node_that_goes_on() {
 
     let kept: Vec<String> = others.iter().map(|at| nodes.name(*at)).collect();
     let flags = ["--unsafe", "--keep", &kept[0], "--keep", &kept[1]];
-    let (code, said) = recover(&nodes, survivor, &flags);
-    assert!(code == Some(0) && said.contains("done"), "{said}");
+    let (code, printed) = recover(&nodes, survivor, &flags);
+    assert!(code == Some(0) && printed.contains("done"), "{printed}");
     let began = Instant::now();
     nodes.start_together(&stay, &[]);
-    let three = |shown: &Value| all_healthy(shown, 3) && vote(shown, 3);
-    let shown = nodes.settled_among("the three kept nodes are voters", &stay, three);
+    let three = |status: &Value| all_healthy(status, 3) && has_voters(status, 3);
+    let status = nodes.wait_for_among("the three kept nodes are voters", &stay, three);
     println!("the three agree {:?} after their start", began.elapsed());
-    assert_eq!(shown["cluster_id"], before["cluster_id"]);
+    assert_eq!(status["cluster_id"], before["cluster_id"]);
     for at in &stay {
         let topic = format!("after-{at}");
         eventually("a new topic", || (publish(&nodes, *at, &topic) == 200).then_some(()));
     }
     for at in lost {
-        let line = nodes.refused_at(&nodes.data(*at), &nodes.ports[*at]);
+        let line = nodes.expect_refusal_on_port(&nodes.data(*at), &nodes.ports[*at]);
         assert!(line.contains("retired from the cluster"), "{line}");
     }
 }

@@ -4,7 +4,7 @@ use crate::http::{get, request};
 use crate::process::Node;
 
 #[test]
-fn a_position_in_a_deleted_topic_is_refused() {
+fn position_in_a_deleted_topic_is_rejected() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;

@@ -31,7 +31,7 @@ fn add_tables(database: &Path, count: usize) {
 }
 
 #[test]
-fn a_node_with_more_tables_than_descriptors_restarts() {
+fn node_with_more_tables_than_descriptors_restarts() {
     let folder = tempfile::tempdir().expect("a directory");
     let data = folder.path().join("data");
     let node = Node::start(&data);
@@ -55,7 +55,7 @@ fn a_node_with_more_tables_than_descriptors_restarts() {
 }
 
 #[test]
-fn the_directory_format_rises_with_the_first_newer_form() {
+fn directory_format_is_raised_by_the_first_write_that_needs_it() {
     let folder = tempfile::tempdir().expect("a directory");
     let data = folder.path().join("data");
     let format = || format_of(&std::fs::read(data.join(IDENTITY_FILE)).expect("an identity file"));

@@ -11,20 +11,20 @@ use sprawl_io::testing::object_store;
 
 use crate::http::{Connection, get};
 use crate::process::{Node, SPRAWL, command, eventually, free_port};
-use crate::tiering::{SOON, archives_through_kills, comes_back, publish};
+use crate::tiering::{FAST_TIERING, check_archiving_across_kills, check_restore, publish};
 use crate::websocket::python_with;
 
 const BUCKET: &str = "sprawl-test";
 
 /// An S3 service with a test bucket.
-struct Service {
+struct S3Service {
     endpoint: String,
     access_key: String,
     secret_key: String,
     child: Option<Child>,
 }
 
-impl Drop for Service {
+impl Drop for S3Service {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
             // An error means that the process has already exited.
@@ -34,7 +34,7 @@ impl Drop for Service {
     }
 }
 
-impl Service {
+impl S3Service {
     /// Returns the configured service or starts one. Returns `None` if neither is possible.
     fn find() -> Option<Self> {
         let given = |name: &str| Some(std::env::var_os(name)?.into_string().expect("UTF-8"));
@@ -72,11 +72,11 @@ impl Service {
     }
 
     /// Turns credential checks off or on. Returns `None` for an external service.
-    fn takes_any_key(&self, takes: bool) -> Option<()> {
+    fn accept_any_key(&self, accept: bool) -> Option<()> {
         let (_, address) = self.child.as_ref().and(self.endpoint.split_once("//"))?;
         let mut connection = Connection::open(address).expect("connect to the node");
         // The number of requests that moto accepts without authentication.
-        let count: &[u8] = if takes { b"inf" } else { b"0" };
+        let count: &[u8] = if accept { b"inf" } else { b"0" };
         let reply = connection.send("POST", "/moto-api/reset-auth", count).expect("get a response");
         assert_eq!(reply.status, 200, "{}", reply.head);
         Some(())
@@ -85,19 +85,19 @@ impl Service {
     /// Returns the flags that make a node archive to `bucket`.
     fn flags<'a>(&'a self, bucket: &'a str) -> Vec<&'a str> {
         let keys = ["--s3-access-key", &self.access_key, "--s3-secret-key", &self.secret_key];
-        [&self.place(bucket)[..], &keys].concat()
+        [&self.flags_without_keys(bucket)[..], &keys].concat()
     }
 
     /// Like `flags`, without credentials.
-    fn place<'a>(&'a self, bucket: &'a str) -> Vec<&'a str> {
+    fn flags_without_keys<'a>(&'a self, bucket: &'a str) -> Vec<&'a str> {
         let place = ["--storage-type", "s3", "--s3-bucket", bucket, "--s3-endpoint"];
-        [&place[..], &[&self.endpoint], &SOON].concat()
+        [&place[..], &[&self.endpoint], &FAST_TIERING].concat()
     }
 }
 
 #[test]
-fn a_bucket_keeps_the_laws_and_brings_a_cluster_back() {
-    let Some(service) = Service::find() else {
+fn s3_passes_conformance_tests_and_restores_a_cluster() {
+    let Some(service) = S3Service::find() else {
         println!(
             "SKIPPED: MINIO_ENDPOINT is not set, and python3 with the package moto is missing"
         );
@@ -107,64 +107,64 @@ fn a_bucket_keeps_the_laws_and_brings_a_cluster_back() {
     let store = runtime.block_on(S3::open(service.options()));
     runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
     let folder = tempfile::tempdir().expect("create temp dir");
-    comes_back(folder.path(), &service.flags(BUCKET));
+    check_restore(folder.path(), &service.flags(BUCKET));
     // A missing bucket is reported, and publishes still succeed.
     let node = Node::start_with(&folder.path().join("third"), &service.flags("not-there"));
     publish(&node.address, 0..200);
-    let said = eventually("an archive problem is reported", || {
-        let shown = get(&node.address, "/store").json();
-        (shown["archive"]["problems"] != json!([])).then(|| shown.to_string())
+    let report = eventually("an archive problem is reported", || {
+        let stats = get(&node.address, "/store").json();
+        (stats["archive"]["problems"] != json!([])).then(|| stats.to_string())
     });
-    assert!(said.contains("NoSuchBucket"), "{said}");
+    assert!(report.contains("NoSuchBucket"), "{report}");
 }
 
 #[test]
-fn a_cluster_archives_to_a_bucket_through_kills() {
-    let Some(service) = Service::find() else {
+fn cluster_archives_to_s3_across_kills() {
+    let Some(service) = S3Service::find() else {
         println!("SKIPPED: no S3 service is available");
         return;
     };
-    archives_through_kills(&service.flags(BUCKET));
+    check_archiving_across_kills(&service.flags(BUCKET));
 }
 
 #[test]
-fn the_keys_of_the_machine_are_found() {
-    let Some(service) = Service::find() else {
+fn credentials_are_read_from_the_environment() {
+    let Some(service) = S3Service::find() else {
         println!("SKIPPED: no S3 service is available");
         return;
     };
     let folder = tempfile::tempdir().expect("create temp dir");
     let mut starting = command(SPRAWL);
     starting.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("data"));
-    starting.args(service.place(BUCKET));
+    starting.args(service.flags_without_keys(BUCKET));
     starting.env("AWS_ACCESS_KEY_ID", &service.access_key);
     starting.env("AWS_SECRET_ACCESS_KEY", &service.secret_key);
     let node = Node::spawn(starting, folder.path().join("log"));
     publish(&node.address, 0..200);
     eventually("all messages are archived", || {
-        let shown = get(&node.address, "/store").json();
-        (shown["cloud"]["message_count"] == json!(200)).then_some(())
+        let stats = get(&node.address, "/store").json();
+        (stats["cloud"]["message_count"] == json!(200)).then_some(())
     });
 }
 
 #[test]
-fn a_key_that_is_refused_is_named_and_nothing_waits_for_it() {
-    let refuses = |service: &Service| service.takes_any_key(false);
-    let Some(service) = Service::find().filter(|service| refuses(service).is_some()) else {
+fn rejected_credentials_are_reported_and_do_not_block_publishes() {
+    let require_keys = |service: &S3Service| service.accept_any_key(false);
+    let Some(service) = S3Service::find().filter(|service| require_keys(service).is_some()) else {
         println!("SKIPPED: needs a local moto server, whose authentication can be switched");
         return;
     };
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(folder.path(), &service.flags(BUCKET));
     publish(&node.address, 0..200);
-    let said = eventually("an archive problem is reported", || {
-        let shown = get(&node.address, "/store").json();
-        (shown["archive"]["problems"] != json!([])).then(|| shown.to_string())
+    let report = eventually("an archive problem is reported", || {
+        let stats = get(&node.address, "/store").json();
+        (stats["archive"]["problems"] != json!([])).then(|| stats.to_string())
     });
-    assert!(said.contains("InvalidAccessKeyId"), "{said}");
-    service.takes_any_key(true);
+    assert!(report.contains("InvalidAccessKeyId"), "{report}");
+    service.accept_any_key(true);
     eventually("all messages are archived", || {
-        let shown = get(&node.address, "/store").json();
-        (shown["cloud"]["message_count"] == json!(200)).then_some(())
+        let stats = get(&node.address, "/store").json();
+        (stats["cloud"]["message_count"] == json!(200)).then_some(())
     });
 }

@@ -95,8 +95,8 @@ fn unusable_store_is_reported_before_anything_is_archived() {
         (dead_endpoint("http"), "onnection refused"),
     ] {
         let (node, _folder) = start(&endpoint, &[]);
-        let shown = health(&node);
-        assert!(shown.contains(cause) && !shown.contains(r#""ok""#), "{shown}");
+        let report = health(&node);
+        assert!(report.contains(cause) && !report.contains(r#""ok""#), "{report}");
         let url = format!("http://{}", node.address);
         let output = run(command(SPRAWLCTL).args(["-n", &url, "diagnose"]));
         let printed = String::from_utf8_lossy(&output.stdout);
@@ -129,7 +129,7 @@ fn proxy_variables_are_honoured() {
 }
 
 #[test]
-fn unusable_ca_bundle_stops_the_start() {
+fn unusable_ca_bundle_fails_startup() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let corrupt = folder.path().join("corrupt.pem");
     let text = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
@@ -138,8 +138,8 @@ fn unusable_ca_bundle_stops_the_start() {
     for (path, cause) in [(corrupt, "no valid PEM certificate"), (missing, "cannot be read")] {
         let mut node = node_command(folder.path(), &dead_endpoint("https"), &[]);
         let output = run(node.env("AWS_CA_BUNDLE", path));
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{said}");
-        assert!(said.contains("AWS_CA_BUNDLE") && said.contains(cause), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert!(stderr.contains("AWS_CA_BUNDLE") && stderr.contains(cause), "{stderr}");
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::bad_input::{GROWTH_BYTES_MAX, is_problem, resident};
+use crate::bad_input::{GROWTH_BYTES_MAX, assert_problem, resident_bytes};
 use crate::http::{Connection, get, request};
 use crate::process::{Node, run};
 use crate::sprawlctl::ctl;
@@ -20,9 +20,15 @@ fn ok(node: &Node, method: &str, path: &str, body: Value) -> Value {
 }
 
 #[track_caller]
-fn refused(node: &Node, method: &str, path: &str, body: Value, (status, detail): (u16, &str)) {
+fn assert_rejected(
+    node: &Node,
+    method: &str,
+    path: &str,
+    body: Value,
+    (status, detail): (u16, &str),
+) {
     let body = body.to_string();
-    is_problem(&request(&node.address, method, path, &body), status, detail, &body);
+    assert_problem(&request(&node.address, method, path, &body), status, detail, &body);
 }
 
 #[test]
@@ -31,7 +37,7 @@ fn patch_removes_a_filter_and_an_expiry() {
     let filter = json!({"headers": {"Region": "eu"}});
     ok(&node, "POST", "/subscribe", json!({"id": "s", "topics": ["t"], "filter": filter}));
     let plain = json!({"id": "s", "topics": ["t"]});
-    refused(&node, "POST", "/subscribe", plain.clone(), (409, "it has a filter"));
+    assert_rejected(&node, "POST", "/subscribe", plain.clone(), (409, "it has a filter"));
 
     let raw = "POST /topics/t/messages HTTP/1.1\r\nhost: node\r\nSprawl-Header-Region: eu\r\n\
                content-length: 3\r\n\r\nraw";
@@ -41,13 +47,19 @@ fn patch_removes_a_filter_and_an_expiry() {
     assert_eq!(String::from_utf8_lossy(&printed.stdout).trim(), "raw", "{printed:?}");
 
     let path = "/subscriptions/s";
-    refused(&node, "PATCH", path, json!({"max_deliver": 0}), (422, "max_deliver: "));
-    refused(&node, "PATCH", path, json!({"topics": ["u"]}), (400, "field 'topics'"));
-    refused(&node, "PATCH", path, json!({"filter": {"key": []}}), (422, "matches no message"));
-    let shown = ok(&node, "PATCH", path, json!({"ack_wait": "5s"}));
-    assert_eq!((&shown["ack_wait"], &shown["filter"]), (&json!(5.0), &filter));
-    let shown = ok(&node, "PATCH", path, json!({"filter": null, "expires": null}));
-    assert_eq!((shown.get("filter"), shown.get("expires")), (None, Some(&Value::Null)));
+    assert_rejected(&node, "PATCH", path, json!({"max_deliver": 0}), (422, "max_deliver: "));
+    assert_rejected(&node, "PATCH", path, json!({"topics": ["u"]}), (400, "field 'topics'"));
+    assert_rejected(
+        &node,
+        "PATCH",
+        path,
+        json!({"filter": {"key": []}}),
+        (422, "matches no message"),
+    );
+    let response = ok(&node, "PATCH", path, json!({"ack_wait": "5s"}));
+    assert_eq!((&response["ack_wait"], &response["filter"]), (&json!(5.0), &filter));
+    let response = ok(&node, "PATCH", path, json!({"filter": null, "expires": null}));
+    assert_eq!((response.get("filter"), response.get("expires")), (None, Some(&Value::Null)));
     ok(&node, "POST", "/subscribe", plain);
     ok(&node, "POST", "/publish", json!({"topic": "t", "payload": "unfiltered"}));
     let pulled = get(&node.address, "/subscriptions/s/messages?wait=30s").json();
@@ -58,7 +70,7 @@ fn patch_removes_a_filter_and_an_expiry() {
 }
 
 #[test]
-fn a_start_in_the_future_is_refused() {
+fn start_position_in_the_future_is_rejected() {
     let (node, _folder) = start(&[]);
     ok(&node, "POST", "/publish", json!({"topic": "t", "payload": "x"}));
     let from = |topic: &str, from: Value| json!({"topics": [topic], "from": from});
@@ -68,11 +80,11 @@ fn a_start_in_the_future_is_refused() {
         (from("missing", json!(1)), "beyond the end"),
         (from("t", json!("2999-01-01T00:00:00Z")), "is in the future"),
     ] {
-        refused(&node, "POST", "/subscribe", body, (422, detail));
+        assert_rejected(&node, "POST", "/subscribe", body, (422, detail));
     }
     assert_eq!(get(&node.address, "/subscriptions").json()["count"], 0);
     let waiting = get(&node.address, "/topics/t/messages?at=2999-01-01T00:00:00Z&wait=1s");
-    is_problem(&waiting, 422, "is in the future", "a read that waits");
+    assert_problem(&waiting, 422, "is in the future", "a read that waits");
     ok(&node, "POST", "/subscribe", from("t", json!(1)));
     let id = ok(&node, "POST", "/subscribe", from("t", json!("2020-01-01")))["id"].clone();
     let path = format!("/subscriptions/{}", id.as_str().expect("an id"));
@@ -83,14 +95,14 @@ fn a_start_in_the_future_is_refused() {
 fn topic_settings_that_cannot_take_effect_are_reported() {
     let (node, _folder) = start(&[]);
     let above = (422, "min_in_sync: 3 is above replication");
-    refused(&node, "PUT", "/topics/t", json!({"replication": 1, "min_in_sync": 3}), above);
-    let shown = ok(&node, "PUT", "/topics/t", json!({"min_in_sync": 3}));
-    assert!(shown["warnings"][0].to_string().contains("only 1 is in effect"), "{shown}");
-    refused(&node, "PATCH", "/topics/t", json!({"replication": 2}), above);
-    let shown = ok(&node, "PUT", "/topics/t", json!({"max_message_bytes": "32MiB"}));
-    assert!(shown["warnings"][0].to_string().contains("--body-max-size"), "{shown}");
+    assert_rejected(&node, "PUT", "/topics/t", json!({"replication": 1, "min_in_sync": 3}), above);
+    let response = ok(&node, "PUT", "/topics/t", json!({"min_in_sync": 3}));
+    assert!(response["warnings"][0].to_string().contains("only 1 is in effect"), "{response}");
+    assert_rejected(&node, "PATCH", "/topics/t", json!({"replication": 2}), above);
+    let response = ok(&node, "PUT", "/topics/t", json!({"max_message_bytes": "32MiB"}));
+    assert!(response["warnings"][0].to_string().contains("--body-max-size"), "{response}");
     let again = json!({"dead_letter_topic": "other"});
-    refused(&node, "PUT", "/topics/_dead.t", again, (422, "holds dead letters"));
+    assert_rejected(&node, "PUT", "/topics/_dead.t", again, (422, "holds dead letters"));
 }
 
 #[test]
@@ -98,18 +110,24 @@ fn creation_options_reach_every_endpoint() {
     let flags = ["--max-topics", "1", "--max-subscriptions", "1", "--auto-create-topics", "false"];
     let (node, _folder) = start(&flags);
     let missing = (404, "--auto-create-topics is off");
-    refused(&node, "POST", "/publish", json!({"topic": "t", "payload": "x"}), missing);
-    refused(&node, "POST", "/subscribe", json!({"topics": ["t"]}), missing);
+    assert_rejected(&node, "POST", "/publish", json!({"topic": "t", "payload": "x"}), missing);
+    assert_rejected(&node, "POST", "/subscribe", json!({"topics": ["t"]}), missing);
     ok(&node, "PUT", "/topics/t", json!({}));
-    refused(&node, "PUT", "/topics/u", json!({}), (409, "--max-topics"));
+    assert_rejected(&node, "PUT", "/topics/u", json!({}), (409, "--max-topics"));
     ok(&node, "POST", "/subscribe", json!({"topics": ["t"]}));
-    refused(&node, "POST", "/subscribe", json!({"topics": ["t"]}), (409, "--max-subscriptions"));
+    assert_rejected(
+        &node,
+        "POST",
+        "/subscribe",
+        json!({"topics": ["t"]}),
+        (409, "--max-subscriptions"),
+    );
 }
 
 #[test]
-fn a_refused_subscription_takes_about_the_memory_of_its_body() {
+fn rejected_subscription_uses_memory_proportional_to_its_body() {
     let (node, _folder) = start(&[]);
-    let before = resident(&node);
+    let before = resident_bytes(&node);
     let objects = format!("[{}1]", r#"{"a":1},"#.repeat(200_000));
     let texts = format!(r#"[{}"1"]"#, r#""1","#.repeat(800_000));
     for fields in [
@@ -121,7 +139,7 @@ fn a_refused_subscription_takes_about_the_memory_of_its_body() {
     ] {
         let reply = request(&node.address, "POST", "/subscribe", &format!("{{{fields}}}"));
         assert!(matches!(reply.status, 400 | 422), "{}", reply.json());
-        let growth = resident(&node).saturating_sub(before);
+        let growth = resident_bytes(&node).saturating_sub(before);
         assert!(growth < GROWTH_BYTES_MAX, "{growth} bytes after {}", &fields[..30]);
     }
 }

@@ -43,7 +43,7 @@ fn sigterm_under_load_loses_nothing() {
 }
 
 #[test]
-fn a_long_poll_does_not_hold_up_the_end() {
+fn long_poll_does_not_delay_shutdown() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = node.address.clone();
@@ -84,9 +84,9 @@ pub(crate) fn connections_to(port: u16, states: &[&str]) -> usize {
 }
 
 #[test]
-fn an_interrupt_ends_it_too() {
+fn sigint_shuts_down_cleanly() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     signal(node.pid(), "INT");
-    assert_eq!(node.ended().code(), Some(0));
+    assert_eq!(node.wait_for_exit().code(), Some(0));
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::addresses::publish;
 use crate::http::read_all;
-use crate::nodes::{Nodes, all_healthy, copies, vote};
+use crate::nodes::{Nodes, all_healthy, effective_replicas, has_voters};
 use crate::process::{eventually, free_port};
 
 /// The delay in each direction.
@@ -98,14 +98,14 @@ fn cluster_elects_and_fails_over_at_a_300_ms_round_trip() {
     for (at, proxy) in proxies.iter().enumerate() {
         nodes.start_with(at, &["--advertise-port", proxy, "--node-id", &nodes.name(at)]);
     }
-    nodes.voters_changed(3);
-    nodes.settled("three voters", |shown| all_healthy(shown, 3) && vote(shown, 3));
+    nodes.wait_for_voter_change(3);
+    nodes.wait_for("three voters", |status| all_healthy(status, 3) && has_voters(status, 3));
     publish(nodes.node(1), "before");
-    eventually("three replicas", || (copies(&nodes, 1, "t") == 3).then_some(()));
+    eventually("three replicas", || (effective_replicas(&nodes, 1, "t") == 3).then_some(()));
 
-    let old = nodes.settled("a leader", |_| true)["leader"].clone();
-    nodes.kill(nodes.at(&old));
-    nodes.settled("another leader", |shown| shown["leader"] != old);
+    let old = nodes.wait_for("a leader", |_| true)["leader"].clone();
+    nodes.kill(nodes.index_of(&old));
+    nodes.wait_for("another leader", |status| status["leader"] != old);
     let survivor = nodes.node(nodes.live().next().expect("two nodes run"));
     publish(survivor, "after");
     assert_eq!(read_all(&survivor.address, "t").len(), 2);

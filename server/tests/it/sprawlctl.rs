@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use serde_json::{Value, json};
 
 use crate::http::{get, read_all, request};
-use crate::process::{Node, SPRAWLCTL, command, end_of, free_port, run, signal};
+use crate::process::{Node, SPRAWLCTL, command, free_port, run, signal, wait_for_exit};
 
 pub(crate) fn ctl(address: &str) -> Command {
     let mut ctl = command(SPRAWLCTL);
@@ -21,17 +21,17 @@ pub(crate) fn lines(output: &Output) -> Vec<String> {
 }
 
 #[track_caller]
-pub(crate) fn said(output: &Output) -> String {
+pub(crate) fn stderr_of(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).expect("valid text")
 }
 
 #[test]
-fn it_publishes_what_it_is_told() {
+fn publish_takes_payloads_from_flags_files_and_stdin() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     let output = run(ctl(at).args(["publish", "-t", "t", "-p", "--text, unaltered", "--key", "k"]));
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr_of(&output));
     let id = lines(&output)[0].split(' ').next().unwrap_or_default().to_owned();
     let message = &read_all(at, "t")[0];
     assert_eq!((&message["id"], &message["key"]), (&json!(id), &json!("k")));
@@ -49,12 +49,12 @@ fn it_publishes_what_it_is_told() {
         .spawn()
         .expect("start the process");
     child.stdin.take().expect("piped").write_all(b"from\nstdin\n").expect("write the input");
-    assert!(end_of(&mut child).success());
+    assert!(wait_for_exit(&mut child).success());
     assert_eq!(read_all(at, "in")[0]["payload"], "from\nstdin\n");
 
     let many = ["publish", "-t", "many", "-p", "x", "-c", "150", "-P", "20", "--output", "json"];
     let output = run(ctl(at).args(many));
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr_of(&output));
     let printed = lines(&output);
     let mut ids: Vec<String> = printed
         .iter()
@@ -66,36 +66,36 @@ fn it_publishes_what_it_is_told() {
 }
 
 #[test]
-fn it_fails_aloud() {
+fn failures_print_one_line_and_exit_nonzero() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    let nobody = format!("127.0.0.1:{}", free_port());
+    let unreachable = format!("127.0.0.1:{}", free_port());
     let at = &node.address;
     let cases: [(&str, &[&str], i32, &str); 12] = [
-        (&nobody, &["publish", "-t", "t", "-p", "x", "--patience", "1s"], 1, "cannot reach"),
-        (&nobody, &["topics"], 1, "is a node running there?"),
-        (&nobody, &["status", "--output", "json"], 1, "cannot reach"),
+        (&unreachable, &["publish", "-t", "t", "-p", "x", "--patience", "1s"], 1, "cannot reach"),
+        (&unreachable, &["topics"], 1, "is a node running there?"),
+        (&unreachable, &["status", "--output", "json"], 1, "cannot reach"),
         (at, &["publish", "-t", "a b", "-p", "x"], 1, "is not stored: topic: a name"),
         (at, &["publish", "-t", "t", "--file", "/nowhere"], 1, "the file /nowhere"),
         (at, &["subscribe", "-t", "t", "--from", "never"], 1, "a time is written as RFC 3339"),
         (at, &["fetch", "-t", "absent"], 1, "there is no topic 'absent'"),
         (at, &["fetch", "-t", "a b"], 2, "a b"),
-        (&nobody, &["test", "--patience", "1s"], 1, "cannot reach"),
-        (&nobody, &["bench", "--patience", "1s"], 1, "is a node running there?"),
+        (&unreachable, &["test", "--patience", "1s"], 1, "cannot reach"),
+        (&unreachable, &["bench", "--patience", "1s"], 1, "is a node running there?"),
         (at, &["publish", "-p", "x"], 2, "--topic"),
         (at, &["dance"], 2, "dance"),
     ];
-    for (node, arguments, code, wanted) in cases {
+    for (node, arguments, code, expected) in cases {
         let output = run(ctl(node).args(arguments));
-        let said = said(&output);
-        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
-        assert!(said.contains(wanted), "{arguments:?}: {said}");
-        assert_eq!(said.trim_end().lines().count(), 1, "{arguments:?}: {said}");
+        let actual = stderr_of(&output);
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {actual}");
+        assert!(actual.contains(expected), "{arguments:?}: {actual}");
+        assert_eq!(actual.trim_end().lines().count(), 1, "{arguments:?}: {actual}");
     }
 }
 
 #[test]
-fn it_goes_on_when_the_node_comes_back() {
+fn publish_waits_for_a_node_to_start() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
     let port = free_port();
@@ -106,12 +106,12 @@ fn it_goes_on_when_the_node_comes_back() {
         .spawn()
         .expect("start the process");
     let node = Node::start_with(&data, &["--http-port", &port]);
-    assert!(end_of(&mut child).success());
+    assert!(wait_for_exit(&mut child).success());
     assert_eq!(read_all(&node.address, "t").len(), 1);
 }
 
 #[test]
-fn it_subscribes_until_it_is_interrupted() {
+fn subscribe_runs_until_interrupted() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
@@ -121,7 +121,7 @@ fn it_subscribes_until_it_is_interrupted() {
     }
     let first = ["subscribe", "-t", "t", "--id", "s", "--from", "earliest", "--max", "2"];
     let output = run(ctl(at).args(first));
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr_of(&output));
     assert_eq!(lines(&output), ["one", "two"]);
 
     let mut child = ctl(at)
@@ -136,11 +136,11 @@ fn it_subscribes_until_it_is_interrupted() {
     let message: Value = serde_json::from_str(&line).expect("JSON");
     assert_eq!((&message["payload"], &message["attempt"]), (&json!("three"), &json!(1)));
     signal(child.id(), "INT");
-    assert_eq!(end_of(&mut child).code(), Some(0));
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0));
 }
 
 #[test]
-fn it_shows_and_diagnoses() {
+fn topics_status_and_diagnose_report_the_node() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
@@ -150,11 +150,11 @@ fn it_shows_and_diagnoses() {
     assert!(printed[0].starts_with("TOPIC") && printed[1].starts_with("orders  1 "), "{printed:?}");
     for (arguments, path) in [("topics", "/topics"), ("status", "/status")] {
         let output = run(ctl(at).args([arguments, "--output", "json"]));
-        let shown: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-        let said = get(at, path).json();
+        let parsed: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        let actual = get(at, path).json();
         let fields =
             |value: &Value| value.as_object().map(|o| o.keys().cloned().collect::<Vec<_>>());
-        assert_eq!(fields(&shown), fields(&said));
+        assert_eq!(fields(&parsed), fields(&actual));
     }
     let output = run(ctl(at).arg("status"));
     let printed = lines(&output);
@@ -165,8 +165,8 @@ fn it_shows_and_diagnoses() {
     let output = run(ctl(at).arg("diagnose"));
     assert!(output.status.success(), "{:?}", lines(&output));
     assert_eq!(lines(&output).last().map(String::as_str), Some("nothing is wrong"));
-    let nobody = format!("127.0.0.1:{}", free_port());
-    let output = run(ctl(&nobody).args(["diagnose", "--output", "json"]));
+    let unreachable = format!("127.0.0.1:{}", free_port());
+    let output = run(ctl(&unreachable).args(["diagnose", "--output", "json"]));
     assert_eq!(output.status.code(), Some(1));
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(report["ok"], false);
@@ -175,15 +175,15 @@ fn it_shows_and_diagnoses() {
 }
 
 #[test]
-fn it_fetches_without_a_subscription() {
+fn fetch_reads_without_a_subscription() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
     let output = run(ctl(at).args(["publish", "-t", "t", "-p", "x", "-c", "1100", "-P", "50"]));
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr_of(&output));
     for (arguments, count) in [(&[][..], 1_100), (&["--offset", "1098"], 2), (&["--max", "3"], 3)] {
         let output = run(ctl(at).args(["fetch", "-t", "t"]).args(arguments));
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", stderr_of(&output));
         let printed = lines(&output);
         assert_eq!(printed.len(), count, "{arguments:?}");
         assert!(printed.iter().all(|line| line == "x"), "{arguments:?}");
@@ -200,13 +200,13 @@ fn it_fetches_without_a_subscription() {
         .spawn()
         .expect("start the process");
     request(at, "POST", "/publish", r#"{"topic":"t","payload":"awaited"}"#);
-    assert!(end_of(&mut child).success());
+    assert!(wait_for_exit(&mut child).success());
     let printed = child.wait_with_output().expect("the process has exited");
     assert_eq!(lines(&printed), ["awaited"]);
 }
 
 #[test]
-fn it_lists_subscriptions() {
+fn subscriptions_are_listed() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
@@ -216,22 +216,22 @@ fn it_lists_subscriptions() {
     assert!(printed[0].starts_with("SUBSCRIPTION  TOPICS"), "{printed:?}");
     assert_eq!(printed[1], "billing       orders  earliest  5.0          0        0");
     let output = run(ctl(at).args(["subscriptions", "--output", "json"]));
-    let shown: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    assert_eq!(shown, get(at, "/subscriptions").json());
+    let parsed: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!(parsed, get(at, "/subscriptions").json());
 }
 
 #[test]
-fn shells_understand_its_completions() {
+fn completions_are_generated_for_every_shell() {
     for shell in ["bash", "zsh", "fish", "powershell", "elvish"] {
         let output = run(ctl("unused:1").args(["completions", shell]));
-        assert!(output.status.success(), "{shell}: {}", said(&output));
+        assert!(output.status.success(), "{shell}: {}", stderr_of(&output));
         let script = lines(&output);
         assert!(script.iter().any(|line| line.contains("diagnose")), "{shell}");
         if shell == "bash" {
             let file = tempfile::NamedTempFile::new().expect("a file");
             std::fs::write(&file, &output.stdout).expect("write the file");
             let parsed = run(Command::new("bash").arg("-n").arg(file.path()));
-            assert!(parsed.status.success(), "{}", said(&parsed));
+            assert!(parsed.status.success(), "{}", stderr_of(&parsed));
         }
     }
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::http::{get, read_all, request};
 use crate::process::{Node, SPRAWLCTL, command, eventually, free_port, run};
-use crate::sprawlctl::{ctl, lines, said};
+use crate::sprawlctl::{ctl, lines, stderr_of};
 
 fn start() -> (tempfile::TempDir, Node) {
     let folder = tempfile::tempdir().expect("create temp dir");
@@ -16,18 +16,21 @@ fn start() -> (tempfile::TempDir, Node) {
 #[track_caller]
 fn succeeds(at: &str, arguments: &str) -> Vec<String> {
     let output = run(ctl(at).args(arguments.split(' ')));
-    assert!(output.status.success(), "{arguments}: {}", said(&output));
+    assert!(output.status.success(), "{arguments}: {}", stderr_of(&output));
     lines(&output)
 }
 
 #[track_caller]
 fn fails(at: &str, arguments: &str, cause: &str) {
     let output = run(ctl(at).args(arguments.split(' ')));
-    assert!(!output.status.success() && said(&output).contains(cause), "{arguments}: {output:?}");
+    assert!(
+        !output.status.success() && stderr_of(&output).contains(cause),
+        "{arguments}: {output:?}"
+    );
 }
 
 #[track_caller]
-fn shown(at: &str, arguments: &str) -> Value {
+fn json_output(at: &str, arguments: &str) -> Value {
     serde_json::from_str(&succeeds(at, &format!("{arguments} --output json"))[0]).expect("JSON")
 }
 
@@ -39,7 +42,7 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
     fails(at, "topics create t", "exists");
     fails(at, "topics update t", "no setting");
     succeeds(at, "topics update -t t --retention none --ttl 1h");
-    let config = &shown(at, "topics describe t")["config"];
+    let config = &json_output(at, "topics describe t")["config"];
     let settings = ["partitions", "retention", "retention_bytes", "ttl"].map(|name| &config[name]);
     assert_eq!(json!(settings), json!([3, null, 4 << 20, 3_600.0]));
     assert!(succeeds(at, "topics describe t").iter().any(|line| line.starts_with("PARTITION")));
@@ -50,9 +53,9 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
     assert_eq!(get(at, "/subscriptions").json()["count"], 0);
 
     succeeds(at, "topics purge t");
-    assert_eq!(shown(at, "topics describe t")["message_count"], 0);
+    assert_eq!(json_output(at, "topics describe t")["message_count"], 0);
     succeeds(at, "topics delete t");
-    assert_eq!(shown(at, "topics")["count"], 0);
+    assert_eq!(json_output(at, "topics")["count"], 0);
 }
 
 #[test]
@@ -60,7 +63,7 @@ fn subscriptions_are_described_changed_and_deleted() {
     let (_folder, node) = start();
     let at = &node.address;
     request(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"],"filter":{"key":"k"}}"#);
-    assert_eq!(shown(at, "subscriptions describe s")["filter"], json!({"key": "k"}));
+    assert_eq!(json_output(at, "subscriptions describe s")["filter"], json!({"key": "k"}));
     succeeds(at, "subscriptions delete s");
     fails(at, "subscriptions describe s", "no subscription");
 }
@@ -71,7 +74,7 @@ fn dead_letters_of_a_shared_topic_are_not_removed_by_accident() {
     let at = &node.address;
     for topic in ["a", "b"] {
         succeeds(at, &format!("topics create {topic} --dead-letter-topic failed"));
-        assert_eq!(shown(at, &format!("dead-letters purge {topic}"))["topic"], "failed");
+        assert_eq!(json_output(at, &format!("dead-letters purge {topic}"))["topic"], "failed");
     }
     request(at, "POST", "/subscribe", r#"{"id":"s","topics":["a","b"]}"#);
     for (count, topic) in [(1, "a"), (2, "b")] {
@@ -87,9 +90,9 @@ fn dead_letters_of_a_shared_topic_are_not_removed_by_accident() {
     assert_eq!(succeeds(at, "dead-letters list failed").len(), 3);
     fails(at, "dead-letters purge a", "--all");
     fails(at, "dead-letters redrive a", "--all");
-    assert_eq!(shown(at, "dead-letters redrive a --all --max 1")["left"], 1);
+    assert_eq!(json_output(at, "dead-letters redrive a --all --max 1")["left"], 1);
     assert_eq!(read_all(at, "a").len(), 2);
-    assert_eq!(shown(at, "dead-letters purge b")["purged"], 1);
+    assert_eq!(json_output(at, "dead-letters purge b")["purged"], 1);
     assert_eq!(read_all(at, "failed").len(), 0);
 }
 
@@ -122,9 +125,9 @@ fn without_a_node_commands_fail_with_one_line_and_no_secret() {
         ["publish -t t -p x -c 50", "subscribe -t t", "tail t", "topics delete t", "test"];
     for arguments in commands {
         let output = run(command(SPRAWLCTL).args(["-n", &url]).args(arguments.split(' ')));
-        let said = said(&output);
-        assert_eq!((output.status.code(), said.lines().count()), (Some(1), 1), "{said}");
-        assert!(said.contains(&format!("cannot reach http://127.0.0.1:{port}:")), "{said}");
+        let stderr = stderr_of(&output);
+        assert_eq!((output.status.code(), stderr.lines().count()), (Some(1), 1), "{stderr}");
+        assert!(stderr.contains(&format!("cannot reach http://127.0.0.1:{port}:")), "{stderr}");
     }
     let split = url.replace('@', ",x@");
     let https = url.replace("http", "https");
@@ -139,7 +142,7 @@ fn without_a_node_commands_fail_with_one_line_and_no_secret() {
     ];
     for arguments in cases {
         let output = run(command(SPRAWLCTL).env("SPRAWL_NODES", &url).args(arguments));
-        let all = lines(&output).concat() + &said(&output);
+        let all = lines(&output).concat() + &stderr_of(&output);
         assert!(!all.is_empty() && !all.contains("s3cret"), "{all}");
     }
 }

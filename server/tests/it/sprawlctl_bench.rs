@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::fault_proxy;
+use crate::fault_proxy::{ProxyRequest, ProxyResponse};
 use crate::http::get;
-use crate::meddler;
-use crate::meddler::{Asked, Said};
 use crate::process::{Node, eventually, run};
-use crate::sprawlctl::{ctl, lines, said};
+use crate::sprawlctl::{ctl, lines, stderr_of};
 
 #[track_caller]
 fn bench(address: &str, arguments: &[&str]) -> (Output, Value) {
@@ -30,13 +30,13 @@ fn percentiles(latency: &Value) -> Vec<f64> {
 }
 
 #[test]
-fn it_reports_what_the_node_stored() {
+fn report_matches_what_the_node_stored() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let arguments = ["--rate", "200", "--duration", "1s", "--topics", "3", "--subscribe"];
     let (output, report) = bench(&node.address, &arguments);
-    assert!(output.status.success(), "{}", said(&output));
-    for (field, wanted) in [
+    assert!(output.status.success(), "{}", stderr_of(&output));
+    for (field, expected) in [
         ("ok", json!(true)),
         ("asked_rate", json!(200)),
         ("messages", json!(200)),
@@ -44,7 +44,7 @@ fn it_reports_what_the_node_stored() {
         ("failed", json!({})),
         ("size", json!(1_024)),
     ] {
-        assert_eq!(report[field], wanted, "{field}: {report}");
+        assert_eq!(report[field], expected, "{field}: {report}");
     }
     let rate = report["achieved_rate"].as_f64().expect("a rate");
     assert!(rate > 0.0 && rate <= 200.0, "{report}");
@@ -66,45 +66,45 @@ fn it_reports_what_the_node_stored() {
 }
 
 #[test]
-fn refusals_are_counted_tried_again_and_told() {
+fn rejections_are_counted_retried_and_reported() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    let (address, refused) = (node.address.clone(), Mutex::new(0));
+    let (address, rejected) = (node.address.clone(), Mutex::new(0));
     let problem = |status: u16, kind: &str| {
         let kind = format!("urn:sprawl:problem:{kind}");
-        Said::json(status, &json!({ "type": kind, "status": status }))
+        ProxyResponse::json(status, &json!({ "type": kind, "status": status }))
     };
-    let proxy = meddler::start(move |asked| {
-        let mut refused = refused.lock().expect("the lock is not poisoned");
-        if asked.publishes(3) && *refused < 2 {
-            *refused += 1;
+    let proxy = fault_proxy::start(move |request| {
+        let mut rejected = rejected.lock().expect("the lock is not poisoned");
+        if request.publishes(3) && *rejected < 2 {
+            *rejected += 1;
             return problem(503, "overloaded");
         }
-        if asked.publishes(5) { problem(400, "malformed") } else { asked.forward(&address) }
+        if request.publishes(5) { problem(400, "malformed") } else { request.forward(&address) }
     });
     let (output, report) = bench(&proxy, &["--rate", "100", "--duration", "200ms"]);
-    assert_eq!(output.status.code(), Some(1), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(1), "{}", stderr_of(&output));
     assert_eq!(report["retried"], json!({ "503 overloaded": 2 }), "{report}");
     assert_eq!(report["failed"], json!({ "400 malformed": 1 }), "{report}");
     assert_eq!((&report["ok"], &report["stored"]), (&json!(false), &json!(19)), "{report}");
 }
 
 #[test]
-fn a_node_that_stands_still_stands_in_the_percentiles() {
-    const STILL: Duration = Duration::from_millis(800);
+fn node_stall_shows_in_the_percentiles() {
+    const STALL: Duration = Duration::from_millis(800);
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let address = node.address.clone();
-    let proxy = meddler::start(move |asked| {
+    let proxy = fault_proxy::start(move |request| {
         let began = Instant::now();
-        if asked.publishes(0) {
-            eventually("the end of the stall", || (began.elapsed() >= STILL).then_some(()));
+        if request.publishes(0) {
+            eventually("the end of the stall", || (began.elapsed() >= STALL).then_some(()));
         }
-        asked.forward(&address)
+        request.forward(&address)
     });
     let arguments = ["--rate", "100", "--duration", "1s", "--connections", "1"];
     let (output, report) = bench(&proxy, &arguments);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr_of(&output));
     // Only one request in a hundred was slow, but four fifths of the messages were due during it.
     let found = percentiles(&report["latency_ms"]);
     assert!(found[0] > 100.0 && found[4] >= 800.0, "{report}");
@@ -112,43 +112,45 @@ fn a_node_that_stands_still_stands_in_the_percentiles() {
 }
 
 #[test]
-fn a_batch_has_an_answer_for_each_message() {
+fn batch_outcomes_are_counted_per_message() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let address = node.address.clone();
     // Emulate the batch endpoint with single publishes, and reject the second-to-last message once.
-    let refused = Mutex::new(false);
-    let proxy = meddler::start(move |asked| {
-        if asked.path != "/publish/batch" {
-            return asked.forward(&address);
+    let rejected = Mutex::new(false);
+    let proxy = fault_proxy::start(move |request| {
+        if request.path != "/publish/batch" {
+            return request.forward(&address);
         }
         let one = |line: &[u8]| {
             let (method, path) = ("POST".to_owned(), "/publish".to_owned());
-            let one = Asked { method, path, body: line.to_vec() };
-            let mut refused = refused.lock().expect("the lock is not poisoned");
-            if one.publishes(18) && !*refused {
-                *refused = true;
+            let one = ProxyRequest { method, path, body: line.to_vec() };
+            let mut rejected = rejected.lock().expect("the lock is not poisoned");
+            if one.publishes(18) && !*rejected {
+                *rejected = true;
                 return json!({ "type": "urn:sprawl:problem:overloaded", "status": 503 });
             }
             serde_json::from_slice::<Value>(&one.forward(&address).body).expect("JSON")
         };
-        let lines = asked.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        Said::json(207, &lines.map(one).collect())
+        let lines = request.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+        ProxyResponse::json(207, &lines.map(one).collect())
     });
     let arguments = ["--rate", "100", "--duration", "200ms", "--batch", "8"];
     let (output, report) = bench(&proxy, &arguments);
-    assert!(output.status.success(), "{} {report}", said(&output));
+    assert!(output.status.success(), "{} {report}", stderr_of(&output));
     assert_eq!((&report["stored"], &report["batch"]), (&json!(20), &json!(8)), "{report}");
     assert_eq!(report["retried"], json!({ "503 overloaded": 1 }), "{report}");
 
-    let without = meddler::start(|asked| match asked.path.as_str() {
-        "/publish/batch" => Said::json(404, &json!({ "status": 404 })),
-        _ => Said::json(200, &json!({ "status": "published", "partition": 0, "offset": 0 })),
+    let without = fault_proxy::start(|request| match request.path.as_str() {
+        "/publish/batch" => ProxyResponse::json(404, &json!({ "status": 404 })),
+        _ => {
+            ProxyResponse::json(200, &json!({ "status": "published", "partition": 0, "offset": 0 }))
+        }
     });
     let (output, _) = bench(&without, &arguments);
-    let said = said(&output);
+    let stderr = stderr_of(&output);
     assert!(
-        !output.status.success() && said.contains("does not have POST /publish/batch"),
-        "{said}"
+        !output.status.success() && stderr.contains("does not have POST /publish/batch"),
+        "{stderr}"
     );
 }

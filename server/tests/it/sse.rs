@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::http::{get, request};
-use crate::process::{Node, end_of, eventually};
+use crate::process::{Node, eventually, wait_for_exit};
 
 /// One event: its id and its data.
 type Event = (String, Value);
@@ -16,14 +16,14 @@ type Event = (String, Value);
 /// A stream that curl reads into a file.
 struct Stream {
     curl: Child,
-    heard: PathBuf,
+    output: PathBuf,
 }
 
 impl Stream {
     #[track_caller]
     fn open(node: &Node, folder: &Path, last: Option<&str>, flags: &[&str]) -> Self {
-        let heard = tempfile::Builder::new().tempfile_in(folder).expect("a file");
-        let (file, heard) = heard.keep().expect("keep the temp file");
+        let output = tempfile::Builder::new().tempfile_in(folder).expect("a file");
+        let (file, output) = output.keep().expect("keep the temp file");
         let mut curl = Command::new("curl");
         curl.args(["-sSN", "--max-time", "100"]).args(flags);
         if let Some(last) = last {
@@ -31,22 +31,22 @@ impl Stream {
         }
         curl.arg(format!("http://{}/subscriptions/s/stream", node.address));
         let curl = curl.stdin(Stdio::null()).stdout(file).spawn().expect("curl runs");
-        Self { curl, heard }
+        Self { curl, output }
     }
 
     fn text(&self) -> String {
-        std::fs::read_to_string(&self.heard).expect("a file")
+        std::fs::read_to_string(&self.output).expect("a file")
     }
 
     /// Returns the events that have arrived completely.
     fn events(&self) -> Vec<Event> {
         let text = self.text();
-        let whole = text.rsplit_once("\n\n").map_or("", |(whole, _)| whole);
+        let complete = text.rsplit_once("\n\n").map_or("", |(complete, _)| complete);
         let field = |event: &str, name: &str| {
             let mut lines = event.lines().filter_map(|line| line.split_once(": "));
             lines.find(|(key, _)| *key == name).map(|(_, value)| value.to_owned())
         };
-        let messages = whole.split("\n\n").filter(|event| event.starts_with("event: message\n"));
+        let messages = complete.split("\n\n").filter(|event| event.starts_with("event: message\n"));
         messages
             .map(|event| {
                 let data = field(event, "data").expect("data");
@@ -62,8 +62,8 @@ impl Stream {
     }
 
     #[track_caller]
-    fn ended(&mut self) -> ExitStatus {
-        end_of(&mut self.curl)
+    fn wait_for_exit(&mut self) -> ExitStatus {
+        wait_for_exit(&mut self.curl)
     }
 }
 
@@ -93,7 +93,7 @@ fn payloads(events: &[Event]) -> Vec<&str> {
 }
 
 #[test]
-fn coming_back_acknowledges_and_the_rest_comes_again() {
+fn reconnecting_acknowledges_and_the_rest_is_redelivered() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     subscribe(&node, "3s");
@@ -108,7 +108,7 @@ fn coming_back_acknowledges_and_the_rest_comes_again() {
     assert!(head.contains("content-type: text/event-stream\r\n"), "{head}");
     assert!(head.contains("\r\n\r\nretry: 100\n\n"), "{head}");
     // Without acknowledgements, the node ends the stream cleanly.
-    assert!(first.ended().success());
+    assert!(first.wait_for_exit().success());
 
     let second = Stream::open(&node, folder.path(), Some(&events[1].0), &[]);
     let again = second.wait_for(1);
@@ -122,7 +122,7 @@ fn coming_back_acknowledges_and_the_rest_comes_again() {
 }
 
 #[test]
-fn whoever_only_listens_gets_everything_once() {
+fn listen_only_client_receives_every_message_once() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     subscribe(&node, "60s");
@@ -139,7 +139,7 @@ fn whoever_only_listens_gets_everything_once() {
         let mut events = stream.wait_for(wanted);
         assert_eq!(events.len(), wanted);
         if wanted == 1_000 {
-            assert!(stream.ended().success(), "the stream ends at its message limit");
+            assert!(stream.wait_for_exit().success(), "the stream ends at its message limit");
         }
         last = events.last().map(|(id, _)| id.clone());
         all.append(&mut events);
@@ -150,7 +150,7 @@ fn whoever_only_listens_gets_everything_once() {
 }
 
 #[test]
-fn acknowledging_beside_it_keeps_a_stream_open() {
+fn explicit_acks_keep_a_stream_open() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     subscribe(&node, "30s");
@@ -167,11 +167,11 @@ fn acknowledging_beside_it_keeps_a_stream_open() {
     publish(&node, "two");
     assert_eq!(payloads(&stream.wait_for(2)), ["one", "two"]);
     // The second message is not acknowledged, so the stream ends.
-    assert!(stream.ended().success());
+    assert!(stream.wait_for_exit().success());
 }
 
 #[test]
-fn a_stop_ends_streams_and_an_unknown_subscription_has_none() {
+fn shutdown_ends_streams_and_unknown_subscription_is_404() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let absent = get(&node.address, "/subscriptions/none/stream");
@@ -190,6 +190,6 @@ fn a_stop_ends_streams_and_an_unknown_subscription_has_none() {
     assert_eq!(node.stop().code(), Some(0));
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
     for stream in &mut streams {
-        assert!(stream.ended().success());
+        assert!(stream.wait_for_exit().success());
     }
 }

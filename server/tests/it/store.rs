@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::disk_full::noise;
+use crate::disk_full::random_payload;
 use crate::http::{get, request};
 use crate::process::{Node, SPRAWLCTL, command, run};
 
@@ -15,7 +15,7 @@ fn numbers(tier: &Value) -> (u64, u64) {
 }
 
 #[test]
-fn the_store_shows_what_there_is_and_is_compacted() {
+fn store_reports_usage_and_compaction_reclaims_space() {
     let folder = tempfile::tempdir().expect("create temp dir");
     // A small disk limit gives small write buffers, so the messages are flushed to tables.
     let node = Node::start_with(&folder.path().join("data"), &["--disk-max-size", "64MiB"]);
@@ -25,7 +25,7 @@ fn the_store_shows_what_there_is_and_is_compacted() {
     assert_eq!(empty["disk"]["oldest_message"], Value::Null);
     for topic in ["a", "b"] {
         for number in 0..MESSAGES {
-            let payload = noise(number as u64);
+            let payload = random_payload(number as u64);
             let body = json!({"topic": topic, "id": format!("m{number}"), "payload": payload});
             let reply = request(address, "POST", "/publish", &body.to_string());
             assert_eq!(reply.status, 200);
@@ -49,11 +49,11 @@ fn the_store_shows_what_there_is_and_is_compacted() {
     let after: Value = serde_json::from_slice(&compacted.stdout).expect("JSON");
     assert_eq!((numbers(&after["disk"]), numbers(&after["memory"])), ((all / 2, 1), (all / 2, 1)));
     assert_eq!(after["compaction"]["completed"], 1, "{after}");
-    let taken = |shown: &Value| shown["disk"]["used_bytes"].as_u64().expect("a number");
-    let (before, after) = (taken(&both), taken(&after));
+    let used_bytes = |report: &Value| report["disk"]["used_bytes"].as_u64().expect("a number");
+    let (before, after) = (used_bytes(&both), used_bytes(&after));
     println!("{before} bytes before, {after} after half of them were deleted");
     assert!(after + (all << 19) / 2 < before, "the space of {MESSAGES} MiB was not reclaimed");
-    let shown = run(command(SPRAWLCTL).args(["-n", &url, "store"]));
-    let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
-    assert!(shown.lines().count() == 3 && shown.contains("memory"), "{shown}");
+    let report = run(command(SPRAWLCTL).args(["-n", &url, "store"]));
+    let report = String::from_utf8_lossy(&report.stdout).into_owned();
+    assert!(report.lines().count() == 3 && report.contains("memory"), "{report}");
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::failover::whole;
+use crate::failover::wait_until_healthy;
 use crate::http::{Connection, get, read_all, request};
-use crate::nodes::{Nodes, all_healthy, vote};
-use crate::process::{Node, SPRAWL, SPRAWLCTL, asked, command, eventually, run};
+use crate::nodes::{Nodes, all_healthy, has_voters};
+use crate::process::{Node, SPRAWL, SPRAWLCTL, command, env_count, eventually, run};
 
 pub(crate) const TOPIC: &str = "history";
 /// The number of messages, published in batches of 100 with about `BYTES` each.
@@ -18,19 +18,19 @@ const MESSAGES: usize = 4_000;
 const BYTES: usize = 2_000;
 
 /// Flags for small segments that are uploaded and evicted quickly.
-pub(crate) const SOON: [&str; 6] =
+pub(crate) const FAST_TIERING: [&str; 6] =
     ["--segment-size", "256KiB", "--segment-age", "1s", "--disk-to-cloud-age", "1s"];
 
 /// Creates the object store directory, which must exist before a node starts.
-pub(crate) fn objects(folder: &Path) -> String {
+pub(crate) fn create_store_dir(folder: &Path) -> String {
     let path = folder.join("objects");
     std::fs::create_dir(&path).expect("create the directory");
     path.into_os_string().into_string().expect("UTF-8")
 }
 
 /// Returns the flags that make a node archive quickly to a directory.
-pub(crate) fn archive_in(store: &str) -> Vec<&str> {
-    [&["--storage-type", "folder", "--archive-folder", store], &SOON[..]].concat()
+pub(crate) fn archive_flags(store: &str) -> Vec<&str> {
+    [&["--storage-type", "folder", "--archive-folder", store], &FAST_TIERING[..]].concat()
 }
 
 fn payload(number: usize) -> String {
@@ -60,8 +60,8 @@ pub(crate) fn publish(address: &str, numbers: std::ops::Range<usize>) {
     }
 }
 
-pub(crate) fn count(shown: &Value, tier: &str) -> u64 {
-    shown[tier]["message_count"].as_u64().expect("a number")
+pub(crate) fn tier_count(view: &Value, tier: &str) -> u64 {
+    view[tier]["message_count"].as_u64().expect("a number")
 }
 
 /// Returns a message's number, after checking its payload.
@@ -75,7 +75,7 @@ fn number(message: &Value) -> usize {
 
 /// Asserts that every published message is read exactly once, unaltered.
 #[track_caller]
-pub(crate) fn is_whole(address: &str, published: usize) -> Vec<Value> {
+pub(crate) fn assert_all_readable(address: &str, published: usize) -> Vec<Value> {
     let messages = read_all(address, TOPIC);
     let mut numbers: Vec<usize> = messages.iter().map(number).collect();
     numbers.sort_unstable();
@@ -85,113 +85,117 @@ pub(crate) fn is_whole(address: &str, published: usize) -> Vec<Value> {
 
 /// Asserts that a sample of the messages can be looked up by timestamp.
 #[track_caller]
-fn are_found_by_time(address: &str, messages: &[Value]) {
+fn assert_found_by_time(address: &str, messages: &[Value]) {
     for message in messages.iter().step_by(messages.len().div_ceil(50)) {
         let time = message["timestamp"].as_str();
         let path = format!("/topics/{TOPIC}/messages?max=1&at={}", time.expect("a time"));
         let found = get(address, &path).json();
         let first = messages.iter().find(|one| one["timestamp"].as_str() >= time);
-        assert_eq!(found["messages"][0], *first.expect("at least the message itself matches"), "{path}");
+        assert_eq!(
+            found["messages"][0],
+            *first.expect("at least the message itself matches"),
+            "{path}"
+        );
     }
 }
 
 /// Asserts that a subscription receives every message, pulling from each node in turn.
 #[track_caller]
-fn come_to_a_subscription(nodes: &Nodes, published: usize) {
+fn assert_all_delivered(nodes: &Nodes, published: usize) {
     let body = json!({"topics": [TOPIC], "id": "all", "from": "earliest"}).to_string();
     assert_eq!(request(&nodes.node(0).address, "POST", "/subscribe", &body).status, 200);
-    let mut came = BTreeSet::new();
+    let mut received = BTreeSet::new();
     let mut turns = (0..nodes.nodes.len()).cycle();
     eventually("all messages are delivered", || {
         let address = &nodes.node(turns.next()?).address;
-        let given = get(address, "/subscriptions/all/messages?max=1000&wait=1s").json();
-        let messages = given["messages"].as_array()?;
-        came.extend(messages.iter().map(number));
+        let page = get(address, "/subscriptions/all/messages?max=1000&wait=1s").json();
+        let messages = page["messages"].as_array()?;
+        received.extend(messages.iter().map(number));
         let tokens: Vec<&Value> = messages.iter().map(|message| &message["ack_token"]).collect();
         let body = json!({ "tokens": tokens }).to_string();
         request(address, "POST", "/subscriptions/all/ack", &body);
-        (came.len() == published).then_some(())
+        (received.len() == published).then_some(())
     });
 }
 
 #[test]
-fn a_cluster_archives_through_kills_and_reads_from_both_sides_of_the_seam() {
+fn cluster_archives_across_kills_and_reads_from_both_tiers() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let store = objects(folder.path());
-    let flags = archive_in(&store);
-    archives_through_kills(&flags);
+    let store = create_store_dir(folder.path());
+    let flags = archive_flags(&store);
+    check_archiving_across_kills(&flags);
 }
 
 /// Runs three archiving nodes and kills the partition leader three times. Then reads everything by
 /// offset, by time and through a subscription.
 #[track_caller]
-pub(crate) fn archives_through_kills(flags: &[&str]) {
-    let published = asked("SPRAWL_TEST_MESSAGES", MESSAGES);
+pub(crate) fn check_archiving_across_kills(flags: &[&str]) {
+    let published = env_count("SPRAWL_TEST_MESSAGES", MESSAGES);
     let mut nodes = Nodes::new(3);
     let flags = [flags, &["--memory-max-size", "1MiB"]].concat();
     let seeds = nodes.seeds.clone();
     nodes.start_together(&[0, 1, 2], &[&["--seeds", &seeds], &flags[..]].concat());
-    whole(&nodes);
+    wait_until_healthy(&nodes);
     let part = |number: usize| published * number / 4..published * (number + 1) / 4;
     publish(&nodes.node(0).address, part(0));
     for number in 1..4 {
         let topic = get(&nodes.node(0).address, &format!("/topics/{TOPIC}")).json();
-        let leader = nodes.at(&topic["partitions"][0]["leader"]);
+        let leader = nodes.index_of(&topic["partitions"][0]["leader"]);
         nodes.kill(leader);
         publish(&nodes.node((leader + 1) % 3).address, part(number));
         nodes.start_with(leader, &flags);
-        whole(&nodes);
+        wait_until_healthy(&nodes);
     }
     let kept = eventually("all messages are archived and most are evicted", || {
-        let shown: Vec<Value> =
+        let view: Vec<Value> =
             nodes.live().map(|at| get(&nodes.node(at).address, "/store").json()).collect();
-        let cloud: u64 = shown.iter().map(|one| count(one, "cloud")).sum();
-        let disks: Vec<u64> = shown.iter().map(|one| count(one, "disk")).collect();
+        let cloud: u64 = view.iter().map(|one| tier_count(one, "cloud")).sum();
+        let disks: Vec<u64> = view.iter().map(|one| tier_count(one, "disk")).collect();
         let is_done = cloud >= published as u64 && disks.iter().all(|disk| *disk < 200);
         is_done.then_some(disks)
     });
     println!("of {published} messages the disks keep {kept:?}");
     for at in 0..3 {
         let address = &nodes.node(at).address;
-        are_found_by_time(address, &is_whole(address, published));
+        assert_found_by_time(address, &assert_all_readable(address, published));
     }
-    come_to_a_subscription(&nodes, published);
+    assert_all_delivered(&nodes, published);
 }
 
 #[test]
-fn a_store_that_is_away_is_said_and_caught_up_with() {
+fn object_store_outage_is_reported_and_uploads_catch_up() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let store = objects(folder.path());
-    let flags = archive_in(&store);
+    let store = create_store_dir(folder.path());
+    let flags = archive_flags(&store);
     let node = Node::start_with(&folder.path().join("data"), &flags);
     // Imitate an unmounted archive disk.
     let aside = folder.path().join("aside");
     std::fs::rename(&store, &aside).expect("the directory exists");
     publish(&node.address, 0..500);
-    let shown = eventually("an archive problem is reported", || {
-        let shown = get(&node.address, "/store").json();
-        (shown["archive"]["problems"] != json!([])).then_some(shown)
+    let view = eventually("an archive problem is reported", || {
+        let view = get(&node.address, "/store").json();
+        (view["archive"]["problems"] != json!([])).then_some(view)
     });
-    assert_eq!((count(&shown, "cloud"), count(&shown, "disk")), (0, 500), "{shown}");
-    is_whole(&node.address, 500);
+    assert_eq!((tier_count(&view, "cloud"), tier_count(&view, "disk")), (0, 500), "{view}");
+    assert_all_readable(&node.address, 500);
     let mut again = command(SPRAWL);
     again.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("other")).args(&flags);
-    let said = run(&mut again);
-    assert!(String::from_utf8_lossy(&said.stderr).contains("is its disk mounted?"), "{said:?}");
+    let text = run(&mut again);
+    assert!(String::from_utf8_lossy(&text.stderr).contains("is its disk mounted?"), "{text:?}");
     std::fs::rename(&aside, &store).expect("move the directory back");
     eventually("all messages are archived", || {
-        let shown = get(&node.address, "/store").json();
-        (count(&shown, "cloud") == 500 && count(&shown, "disk") == 0).then_some(())
+        let view = get(&node.address, "/store").json();
+        (tier_count(&view, "cloud") == 500 && tier_count(&view, "disk") == 0).then_some(())
     });
     assert_eq!(get(&node.address, &format!("/topics/{TOPIC}")).json()["storage_tier"], "cloud");
-    is_whole(&node.address, 500);
+    assert_all_readable(&node.address, 500);
 }
 
 #[test]
-fn a_compacted_topic_keeps_the_newest_value_of_each_key() {
+fn compacted_topic_keeps_the_newest_value_of_each_key() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let store = objects(folder.path());
-    let flags = archive_in(&store);
+    let store = create_store_dir(folder.path());
+    let flags = archive_flags(&store);
     let node = Node::start_with(&folder.path().join("data"), &flags);
     let mut connection = Connection::open(&node.address).expect("connect to the node");
     let path = format!("/topics/{TOPIC}");
@@ -210,9 +214,9 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key() {
     }
     // The newest messages are not compacted until more accumulate.
     let left = eventually("a topic that is compacted", || {
-        let shown = get(&node.address, &path).json();
+        let view = get(&node.address, &path).json();
         let left = read_all(&node.address, TOPIC);
-        (left.len() < 200 && shown["message_count"] == left.len()).then_some(left)
+        (left.len() < 200 && view["message_count"] == left.len()).then_some(left)
     });
     let ids: Vec<&str> = left.iter().filter_map(|message| message["id"].as_str()).collect();
     let is_left = |key: &usize| ids.contains(&format!("99-{key}").as_str());
@@ -225,11 +229,11 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key() {
 }
 
 #[test]
-fn a_lost_cluster_comes_back_from_the_object_store() {
+fn lost_cluster_is_restored_from_the_object_store() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let store = objects(folder.path());
-    let flags = archive_in(&store);
-    comes_back(folder.path(), &flags);
+    let store = create_store_dir(folder.path());
+    let flags = archive_flags(&store);
+    check_restore(folder.path(), &flags);
 }
 
 /// Returns the number of messages that the object store alone could restore: those covered by the
@@ -243,7 +247,7 @@ fn restorable(address: &str) -> Option<u64> {
 
 /// Archives on one node, loses that node with its disk, and restores everything on another.
 #[track_caller]
-pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
+pub(crate) fn check_restore(folder: &Path, flags: &[&str]) {
     let node = Node::start_with(&folder.join("data"), flags);
     publish(&node.address, 0..MESSAGES);
     let subscribe = |node: &Node, id: &str, topic: &str| {
@@ -275,18 +279,19 @@ pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
     assert_eq!(restored["subscriptions"], json!(["reader"]));
     assert_eq!(restored["names_taken"], json!(["other"]));
     eventually("a topic that serves", || {
-        let shown = get(&node.address, &format!("/topics/{TOPIC}")).json();
-        (shown["message_count"] == MESSAGES).then_some(())
+        let view = get(&node.address, &format!("/topics/{TOPIC}")).json();
+        (view["message_count"] == MESSAGES).then_some(())
     });
-    is_whole(&node.address, MESSAGES);
+    assert_all_readable(&node.address, MESSAGES);
     // The log continues at its old end, and the restored subscription starts from the beginning.
     publish(&node.address, MESSAGES..MESSAGES + 100);
-    is_whole(&node.address, MESSAGES + 100);
+    assert_all_readable(&node.address, MESSAGES + 100);
     let pulled = get(&node.address, "/subscriptions/reader/messages?max=1").json();
     assert_eq!(pulled["messages"][0]["offset"], 0, "{pulled}");
     let again = get(&node.address, "/store/archives").json();
     let archives = again["archives"].as_array().expect("a list");
-    let lost = archives.iter().find(|one| one["is_own"] == false).expect("the lost cluster's archive");
+    let lost =
+        archives.iter().find(|one| one["is_own"] == false).expect("the lost cluster's archive");
     let mut connection = Connection::open(&node.address).expect("connect to the node");
     let path = "/store/archives/restore";
     for (topic, status) in [(TOPIC, 200), ("unknown", 404)] {
@@ -295,30 +300,30 @@ pub(crate) fn comes_back(folder: &Path, flags: &[&str]) {
         let reply = connection.send("POST", path, body.as_bytes()).expect("get a response");
         assert_eq!(reply.status, status, "{topic}: {}", reply.json());
     }
-    is_whole(&node.address, MESSAGES + 100);
+    assert_all_readable(&node.address, MESSAGES + 100);
 }
 
 #[test]
-fn a_partition_that_no_disk_holds_any_more_comes_back() {
+fn lost_partition_is_restored_from_the_object_store() {
     let mut nodes = Nodes::new(3);
-    let store = objects(nodes.folder.path());
-    let flags = [&archive_in(&store)[..], &["--compress-peers"]].concat();
+    let store = create_store_dir(nodes.folder.path());
+    let flags = [&archive_flags(&store)[..], &["--compress-peers"]].concat();
     let seeds = nodes.seeds.clone();
     nodes.start_together(&[0, 1, 2], &[&["--seeds", &seeds], &flags[..]].concat());
-    nodes.settled("three voters", |shown| all_healthy(shown, 3) && vote(shown, 3));
-    nodes.voters_changed(3);
+    nodes.wait_for("three voters", |view| all_healthy(view, 3) && has_voters(view, 3));
+    nodes.wait_for_voter_change(3);
     let path = format!("/topics/{TOPIC}");
-    let made = request(&nodes.node(0).address, "PUT", &path, r#"{"replication":1}"#);
-    assert_eq!(made.status, 200, "{}", made.json());
+    let created = request(&nodes.node(0).address, "PUT", &path, r#"{"replication":1}"#);
+    assert_eq!(created.status, 200, "{}", created.json());
     publish(&nodes.node(0).address, 0..500);
-    let shown = get(&nodes.node(0).address, &path).json();
-    let holder = nodes.at(&shown["partitions"][0]["leader"]);
+    let view = get(&nodes.node(0).address, &path).json();
+    let holder = nodes.index_of(&view["partitions"][0]["leader"]);
     let others: Vec<usize> = (0..3).filter(|at| *at != holder).collect();
     for at in &others {
         // A node without a replica reports the leader's values.
-        let shown = get(&nodes.node(*at).address, &path).json();
+        let view = get(&nodes.node(*at).address, &path).json();
         assert_eq!(
-            (&shown["message_count"], &shown["partitions"][0]["serving"]),
+            (&view["message_count"], &view["partitions"][0]["serving"]),
             (&json!(500), &json!(true))
         );
     }
@@ -331,14 +336,14 @@ fn a_partition_that_no_disk_holds_any_more_comes_back() {
     nodes.start_with(holder, &flags);
     let refused = nodes.nodes[holder].take().expect("the node is running");
     let log = nodes.folder.path().join(format!("{holder}.log"));
-    assert_eq!(refused.ended().code(), Some(1));
-    let said = std::fs::read_to_string(log).expect("read the node's log");
-    assert!(said.contains("only the disk of"), "{said}");
+    assert_eq!(refused.wait_for_exit().code(), Some(1));
+    let text = std::fs::read_to_string(log).expect("read the node's log");
+    assert!(text.contains("only the disk of"), "{text}");
     let address = nodes.node(others[0]).address.clone();
     let name = nodes.name(holder);
     let gone = ["-n", &address, "cluster", "decommission", "--at-once", &name];
     assert!(run(command(SPRAWLCTL).args(gone)).status.success());
-    nodes.settled("the node is removed", |shown| all_healthy(shown, 2));
+    nodes.wait_for("the node is removed", |view| all_healthy(view, 2));
     nodes.start_with(holder, &flags);
     let sprawlctl = |words: &[&str]| {
         let mut command = command(SPRAWLCTL);
@@ -349,15 +354,15 @@ fn a_partition_that_no_disk_holds_any_more_comes_back() {
         let archives = get(&address, "/store/archives").json();
         (archives["archives"][0]["lost"] == json!([TOPIC])).then_some(())
     });
-    let (done, said) = sprawlctl(&["restore", "--lost"]);
-    let restored: Value = serde_json::from_str(said.trim()).expect("one JSON value");
+    let (done, text) = sprawlctl(&["restore", "--lost"]);
+    let restored: Value = serde_json::from_str(text.trim()).expect("one JSON value");
     assert!(done && restored["message_count"] == 500 && restored["lost"] == 0, "{restored}");
     eventually("a topic that serves", || {
         (get(&address, &path).json()["message_count"] == 500).then_some(())
     });
-    is_whole(&address, 500);
+    assert_all_readable(&address, 500);
     publish(&address, 500..600);
-    is_whole(&address, 600);
+    assert_all_readable(&address, 600);
     assert_eq!(
         sprawlctl(&["restore", "--lost"]),
         (true, String::new()),

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::http::{Connection, get};
-use crate::process::{Node, end_of, eventually, run};
+use crate::process::{Node, eventually, run, wait_for_exit};
 
 const SCENARIOS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/websocket.py");
 /// The headers of a valid client handshake.
@@ -26,19 +26,19 @@ pub(crate) fn python() -> Option<PathBuf> {
 pub(crate) fn python_with(module: &str) -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
-    let made = cache.or_else(home).map(|cache| cache.join("sprawl/python/bin/python3"));
+    let installed = cache.or_else(home).map(|cache| cache.join("sprawl/python/bin/python3"));
     let has_it = |python: &PathBuf| {
         let mut command = Command::new(python);
         command.args(["-c", &format!("import {module}")]);
         let command = command.stdout(Stdio::null()).stderr(Stdio::null());
         command.status().is_ok_and(|status| status.success())
     };
-    [Some("python3".into()), made].into_iter().flatten().find(has_it)
+    [Some("python3".into()), installed].into_iter().flatten().find(has_it)
 }
 
 /// Runs a scenario against a new node.
 #[track_caller]
-fn play(scenario: &str) {
+fn run_scenario(scenario: &str) {
     let Some(python) = python() else {
         println!("SKIPPED: python3 with the package websockets is missing");
         return;
@@ -46,72 +46,75 @@ fn play(scenario: &str) {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let output = run(Command::new(python).args([SCENARIOS, scenario, &node.address]));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{scenario}: {said}\n{}", node.log());
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{scenario}: {text}\n{}", node.log());
     assert_eq!(get(&node.address, "/health").status, 200);
 }
 
 #[test]
-fn messages_come_on_credit_and_publishes_are_answered() {
-    play("round_trip");
+fn delivery_follows_credit_and_publishes_are_acknowledged() {
+    run_scenario("round_trip");
 }
 
 #[test]
 fn publishes_are_pipelined() {
-    play("pipelined");
+    run_scenario("pipelined");
 }
 
 #[test]
 fn malformed_frames_get_problems() {
-    play("malformed");
+    run_scenario("malformed");
 }
 
 #[test]
-fn broken_frames_end_the_socket_alone() {
-    play("broken_frames");
+fn invalid_frames_close_only_their_socket() {
+    run_scenario("broken_frames");
 }
 
 #[test]
-fn a_slow_reader_stops_only_itself() {
-    play("slow_reader");
+fn slow_reader_blocks_only_itself() {
+    run_scenario("slow_reader");
 }
 
 #[test]
-fn a_half_closed_connection_ends() {
-    play("half_closed");
+fn half_closed_connection_is_closed() {
+    run_scenario("half_closed");
 }
 
 #[test]
-fn a_stop_says_good_bye() {
+fn shutdown_sends_a_close_frame() {
     let Some(python) = python() else {
         println!("SKIPPED: python3 with the package websockets is missing");
         return;
     };
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    let heard = folder.path().join("heard");
-    let file = std::fs::File::create(&heard).expect("a file");
+    let output_path = folder.path().join("heard");
+    let file = std::fs::File::create(&output_path).expect("a file");
     let mut client = Command::new(python);
     let client = client.args([SCENARIOS, "stopped", &node.address]).stdout(file);
     let mut client = client.spawn().expect("Python runs");
     eventually("an open socket", || {
-        let said = std::fs::read_to_string(&heard).expect("a file");
-        said.contains("open").then_some(())
+        let text = std::fs::read_to_string(&output_path).expect("a file");
+        text.contains("open").then_some(())
     });
     let began = Instant::now();
     assert_eq!(node.stop().code(), Some(0));
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
-    assert!(end_of(&mut client).success());
+    assert!(wait_for_exit(&mut client).success());
 }
 
 #[test]
-fn what_is_no_handshake_gets_a_problem_document() {
+fn invalid_handshake_gets_a_problem_document() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let mut connection = Connection::open(&node.address).expect("connect to the node");
     let subscribe = br#"{"id":"s","topics":["t"]}"#;
-    assert_eq!(connection.send("POST", "/subscribe", subscribe).expect("get a response").status, 200);
-    let mut ask = |path: &str, headers: &[&str]| {
+    assert_eq!(
+        connection.send("POST", "/subscribe", subscribe).expect("get a response").status,
+        200
+    );
+    let mut handshake = |path: &str, headers: &[&str]| {
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let request = format!("GET {path} HTTP/1.1\r\nhost: h\r\n{headers}\r\n");
         let reply = connection.send_raw(request.as_bytes()).expect("get a response");
@@ -121,11 +124,11 @@ fn what_is_no_handshake_gets_a_problem_document() {
     };
     let path = "/subscriptions/s/ws";
     let required = (426, Some("13".to_owned()));
-    assert_eq!(ask(path, &[]), required);
-    assert_eq!(ask(path, &HANDSHAKE[1..]), required);
+    assert_eq!(handshake(path, &[]), required);
+    assert_eq!(handshake(path, &HANDSHAKE[1..]), required);
     let old = ["connection: upgrade", "upgrade: websocket", "sec-websocket-version: 8"];
-    assert_eq!(ask(path, &old), required);
-    assert_eq!(ask(path, &HANDSHAKE[..3]), (400, None));
-    assert_eq!(ask("/subscriptions/none/ws", &HANDSHAKE), (404, None));
-    assert_eq!(ask("/subscriptions/s/ws?x=1", &HANDSHAKE), (400, None));
+    assert_eq!(handshake(path, &old), required);
+    assert_eq!(handshake(path, &HANDSHAKE[..3]), (400, None));
+    assert_eq!(handshake("/subscriptions/none/ws", &HANDSHAKE), (404, None));
+    assert_eq!(handshake("/subscriptions/s/ws?x=1", &HANDSHAKE), (400, None));
 }

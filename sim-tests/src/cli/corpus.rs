@@ -5,25 +5,25 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::exit;
-use super::failures::{kept, report};
-use super::sums::Sums;
-use super::sweep::side_by_side;
-use super::which::Bug;
-use crate::trace::Watch;
+use super::failures::{load_plan, report};
+use super::select::BugArg;
+use super::summary::Summary;
+use super::sweep::run_parallel;
+use crate::trace::RunOptions;
 
 /// The directory of the corpus.
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
+const CORPUS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
 
 #[derive(Args)]
-pub(super) struct Corpus {
+pub(super) struct CorpusArgs {
     /// Number of parallel runs [default: one per core]
     #[arg(long)]
     jobs: Option<usize>,
     #[command(flatten)]
-    bug: Bug,
+    bug: BugArg,
 }
 
-impl Corpus {
+impl CorpusArgs {
     pub(super) fn run(self) -> u8 {
         self.try_run().unwrap_or_else(|code| code)
     }
@@ -31,35 +31,35 @@ impl Corpus {
     fn try_run(&self) -> Result<u8, u8> {
         let plant = self.bug.plant();
         let plans = plans().map_err(|error| {
-            eprintln!("{FOLDER}: {error}");
+            eprintln!("{CORPUS_DIR}: {error}");
             exit::USAGE
         })?;
         let mut cases = Vec::new();
         for path in &plans {
             let name = path.display().to_string();
-            let case = kept(&name).and_then(|case| case.is_run().map(|()| case));
+            let case = load_plan(&name).and_then(|case| case.validate().map(|()| case));
             cases.push(case.map(|case| (name.clone(), case)).map_err(|why| {
                 eprintln!("{name}: {why}");
                 exit::USAGE
             })?);
         }
-        let mut sums = Sums::new();
+        let mut summary = Summary::new();
         let all = 0..cases.len() as u64;
-        let run = |at: u64| cases[at as usize].1.run(Watch::none(), plant);
-        side_by_side(all, self.jobs, None, run, |at, ran| {
+        let run = |at: u64| cases[at as usize].1.run(RunOptions::quiet(), plant);
+        run_parallel(all, self.jobs, None, run, |at, result| {
             let (name, case) = &cases[at as usize];
-            report(Some(name), &self.bug, case, &ran);
-            sums.add(&ran);
+            report(Some(name), &self.bug, case, &result);
+            summary.add(&result);
             true
         });
-        Ok(sums.conclude())
+        Ok(summary.report())
     }
 }
 
 /// Returns the plan files, sorted by name.
 fn plans() -> std::io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
-    for file in Path::new(FOLDER).read_dir()? {
+    for file in Path::new(CORPUS_DIR).read_dir()? {
         let path = file?.path();
         if path.extension().is_some_and(|extension| extension == "json") {
             all.push(path);

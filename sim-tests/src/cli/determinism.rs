@@ -11,8 +11,8 @@ use clap::Args;
 use indicatif::ProgressBar;
 
 use super::exit;
-use super::golden::{Golden, SEEDS};
-use super::sweep::side_by_side;
+use super::golden::{GoldenHashes, SEEDS};
+use super::sweep::run_parallel;
 
 /// Maximum number of characters shown of a differing line.
 const SHOWN_MAX: usize = 70;
@@ -21,7 +21,7 @@ const SHOWN_MAX: usize = 70;
 type Hashes = (String, String);
 
 #[derive(Args)]
-pub(super) struct Determinism {
+pub(super) struct DeterminismArgs {
     /// Number of seeds
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
@@ -42,7 +42,7 @@ pub(super) struct Determinism {
     short: bool,
 }
 
-impl Determinism {
+impl DeterminismArgs {
     pub(super) fn run(self) -> u8 {
         match self.check() {
             Ok(code) => code,
@@ -58,16 +58,16 @@ impl Determinism {
         let with = self.with.as_deref();
         let mut all = BTreeMap::new();
         let compare = |seed| self.compare(seed, &bar);
-        side_by_side(self.from..self.from + self.seeds, self.jobs, None, compare, |seed, runs| {
+        run_parallel(self.from..self.from + self.seeds, self.jobs, None, compare, |seed, runs| {
             bar.inc(1);
             all.entry(seed).or_insert(runs).is_ok()
         });
         bar.finish_and_clear();
-        let (mut different, mut golden) = (0, Golden::read()?);
+        let (mut different, mut golden) = (0, GoldenHashes::read()?);
         for (seed, runs) in all {
             for (world, (first, second)) in runs? {
                 if !self.short {
-                    golden.ran(world, seed, &first);
+                    golden.record(world, seed, &first);
                 }
                 different += u64::from(first != second);
             }
@@ -76,13 +76,13 @@ impl Determinism {
         let from = self.from.to_string();
         let mut run = vec!["replay", &from];
         run.extend(self.short.then_some("--short"));
-        let (plain, tampered) = pair(with, &run, &["--tamper"])?;
-        let noticed = plain != tampered;
-        let said = if noticed { "detected" } else { "NOT DETECTED" };
-        println!("self-test with one changed payload byte: {said}");
-        println!("{}", parting(with, &run, &["--tamper"])?);
-        let known = self.conclude(&golden)?;
-        Ok(if different == 0 && noticed && known { 0 } else { exit::NONDETERMINISM })
+        let (plain, tampered) = hash_twice(with, &run, &["--tamper"])?;
+        let detected = plain != tampered;
+        let text = if detected { "detected" } else { "NOT DETECTED" };
+        println!("self-test with one changed payload byte: {text}");
+        println!("{}", describe_divergence(with, &run, &["--tamper"])?);
+        let golden_matches = self.check_golden(&golden)?;
+        Ok(if different == 0 && detected && golden_matches { 0 } else { exit::NONDETERMINISM })
     }
 
     /// Runs a seed twice in each world, and prints the first difference if the runs diverge.
@@ -100,12 +100,12 @@ impl Determinism {
         for (world, more) in worlds.into_iter().take(count) {
             let mut run = vec!["replay", &number, "--world", world];
             run.extend(self.short.then_some("--short"));
-            let (first, second) = pair(with, &run, more)?;
+            let (first, second) = hash_twice(with, &run, more)?;
             if first != second {
-                let parting = parting(with, &run, more)?;
+                let divergence = describe_divergence(with, &run, more)?;
                 bar.suspend(|| {
                     println!("cargo sim {} --log full   # twice", run.join(" "));
-                    println!("  seed {seed}: {first} and {second}\n{parting}");
+                    println!("  seed {seed}: {first} and {second}\n{divergence}");
                 });
             }
             runs.push((world, (first, second)));
@@ -115,43 +115,55 @@ impl Determinism {
 
     /// Returns whether the first seeds match their golden hashes. With `--bless`, writes the hashes
     /// instead.
-    fn conclude(&self, golden: &Golden) -> std::io::Result<bool> {
+    fn check_golden(&self, golden: &GoldenHashes) -> std::io::Result<bool> {
         if self.bless {
             if self.from > 0 || self.seeds < SEEDS {
-                println!("golden hashes not written: --bless needs --from 0 and at least {SEEDS} seeds");
+                println!(
+                    "golden hashes not written: --bless needs --from 0 and at least {SEEDS} seeds"
+                );
                 return Ok(false);
             }
-            println!("wrote {}", golden.keep()?.display());
+            println!("wrote {}", golden.write()?.display());
             return Ok(true);
         }
-        for line in golden.different() {
+        for line in golden.mismatches() {
             println!("golden: {line}");
         }
-        if !golden.different().is_empty() {
+        if !golden.mismatches().is_empty() {
             println!(
-                "if a code change explains this, run `cargo sim check-determinism --seeds {SEEDS} --bless`; otherwise the toolchain, the profile or a dependency changed the runs, and recorded seeds no longer reproduce"
+                "if a code change explains this, run `cargo sim check-determinism --seeds \
+                 {SEEDS} --bless`; otherwise the toolchain, the profile or a dependency changed \
+                 the runs, and recorded seeds no longer reproduce"
             );
         }
-        Ok(golden.different().is_empty())
+        Ok(golden.mismatches().is_empty())
     }
 }
 
 /// Returns the chain hashes of a run in two processes. The first uses the build `with`, if given.
 /// The second gets the extra arguments `more`.
-pub(super) fn pair(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<Hashes> {
+pub(super) fn hash_twice(
+    with: Option<&Path>,
+    run: &[&str],
+    more: &[&str],
+) -> std::io::Result<Hashes> {
     let hash = |output: Output| {
         let hash = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         // Two crashed processes would print equal, empty hashes.
-        let ended = || std::io::Error::other(format!("a run exited with {}", output.status));
-        output.status.success().then_some(hash).ok_or_else(ended)
+        let failed = || std::io::Error::other(format!("a run exited with {}", output.status));
+        output.status.success().then_some(hash).ok_or_else(failed)
     };
-    let [first, second] = twice(with, &[run, &["--hash"]].concat(), more)?;
+    let [first, second] = run_twice(with, &[run, &["--hash"]].concat(), more)?;
     Ok((hash(first)?, hash(second)?))
 }
 
 /// Repeats both runs with full logs, and describes their first difference.
-fn parting(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<String> {
-    let logs = twice(with, &[run, &["--log", "full"]].concat(), more)?;
+fn describe_divergence(
+    with: Option<&Path>,
+    run: &[&str],
+    more: &[&str],
+) -> std::io::Result<String> {
+    let logs = run_twice(with, &[run, &["--log", "full"]].concat(), more)?;
     let [first, second] = logs.each_ref().map(|log| String::from_utf8_lossy(&log.stdout));
     Ok(first_difference(&first, &second)
         .unwrap_or_else(|| "  the runs did not differ when repeated".to_owned()))
@@ -162,14 +174,14 @@ fn parting(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<
 fn first_difference(first: &str, second: &str) -> Option<String> {
     let mut lines = (1..).zip(first.lines().zip(second.lines()));
     let (number, (one, other)) = lines.find(|(_, (one, other))| one != other)?;
-    let alike = one.chars().zip(other.chars()).take_while(|(one, other)| one == other).count();
+    let common = one.chars().zip(other.chars()).take_while(|(one, other)| one == other).count();
     let shown = |line: &str, from| line.chars().skip(from).take(SHOWN_MAX).collect::<String>();
-    let (head, from) = (shown(one, 0), alike.saturating_sub(SHOWN_MAX / 2));
+    let (head, from) = (shown(one, 0), common.saturating_sub(SHOWN_MAX / 2));
     let (one, other) = (shown(one, from), shown(other, from));
     Some(format!("  first difference at line {number}: {}\n  < {one}\n  > {other}", head.trim()))
 }
 
-fn twice(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<[Output; 2]> {
+fn run_twice(with: Option<&Path>, run: &[&str], more: &[&str]) -> std::io::Result<[Output; 2]> {
     let own = std::env::current_exe()?;
     let start = |program: &Path, more: &[&str]| {
         Command::new(program).args(run).args(more).stdout(Stdio::piped()).spawn()
@@ -183,10 +195,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_that_differs_is_shown_where_it_does() {
+    fn first_difference_shows_the_differing_part_of_the_line() {
         let log = |end| format!("same\n{}{end}\nlast {end}", "x".repeat(500));
         assert_eq!(first_difference(&log('a'), &log('a')), None);
-        let said = first_difference(&log('a'), &log('b')).expect("the logs differ");
-        assert!(said.contains("line 2") && said.contains("xa\n") && said.ends_with("xb"), "{said}");
+        let text = first_difference(&log('a'), &log('b')).expect("the logs differ");
+        assert!(text.contains("line 2") && text.contains("xa\n") && text.ends_with("xb"), "{text}");
     }
 }

@@ -2,46 +2,49 @@
 
 use std::path::{Path, PathBuf};
 
-use super::which::Bug;
-use crate::search::case::{Case, Ran};
+use super::select::BugArg;
+use crate::search::case::{RunResult, TestCase};
 
 /// The directory for the plans of failed runs.
-const FOLDER: &str = "target/sim-failures";
+const FAILURES_DIR: &str = "target/sim-failures";
 
 /// Saves the plan of a failed or vacuous run, and prints the command that replays it, followed by
 /// the violations. The command names the seed or file in `origin`, or the saved file for a mutated
 /// plan.
-pub(super) fn report(origin: Option<&str>, bug: &Bug, case: &Case, ran: &Ran) {
-    if ran.violations().is_empty() && ran.vacuous().is_none() {
+pub(super) fn report(origin: Option<&str>, bug: &BugArg, case: &TestCase, result: &RunResult) {
+    if result.violations().is_empty() && result.vacuous().is_none() {
         return;
     }
     let (tool, bug) = (bug.tool(), bug.argument());
-    let (kept, at) = (keep(&case.name(), case), commit());
-    match (origin, kept) {
+    let (saved, commit) = (save_plan(&case.name(), case), git_commit());
+    match (origin, saved) {
         (Some(origin), Ok(path)) => {
-            println!("{tool} replay {origin}{bug}   # at commit {at}");
-            println!("  or, if the seed's plan has changed since: {tool} replay {}{bug}", path.display());
+            println!("{tool} replay {origin}{bug}   # at commit {commit}");
+            println!(
+                "  or, if the seed's plan has changed since: {tool} replay {}{bug}",
+                path.display()
+            );
         }
-        (Some(origin), Err(why)) => {
-            println!("{tool} replay {origin}{bug}   # at commit {at}");
-            println!("  failed to save the plan: {why}");
+        (Some(origin), Err(reason)) => {
+            println!("{tool} replay {origin}{bug}   # at commit {commit}");
+            println!("  failed to save the plan: {reason}");
         }
         (None, Ok(path)) => {
-            println!("{tool} replay {}{bug}   # at commit {at}", path.display());
+            println!("{tool} replay {}{bug}   # at commit {commit}", path.display());
         }
-        (None, Err(why)) => println!("a mutated plan failed, and could not be saved: {why}"),
+        (None, Err(reason)) => println!("a mutated plan failed, and could not be saved: {reason}"),
     }
-    for (invariant, detail) in ran.violations() {
+    for (invariant, detail) in result.violations() {
         println!("  {invariant}: {detail}");
     }
-    if let Some(why) = ran.vacuous() {
-        println!("  vacuous run: {why}");
+    if let Some(reason) = result.vacuous() {
+        println!("  vacuous run: {reason}");
     }
 }
 
 /// Saves a plan, and returns its path.
-pub(super) fn keep(name: &str, case: &Case) -> std::io::Result<PathBuf> {
-    let folder = Path::new(FOLDER);
+pub(super) fn save_plan(name: &str, case: &TestCase) -> std::io::Result<PathBuf> {
+    let folder = Path::new(FAILURES_DIR);
     std::fs::create_dir_all(folder)?;
     let path = folder.join(format!("{name}.json"));
     std::fs::write(&path, serde_json::to_vec_pretty(case).expect("a plan serializes to JSON"))?;
@@ -49,14 +52,14 @@ pub(super) fn keep(name: &str, case: &Case) -> std::io::Result<PathBuf> {
 }
 
 /// Loads a plan from a file.
-pub(super) fn kept(path: &str) -> Result<Case, String> {
-    let text =
-        std::fs::read(path).map_err(|error| format!("'{path}' is neither a seed nor a readable file: {error}"))?;
+pub(super) fn load_plan(path: &str) -> Result<TestCase, String> {
+    let text = std::fs::read(path)
+        .map_err(|error| format!("'{path}' is neither a seed nor a readable file: {error}"))?;
     serde_json::from_slice(&text).map_err(|error| format!("'{path}' is not a valid plan: {error}"))
 }
 
 /// Returns the short hash of the checked-out git commit, or `unknown`.
-pub(super) fn commit() -> String {
+pub(super) fn git_commit() -> String {
     let git = std::process::Command::new("git").args(["rev-parse", "--short", "HEAD"]).output();
     let found = git.ok().filter(|output| output.status.success());
     let text = found.and_then(|output| String::from_utf8(output.stdout).ok());

@@ -6,38 +6,38 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use sprawl_core::cluster::gossip::MemberEventKind;
 
-use super::failures::commit;
-use super::which::Bug;
-use super::{exit, span};
-use crate::worlds::apart;
-use crate::worlds::gossip::{Outcome, Profile, Settings, Spans, Tally, run};
+use super::failures::git_commit;
+use super::select::BugArg;
+use super::{exit, parse_duration};
+use crate::worlds::gossip::{DurationSamples, GossipStats, Outcome, Profile, Settings, run};
+use crate::worlds::on_new_thread;
 
 /// Limit on the 99th percentile of the time until all live nodes know a change, in runs without
 /// faults.
-const KNOWN_P99: Duration = Duration::from_millis(50);
+const PROPAGATION_P99_MAX: Duration = Duration::from_millis(50);
 /// Limit on the median time until all live nodes detect a crash.
-const DETECTED_P50: Duration = Duration::from_secs(3);
+const DETECTION_P50_MAX: Duration = Duration::from_secs(3);
 /// Minimum number of changes for the 99th percentile to be checked.
-const ENOUGH: usize = 200;
+const SAMPLES_MIN: usize = 200;
 
 /// Options that a short run samples from its seed.
-const DRAWN: [&str; 4] = ["nodes", "hours", "profile", "pause_ms"];
+const SAMPLED_OPTIONS: [&str; 4] = ["nodes", "hours", "profile", "pause_ms"];
 /// Maximum duration of a run.
 const HOURS_MAX: f64 = 100_000.0;
 
 /// Parses the duration of a run in hours.
-fn hours(text: &str) -> Result<f64, String> {
+fn parse_hours(text: &str) -> Result<f64, String> {
     let hours = text.parse().ok().filter(|hours| *hours > 0.0 && *hours <= HOURS_MAX);
     hours.ok_or_else(|| format!("expected a number above 0 and at most {HOURS_MAX}"))
 }
 
 #[derive(Args)]
-pub(super) struct Gossip {
+pub(super) struct GossipArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..=2000))]
     nodes: u16,
     /// Simulated duration in hours
-    #[arg(long, default_value_t = 1.0, value_parser = hours)]
+    #[arg(long, default_value_t = 1.0, value_parser = parse_hours)]
     hours: f64,
     /// Fault profile
     #[arg(long, value_enum, default_value = "calm")]
@@ -49,54 +49,54 @@ pub(super) struct Gossip {
     #[arg(long)]
     seed: Option<u64>,
     /// Run this many short runs instead, starting at --seed, with settings chosen by each seed
-    #[arg(long, conflicts_with_all = DRAWN)]
+    #[arg(long, conflicts_with_all = SAMPLED_OPTIONS)]
     seeds: Option<u64>,
     /// Start no more short runs after this much real time
-    #[arg(long, value_parser = span)]
+    #[arg(long, value_parser = parse_duration)]
     budget: Option<Duration>,
     /// Run only the short run of --seed
-    #[arg(long, requires = "seed", conflicts_with_all = DRAWN)]
+    #[arg(long, requires = "seed", conflicts_with_all = SAMPLED_OPTIONS)]
     short: bool,
     #[command(flatten)]
-    bug: Bug,
+    bug: BugArg,
 }
 
-impl Gossip {
+impl GossipArgs {
     pub(super) fn run(self) -> u8 {
         let plant = self.bug.plant();
-        let live = |settings: &Settings| {
-            apart(|| {
+        let run_one = |settings: &Settings| {
+            on_new_thread(|| {
                 plant();
                 run(settings)
             })
         };
         let seed = self.seed.unwrap_or(0);
-        let began = Instant::now();
-        let mut sum = Sum::default();
+        let started = Instant::now();
+        let mut summary = GossipSummary::default();
         let command = format!("{} gossip{}", self.bug.tool(), self.bug.argument());
         if self.seeds.is_some() || self.short {
             for seed in seed..seed + self.seeds.unwrap_or(1) {
-                if self.budget.is_some_and(|budget| began.elapsed() > budget) {
+                if self.budget.is_some_and(|budget| started.elapsed() > budget) {
                     break;
                 }
                 let settings = Settings::of_seed(seed);
-                sum.add(
+                summary.add(
                     &format!("{command} --short --seed {seed}"),
                     settings.profile,
-                    &live(&settings),
+                    &run_one(&settings),
                 );
             }
         } else {
             let settings = self.settings(seed);
-            let again = format!(
+            let replay_command = format!(
                 "{command} --nodes {} --hours {} --profile {:?} --pause-ms {} --seed {seed}",
                 self.nodes, self.hours, self.profile, self.pause_ms
             );
-            sum.add(&again.to_lowercase(), settings.profile, &live(&settings));
+            summary.add(&replay_command.to_lowercase(), settings.profile, &run_one(&settings));
         }
-        sum.judge();
-        sum.print(began.elapsed());
-        sum.code()
+        summary.check_percentiles();
+        summary.print(started.elapsed());
+        summary.exit_code()
     }
 
     fn settings(&self, seed: u64) -> Settings {
@@ -104,22 +104,22 @@ impl Gossip {
             seed,
             nodes: usize::from(self.nodes),
             profile: self.profile,
-            lasts: Duration::from_secs_f64(self.hours * 3_600.0),
+            duration: Duration::from_secs_f64(self.hours * 3_600.0),
             pause_max: Duration::from_millis(self.pause_ms),
             check_each: 997,
-            known_max: Duration::from_secs(2),
+            propagation_max: Duration::from_secs(2),
         }
     }
 }
 
 /// Statistics summed over all runs.
 #[derive(Default)]
-struct Sum {
+struct GossipSummary {
     runs: u64,
     /// Statistics of the runs whose percentiles are checked against limits.
-    tally: Tally,
+    stats: GossipStats,
     /// Statistics of the churn runs, which are only checked for activity.
-    churned: Tally,
+    churn_stats: GossipStats,
     steps: u64,
     chain: u64,
     simulated: Duration,
@@ -128,21 +128,21 @@ struct Sum {
     violations: std::collections::BTreeMap<&'static str, String>,
 }
 
-impl Sum {
-    fn add(&mut self, again: &str, profile: Profile, outcome: &Outcome) {
+impl GossipSummary {
+    fn add(&mut self, replay_command: &str, profile: Profile, outcome: &Outcome) {
         self.runs += 1;
         match profile {
-            Profile::Calm | Profile::Third => self.tally.add(&outcome.tally),
-            Profile::Churn => self.churned.add(&outcome.tally),
+            Profile::Calm | Profile::Third => self.stats.add(&outcome.stats),
+            Profile::Churn => self.churn_stats.add(&outcome.stats),
         }
         self.steps += outcome.steps;
         self.chain ^= outcome.chain;
         self.simulated += outcome.simulated;
-        self.traffic.0 += outcome.bytes_a_second;
-        self.traffic.1 += outcome.datagrams_a_second;
+        self.traffic.0 += outcome.bytes_per_second;
+        self.traffic.1 += outcome.datagrams_per_second;
         self.converged.extend(outcome.converged_after);
         if !outcome.violations.is_empty() {
-            println!("{again}   # at commit {}", commit());
+            println!("{replay_command}   # at commit {}", git_commit());
         }
         for (invariant, detail) in &outcome.violations {
             let short: String = detail.chars().take(2_000).collect();
@@ -152,15 +152,16 @@ impl Sum {
     }
 
     /// Checks the percentiles over all runs against their limits.
-    fn judge(&mut self) {
-        let known = self.tally.all_known();
-        let [p99] = known.at([99]);
-        if known.len() >= ENOUGH && p99 > KNOWN_P99 {
-            let detail = format!("p99 propagation time of {} changes is {p99:?}", known.len());
+    fn check_percentiles(&mut self) {
+        let propagation = self.stats.all_propagation();
+        let [p99] = propagation.percentiles([99]);
+        if propagation.len() >= SAMPLES_MIN && p99 > PROPAGATION_P99_MAX {
+            let detail =
+                format!("p99 propagation time of {} changes is {p99:?}", propagation.len());
             self.violations.entry("ChangeKnownWithin").or_insert(detail);
         }
-        let [p50] = self.tally.detected_by_all.at([50]);
-        if p50 > DETECTED_P50 {
+        let [p50] = self.stats.detected_by_all.percentiles([50]);
+        if p50 > DETECTION_P50_MAX {
             let detail = format!("median crash detection time is {p50:?}");
             self.violations.entry("FailureDetectedWithin").or_insert(detail);
         }
@@ -173,32 +174,37 @@ impl Sum {
         let rate = self.steps as f64 / seconds / 1e6;
         println!("speed: {speed:.0} times real time, {} events, {rate:.2} M/s", self.steps);
         println!("chain: {:016x}", self.chain);
-        let line = |name: &str, spans: &Spans| {
-            let [p50, p99, max] = spans.at([50, 99, 100]);
-            println!("{name:<34} {:>7}  p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}", spans.len());
+        let line = |name: &str, samples: &DurationSamples| {
+            let [p50, p99, max] = samples.percentiles([50, 99, 100]);
+            println!(
+                "{name:<34} {:>7}  p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}",
+                samples.len()
+            );
         };
-        line("propagation: all changes", &self.tally.all_known());
-        for (kind, spans) in &self.tally.known {
-            line(&format!("propagation: {kind:?}").to_lowercase(), spans);
+        line("propagation: all changes", &self.stats.all_propagation());
+        for (kind, samples) in &self.stats.propagation {
+            line(&format!("propagation: {kind:?}").to_lowercase(), samples);
         }
-        for (kind, spans) in &self.tally.known_paused {
-            line(&format!("  with a pause: {kind:?}").to_lowercase(), spans);
+        for (kind, samples) in &self.stats.propagation_paused {
+            line(&format!("  with a pause: {kind:?}").to_lowercase(), samples);
         }
-        line("crash detected by one node", &self.tally.detected);
-        line("crash detected by all nodes", &self.tally.detected_by_all);
-        let (doubted, wrong) = (self.tally.doubted, self.tally.false_verdicts);
-        println!("live nodes suspected: {doubted}, declared failed: {wrong}");
+        line("crash detected by one node", &self.stats.detected);
+        line("crash detected by all nodes", &self.stats.detected_by_all);
+        let (suspected, false_failures) = (self.stats.false_suspicions, self.stats.false_failures);
+        println!("live nodes suspected: {suspected}, declared failed: {false_failures}");
         let runs = self.runs as f64;
         let (bytes, datagrams) = (self.traffic.0 / runs, self.traffic.1 / runs);
-        if self.churned.changes() > 0 {
-            let Tally { doubted, false_verdicts, .. } = self.churned;
-            let changes = self.churned.changes();
+        if self.churn_stats.changes() > 0 {
+            let GossipStats { false_suspicions: suspected, false_failures: false_verdicts, .. } =
+                self.churn_stats;
+            let changes = self.churn_stats.changes();
             println!(
-                "under churn: {changes} changes; live nodes suspected: {doubted}, declared failed: {false_verdicts}"
+                "under churn: {changes} changes; live nodes suspected: {suspected}, declared \
+                 failed: {false_verdicts}"
             );
         }
         println!("sent per node per second: {bytes:.0} bytes, {datagrams:.1} datagrams");
-        if let Some(kib) = resident_kib() {
+        if let Some(kib) = peak_resident_kib() {
             println!("peak memory: {} MiB", kib / 1_024);
         }
         if !self.converged.is_empty() {
@@ -213,9 +219,11 @@ impl Sum {
         }
     }
 
-    fn code(&self) -> u8 {
+    fn exit_code(&self) -> u8 {
         match exit::of_violations(self.violations.keys().copied()) {
-            0 if self.tally.changes() + self.churned.changes() == 0 || self.known_nothing() => {
+            0 if self.stats.changes() + self.churn_stats.changes() == 0
+                || self.lacks_event_kind() =>
+            {
                 exit::COVERAGE
             }
             code => code,
@@ -223,9 +231,10 @@ impl Sum {
     }
 
     /// Whether 20 or more runs together lack a join, a leave or a failure.
-    fn known_nothing(&self) -> bool {
+    fn lacks_event_kind(&self) -> bool {
         let seen = |kind| {
-            self.tally.known.contains_key(&kind) || self.tally.known_paused.contains_key(&kind)
+            self.stats.propagation.contains_key(&kind)
+                || self.stats.propagation_paused.contains_key(&kind)
         };
         let all = [MemberEventKind::Joined, MemberEventKind::Left, MemberEventKind::Failed];
         self.runs >= 20 && !all.into_iter().all(seen)
@@ -233,7 +242,7 @@ impl Sum {
 }
 
 /// Returns the peak resident memory of this process.
-fn resident_kib() -> Option<u64> {
+fn peak_resident_kib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmHWM:"))?;
     line.split_whitespace().nth(1)?.parse().ok()

@@ -11,13 +11,13 @@ mod gossip;
 mod plan;
 mod replay;
 mod run;
+mod select;
 mod shrink;
 mod soak;
-mod sums;
+mod summary;
 mod sweep;
 #[cfg(zoo)]
 mod tables;
-mod which;
 #[cfg(zoo)]
 mod zoo;
 
@@ -58,7 +58,10 @@ pub(crate) mod exit {
 
 #[derive(Parser)]
 #[command(name = "cargo sim", version, about = "Deterministic simulation of Sprawl nodes")]
-#[command(after_help = "Exit codes: 0 success, 10 safety violation, 11 liveness violation, 12 panic, 13 nondeterminism, 14 vacuous or too few runs, 2 usage error.")]
+#[command(
+    after_help = "Exit codes: 0 success, 10 safety violation, 11 liveness violation, 12 panic, 13 \
+         nondeterminism, 14 vacuous or too few runs, 2 usage error."
+)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -67,33 +70,33 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     /// Run a range of seeds
-    Run(run::Run),
+    Run(run::RunArgs),
     /// Replay one seed or plan file
-    Replay(replay::Replay),
+    Replay(replay::ReplayArgs),
     /// Print the plan of a seed as JSON
-    Plan(plan::Plan),
+    Plan(plan::PlanArgs),
     /// Find the smallest plan that still violates the same invariant
-    Shrink(shrink::Shrink),
+    Shrink(shrink::ShrinkArgs),
     /// Write an HTML timeline of a run's events and messages
-    Explain(explain::Explain),
+    Explain(explain::ExplainArgs),
     /// Find the first event that differs between two runs
-    Diff(diff::Diff),
+    Diff(diff::DiffArgs),
     /// Run the regression corpus: every plan that once failed
-    Corpus(corpus::Corpus),
+    Corpus(corpus::CorpusArgs),
     /// Run new seeds and mutated plans for a given time
-    Soak(soak::Soak),
+    Soak(soak::SoakArgs),
     /// Show which fault classes hit which protocol phases, and fail if a pair is missing
-    Coverage(coverage::Coverage),
+    Coverage(coverage::CoverageArgs),
     /// Run each seed twice in separate processes, and check that the traces are equal
-    CheckDeterminism(determinism::Determinism),
+    CheckDeterminism(determinism::DeterminismArgs),
     /// Simulate only the gossip protocol: one long run, or many short runs with faults
-    Gossip(gossip::Gossip),
+    Gossip(gossip::GossipArgs),
     /// Plant each known bug, and check that the expected invariant catches it
     #[cfg(zoo)]
-    Zoo(zoo::Zoo),
+    Zoo(zoo::ZooArgs),
     /// Check that the generated tables in the documentation match the code
     #[cfg(zoo)]
-    Tables(tables::Tables),
+    Tables(tables::TablesArgs),
     /// Explain how to build the simulator with planted bugs
     #[cfg(not(zoo))]
     Zoo,
@@ -136,16 +139,16 @@ fn quiet_panics() {
 }
 
 /// Parses a duration such as `90s`, `10m` or `2h`.
-fn span(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("invalid duration '{text}'; expected a value such as 90s, 10m or 2h");
-    let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let invalid = || format!("invalid duration '{text}'; expected a value such as 90s, 10m or 2h");
+    let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
     let (number, unit) = text.split_at(unit_at);
-    let number: u64 = number.parse().map_err(|_| wrong())?;
+    let number: u64 = number.parse().map_err(|_| invalid())?;
     let seconds = match unit {
         "s" => 1,
         "m" => 60,
         "h" => 3_600,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    number.checked_mul(seconds).map(Duration::from_secs).ok_or_else(wrong)
+    number.checked_mul(seconds).map(Duration::from_secs).ok_or_else(invalid)
 }

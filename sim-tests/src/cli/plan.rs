@@ -2,19 +2,22 @@
 
 use clap::Args;
 
-use super::which::Which;
+use super::select::RunSelector;
 
 #[derive(Args)]
-pub(super) struct Plan {
+pub(super) struct PlanArgs {
     #[command(flatten)]
-    which: Which,
+    which: RunSelector,
 }
 
-impl Plan {
+impl PlanArgs {
     pub(super) fn run(self) -> u8 {
         match self.which.case() {
             Ok(case) => {
-                println!("{}", serde_json::to_string_pretty(&case).expect("a plan serializes to JSON"));
+                println!(
+                    "{}",
+                    serde_json::to_string_pretty(&case).expect("a plan serializes to JSON")
+                );
                 0
             }
             Err(code) => code,

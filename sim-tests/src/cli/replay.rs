@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::sums::Sums;
-use super::which::Which;
-use super::{exit, span};
-use crate::event_log::{Columns, Log};
-use crate::search::case::{Case, Kind, Origin};
-use crate::trace::Watch;
-use crate::until::Until;
+use super::select::RunSelector;
+use super::summary::Summary;
+use super::{exit, parse_duration};
+use crate::event_log::{StatusColumns, Verbosity};
+use crate::search::case::{SeedSpec, TestCase, WorldKind};
+use crate::trace::RunOptions;
+use crate::until::StopCondition;
 
 /// The values of `--log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Shown {
+enum LogArg {
     /// Nothing
     None,
     /// One line per fault, start, vote, election, and change of a partition's leader or ISR, with a
@@ -24,25 +24,25 @@ enum Shown {
     Full,
 }
 
-impl From<Shown> for Log {
-    fn from(shown: Shown) -> Self {
-        match shown {
-            Shown::None => Log::None,
-            Shown::Short => Log::Short,
-            Shown::Full => Log::Full,
+impl From<LogArg> for Verbosity {
+    fn from(arg: LogArg) -> Self {
+        match arg {
+            LogArg::None => Verbosity::None,
+            LogArg::Short => Verbosity::Short,
+            LogArg::Full => Verbosity::Full,
         }
     }
 }
 
 #[derive(Args)]
-pub(super) struct Replay {
+pub(super) struct ReplayArgs {
     #[command(flatten)]
-    which: Which,
+    which: RunSelector,
     /// Events to print
     #[arg(long, value_enum, default_value = "short")]
-    log: Shown,
+    log: LogArg,
     /// Stop at this simulated time, such as 35s
-    #[arg(long, value_parser = span, conflicts_with = "hash")]
+    #[arg(long, value_parser = parse_duration, conflicts_with = "hash")]
     until: Option<Duration>,
     /// Print only the chain hash over all events
     #[arg(long)]
@@ -55,7 +55,7 @@ pub(super) struct Replay {
     tamper: bool,
 }
 
-impl Replay {
+impl ReplayArgs {
     pub(super) fn run(self) -> u8 {
         self.try_run().unwrap_or_else(|code| code)
     }
@@ -63,28 +63,30 @@ impl Replay {
     fn try_run(&self) -> Result<u8, u8> {
         let (case, plant) = (self.which.case()?, self.which.bug.plant());
         if let Some(seed) = self.after {
-            let before = Origin { short: self.which.is_short(), ..Origin::new(seed, Kind::Node) };
-            before.case().run(Watch::none(), plant);
+            let before =
+                SeedSpec { short: self.which.is_short(), ..SeedSpec::new(seed, WorldKind::Node) };
+            before.case().run(RunOptions::quiet(), plant);
         }
-        if !self.hash && self.log != Shown::None && !matches!(case, Case::Node(_)) {
-            println!("{}", Columns::legend());
+        if !self.hash && self.log != LogArg::None && !matches!(case, TestCase::Node(_)) {
+            println!("{}", StatusColumns::legend());
         }
-        let log = if self.hash { Log::None } else { self.log.into() };
-        let mut sums = Sums::untimed();
-        let until = Until { time: self.until, violated: None };
-        let ran = case.run(Watch { log, until, tamper: self.tamper, ..Watch::none() }, plant);
-        let (chain, events) = ran.chain();
+        let log = if self.hash { Verbosity::None } else { self.log.into() };
+        let mut summary = Summary::untimed();
+        let until = StopCondition { time: self.until, violated: None };
+        let result =
+            case.run(RunOptions { log, until, tamper: self.tamper, ..RunOptions::quiet() }, plant);
+        let (chain, events) = result.chain();
         if self.hash {
             println!("{chain:016x} {events}");
             return Ok(0);
         }
-        let mut code = exit::of_violations(ran.violations().keys().copied());
+        let mut code = exit::of_violations(result.violations().keys().copied());
         if self.until.is_none() {
-            sums.add(&ran);
-            code = sums.conclude();
+            summary.add(&result);
+            code = summary.report();
             println!("chain: {chain:016x} over {events} events");
         }
-        for (invariant, detail) in ran.violations() {
+        for (invariant, detail) in result.violations() {
             println!("{invariant}: {detail}");
         }
         Ok(code)

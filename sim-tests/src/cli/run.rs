@@ -5,13 +5,13 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::failures::report;
-use super::sums::Sums;
+use super::select::{BugArg, check_scenario};
+use super::summary::Summary;
 use super::sweep::Sweep;
-use super::which::{Bug, check_scenario};
-use super::{exit, span};
-use crate::search::case::{Kind, Origin};
+use super::{exit, parse_duration};
+use crate::search::case::{SeedSpec, WorldKind};
 use crate::search::condition;
-use crate::trace::Watch;
+use crate::trace::RunOptions;
 use crate::worlds::cluster::Scenario;
 
 /// The fault profile of generated plans.
@@ -25,7 +25,7 @@ pub(crate) enum Profile {
 
 /// The worlds in which each seed runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum World {
+pub(super) enum WorldSelection {
     /// A single node with all kinds of clients
     Node,
     /// A cluster with clients that change its metadata, publish and subscribe
@@ -36,14 +36,14 @@ pub(super) enum World {
     Third,
 }
 
-impl World {
+impl WorldSelection {
     /// Returns the selected worlds.
-    pub(super) fn kinds(self, scenario: Scenario) -> Vec<Kind> {
+    pub(super) fn kinds(self, scenario: Scenario) -> Vec<WorldKind> {
         match self {
-            Self::Node => vec![Kind::Node],
-            Self::Cluster => vec![Kind::Cluster],
-            Self::Both => vec![Kind::Node, Kind::Cluster],
-            Self::Third => vec![Kind::Third(scenario)],
+            Self::Node => vec![WorldKind::Node],
+            Self::Cluster => vec![WorldKind::Cluster],
+            Self::Both => vec![WorldKind::Node, WorldKind::Cluster],
+            Self::Third => vec![WorldKind::Third(scenario)],
         }
     }
 }
@@ -53,31 +53,31 @@ const NODES_MAX: u16 = 60;
 
 /// A range of initial cluster sizes. Consecutive seeds cycle through it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Nodes {
-    least: u16,
-    most: u16,
+pub(super) struct NodeRange {
+    min: u16,
+    max: u16,
 }
 
-impl Nodes {
-    fn of(self, seed: u64) -> u16 {
-        let numbers = u64::from(self.most - self.least) + 1;
-        self.least + (seed % numbers) as u16
+impl NodeRange {
+    fn for_seed(self, seed: u64) -> u16 {
+        let numbers = u64::from(self.max - self.min) + 1;
+        self.min + (seed % numbers) as u16
     }
 }
 
 /// Parses `5` or `3-9`.
-pub(super) fn nodes(text: &str) -> Result<Nodes, String> {
-    let (least, most) = text.split_once('-').unwrap_or((text, text));
-    match (least.parse(), most.parse()) {
-        (Ok(least), Ok(most)) if 0 < least && least <= most && most <= NODES_MAX => {
-            Ok(Nodes { least, most })
+pub(super) fn nodes(text: &str) -> Result<NodeRange, String> {
+    let (min, max) = text.split_once('-').unwrap_or((text, text));
+    match (min.parse(), max.parse()) {
+        (Ok(min), Ok(max)) if 0 < min && min <= max && max <= NODES_MAX => {
+            Ok(NodeRange { min, max })
         }
         _ => Err(format!("expected a number from 1 to {NODES_MAX}, or a range such as 3-9")),
     }
 }
 
 #[derive(Args)]
-pub(super) struct Run {
+pub(super) struct RunArgs {
     #[command(flatten)]
     sweep: Sweep,
     /// Fault profile
@@ -85,33 +85,38 @@ pub(super) struct Run {
     profile: Profile,
     /// World in which each seed runs
     #[arg(long, value_enum, default_value = "both")]
-    world: World,
+    world: WorldSelection,
     /// Mass-failure scenario; with --world third [default: at-random]
     #[arg(long, value_enum)]
     scenario: Option<Scenario>,
     /// Initial cluster size: a number such as 5, or a range such as 3-9 to cycle through [default:
     /// chosen by the seed, or 9 with --world third]
     #[arg(long, value_parser = nodes)]
-    nodes: Option<Nodes>,
+    nodes: Option<NodeRange>,
     /// Duration of the fault phase, at most 40s; with --world cluster [default: 40s]
-    #[arg(long, value_parser = span)]
+    #[arg(long, value_parser = parse_duration)]
     chaos: Option<Duration>,
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
     #[arg(long)]
     short: bool,
     /// Run only seeds whose plans meet these conditions, such as object-store or clock-jump
-    #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::named)]
+    #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::parse)]
     with: Vec<String>,
     #[command(flatten)]
-    bug: Bug,
+    bug: BugArg,
     /// Whether to print the coverage matrix, and require it to be complete.
     #[arg(skip)]
     is_measured: bool,
 }
 
-impl Run {
+impl RunArgs {
     /// Returns the arguments for `coverage`: default plans, with full coverage required.
-    pub(super) fn measured(sweep: Sweep, world: World, nodes: Option<Nodes>, bug: Bug) -> Self {
+    pub(super) fn for_coverage(
+        sweep: Sweep,
+        world: WorldSelection,
+        nodes: Option<NodeRange>,
+        bug: BugArg,
+    ) -> Self {
         let (profile, scenario) = (Profile::Swarm, None);
         let (with, chaos, short) = (Vec::new(), None, false);
         Self { sweep, profile, world, scenario, nodes, chaos, short, with, bug, is_measured: true }
@@ -123,30 +128,30 @@ impl Run {
 
     fn try_run(&self) -> Result<u8, u8> {
         let plant = self.bug.plant();
-        self.check().map_err(|why| {
-            eprintln!("{why}");
+        self.check().map_err(|error| {
+            eprintln!("{error}");
             exit::USAGE
         })?;
-        let mut sums = Sums::new();
-        let live = |seed| {
-            let run = |origin: Origin| {
-                let case = origin.case();
+        let mut summary = Summary::new();
+        let run_seed = |seed| {
+            let run = |spec: SeedSpec| {
+                let case = spec.case();
                 self.with.iter().all(|name| case.has(name)).then(|| {
-                    let ran = case.run(Watch::none(), plant);
-                    (origin, case, ran)
+                    let result = case.run(RunOptions::quiet(), plant);
+                    (spec, case, result)
                 })
             };
-            self.origins(seed).into_iter().filter_map(run).collect::<Vec<_>>()
+            self.seed_specs(seed).into_iter().filter_map(run).collect::<Vec<_>>()
         };
-        self.sweep.run(live, |_, all| {
-            for (origin, case, ran) in all {
-                report(Some(&origin.to_string()), &self.bug, &case, &ran);
-                sums.add(&ran);
+        self.sweep.run(run_seed, |_, all| {
+            for (spec, case, result) in all {
+                report(Some(&spec.to_string()), &self.bug, &case, &result);
+                summary.add(&result);
             }
         });
-        let code = sums.conclude();
+        let code = summary.report();
         // The lowest nonzero code is the most severe.
-        Ok([code, sums.measure(self.is_measured)]
+        Ok([code, summary.report_coverage(self.is_measured)]
             .into_iter()
             .filter(|code| *code != 0)
             .min()
@@ -155,20 +160,21 @@ impl Run {
 
     /// Checks that the arguments can be combined.
     fn check(&self) -> Result<(), String> {
-        check_scenario(self.scenario, self.world == World::Third)?;
-        self.origins(self.sweep.from).into_iter().try_for_each(|origin| origin.checked().map(drop))
+        check_scenario(self.scenario, self.world == WorldSelection::Third)?;
+        self.seed_specs(self.sweep.from).into_iter().try_for_each(|spec| spec.validated().map(drop))
     }
 
     /// Returns a seed's specification in each selected world.
-    fn origins(&self, seed: u64) -> Vec<Origin> {
+    fn seed_specs(&self, seed: u64) -> Vec<SeedSpec> {
         let kinds = self.world.kinds(self.scenario.unwrap_or_default());
-        let nodes = self.nodes.map(|nodes| nodes.of(seed));
+        let nodes = self.nodes.map(|nodes| nodes.for_seed(seed));
         let (calm, chaos) = (self.profile == Profile::Calm, self.chaos);
         // With `--world both`, `--nodes` applies only to the cluster.
-        let nodes = |kind| nodes.filter(|_| kind != Kind::Node || self.world == World::Node);
-        let origin =
-            |kind| Origin { seed, kind, calm, nodes: nodes(kind), chaos, short: self.short };
-        kinds.into_iter().map(origin).collect()
+        let nodes =
+            |kind| nodes.filter(|_| kind != WorldKind::Node || self.world == WorldSelection::Node);
+        let spec =
+            |kind| SeedSpec { seed, kind, calm, nodes: nodes(kind), chaos, short: self.short };
+        kinds.into_iter().map(spec).collect()
     }
 }
 
@@ -177,12 +183,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_have_one_number_of_nodes_after_the_other() {
-        let of = |text| nodes(text).map(|nodes| [0, 1, 6, 7].map(|seed| nodes.of(seed)));
+    fn consecutive_seeds_cycle_through_cluster_sizes() {
+        let of = |text| nodes(text).map(|nodes| [0, 1, 6, 7].map(|seed| nodes.for_seed(seed)));
         assert_eq!(of("5"), Ok([5; 4]));
         assert_eq!(of("3-9"), Ok([3, 4, 9, 3]));
-        for wrong in ["", "0", "9-3", "3-61", "3-", "three"] {
-            assert!(of(wrong).is_err(), "{wrong}");
+        for invalid in ["", "0", "9-3", "3-61", "3-", "three"] {
+            assert!(of(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -7,17 +7,17 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
-use super::failures::keep;
-use super::which::Which;
-use super::{exit, span};
-use crate::search::case::{Case, Ran};
+use super::failures::save_plan;
+use super::select::RunSelector;
+use super::{exit, parse_duration};
+use crate::search::case::{RunResult, TestCase};
 use crate::search::shrink::{Oracle, shrink};
-use crate::trace::Watch;
+use crate::trace::RunOptions;
 
 #[derive(Args)]
-pub(super) struct Shrink {
+pub(super) struct ShrinkArgs {
     #[command(flatten)]
-    which: Which,
+    which: RunSelector,
     /// Invariant that must still be violated [default: the planted bug's, or else a violated one,
     /// preferring safety over liveness]
     #[arg(long)]
@@ -27,52 +27,57 @@ pub(super) struct Shrink {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     seeds: u64,
     /// Stop shrinking after this much real time
-    #[arg(long, value_parser = span, default_value = "10m")]
+    #[arg(long, value_parser = parse_duration, default_value = "10m")]
     budget: Duration,
     /// Output file for the smallest plan [default: target/sim-failures/NAME-small.json]
     #[arg(short, long)]
     output: Option<PathBuf>,
 }
 
-impl Shrink {
+impl ShrinkArgs {
     pub(super) fn run(self) -> u8 {
         self.try_run().unwrap_or_else(|code| code)
     }
 
     fn try_run(&self) -> Result<u8, u8> {
         let (case, plant) = (self.which.case()?, self.which.bug.plant());
-        let ran = case.run(Watch::none(), plant);
-        let Some(invariant) = self.sought(&ran) else {
-            let broken: Vec<_> = ran.violations().keys().copied().collect();
-            let broken = if broken.is_empty() { "none".to_owned() } else { broken.join(", ") };
-            eprintln!("nothing to shrink: the run has no matching violation (violated: {broken})");
+        let result = case.run(RunOptions::quiet(), plant);
+        let Some(invariant) = self.target_invariant(&result) else {
+            let violated: Vec<_> = result.violations().keys().copied().collect();
+            let violated =
+                if violated.is_empty() { "none".to_owned() } else { violated.join(", ") };
+            eprintln!(
+                "nothing to shrink: the run has no matching violation (violated: {violated})"
+            );
             return Err(exit::USAGE);
         };
-        println!("{invariant}: {}", ran.violations()[invariant]);
+        println!("{invariant}: {}", result.violations()[invariant]);
         let plan = serde_json::to_value(&case).expect("a plan serializes to JSON");
         let bar = ProgressBar::new_spinner().with_style(
-            ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("the template is valid"),
+            ProgressStyle::with_template("{spinner} {elapsed} {msg}")
+                .expect("the template is valid"),
         );
-        let mut trials = Trials {
+        let mut oracle = ParallelOracle {
             invariant,
             plant,
             seeds: self.seeds,
             jobs: std::thread::available_parallelism().map_or(1, Into::into),
-            until: Instant::now() + self.budget,
+            deadline: Instant::now() + self.budget,
             runs: 0,
             bar,
         };
-        let small = shrink(plan, case.parts(), &mut trials);
-        trials.bar.finish_and_clear();
-        let small: Case = serde_json::from_value(small).expect("the shrunk plan was run, so it is valid");
-        let after = small.run(Watch::none(), plant);
-        self.compare((&case, &ran), (&small, &after), trials.runs);
+        let small = shrink(plan, case.parts(), &mut oracle);
+        oracle.bar.finish_and_clear();
+        let small: TestCase =
+            serde_json::from_value(small).expect("the shrunk plan was run, so it is valid");
+        let after = small.run(RunOptions::quiet(), plant);
+        self.print_comparison((&case, &result), (&small, &after), oracle.runs);
         let path = match &self.output {
             Some(path) => {
                 let text = serde_json::to_vec_pretty(&small).expect("a plan serializes to JSON");
                 std::fs::write(path, text).map(|()| path.clone())
             }
-            None => keep(&format!("{}-small", case.name()), &small),
+            None => save_plan(&format!("{}-small", case.name()), &small),
         };
         let path = path.map_err(|error| {
             eprintln!("failed to save the plan: {error}");
@@ -85,22 +90,27 @@ impl Shrink {
     }
 
     /// Returns the invariant to reproduce, if the run violated it.
-    fn sought(&self, ran: &Ran) -> Option<&'static str> {
+    fn target_invariant(&self, result: &RunResult) -> Option<&'static str> {
         let wanted = self.invariant.as_deref().or(self.which.bug.invariant());
-        let broken = ran.violations().keys().copied();
+        let violated = result.violations().keys().copied();
         match wanted {
-            Some(wanted) => broken.clone().find(|&name| name == wanted),
+            Some(wanted) => violated.clone().find(|&name| name == wanted),
             None => {
                 let safety = |name: &&str| !crate::invariants::is_liveness(name);
-                broken.clone().find(safety).or(broken.clone().next())
+                violated.clone().find(safety).or(violated.clone().next())
             }
         }
     }
 
-    fn compare(&self, before: (&Case, &Ran), after: (&Case, &Ran), runs: u64) {
-        let sizes = |(case, ran): (&Case, &Ran)| {
+    fn print_comparison(
+        &self,
+        before: (&TestCase, &RunResult),
+        after: (&TestCase, &RunResult),
+        runs: u64,
+    ) {
+        let sizes = |(case, result): (&TestCase, &RunResult)| {
             let (faults, nodes) = case.size();
-            [faults as u64, nodes as u64, ran.operations(), ran.chain().1]
+            [faults as u64, nodes as u64, result.operations(), result.chain().1]
         };
         println!("{:<12} {:>10} {:>10} {:>8}", "", "before", "after", "left");
         let (before, after) = (sizes(before), sizes(after));
@@ -116,47 +126,48 @@ impl Shrink {
 }
 
 /// An `Oracle` that runs candidate plans in parallel.
-struct Trials<P> {
+struct ParallelOracle<P> {
     invariant: &'static str,
     plant: P,
     seeds: u64,
     jobs: usize,
-    until: Instant,
+    deadline: Instant,
     runs: u64,
     bar: ProgressBar,
 }
 
-impl<P: Fn() + Sync + Copy> Trials<P> {
+impl<P: Fn() + Sync + Copy> ParallelOracle<P> {
     /// Whether a run of the plan violates the invariant.
-    fn breaks(&self, case: &Case) -> bool {
-        case.breaks(self.invariant, self.plant)
+    fn violates(&self, case: &TestCase) -> bool {
+        case.violates(self.invariant, self.plant)
     }
 
     /// Returns the plan with `seed` added to its own seed, or `None` if it is invalid.
-    fn cases(&self, plan: &Value, seed: u64) -> Option<Case> {
-        let mut case: Case = serde_json::from_value(plan.clone()).ok()?;
-        case.tidy();
+    fn reseeded(&self, plan: &Value, seed: u64) -> Option<TestCase> {
+        let mut case: TestCase = serde_json::from_value(plan.clone()).ok()?;
+        case.prune_faults();
         *case.seed_mut() = case.seed_mut().wrapping_add(seed);
         Some(case)
     }
 }
 
-impl<P: Fn() + Sync + Copy> Oracle for Trials<P> {
-    fn first_of(&mut self, plans: Vec<Value>) -> Option<Value> {
+impl<P: Fn() + Sync + Copy> Oracle for ParallelOracle<P> {
+    fn first_failing(&mut self, plans: Vec<Value>) -> Option<Value> {
         let numbers = 0..self.seeds;
         let all = numbers.flat_map(|seed| plans.iter().map(move |plan| (plan, seed)));
-        let cases: Vec<Case> = all.filter_map(|(plan, seed)| self.cases(plan, seed)).collect();
-        for some in cases.chunks(self.jobs) {
-            if self.is_over() {
+        let cases: Vec<TestCase> =
+            all.filter_map(|(plan, seed)| self.reseeded(plan, seed)).collect();
+        for chunk in cases.chunks(self.jobs) {
+            if self.is_exhausted() {
                 return None;
             }
-            self.runs += some.len() as u64;
-            let broken: Vec<bool> = std::thread::scope(|scope| {
+            self.runs += chunk.len() as u64;
+            let violated: Vec<bool> = std::thread::scope(|scope| {
                 let runs: Vec<_> =
-                    some.iter().map(|case| scope.spawn(|| self.breaks(case))).collect();
+                    chunk.iter().map(|case| scope.spawn(|| self.violates(case))).collect();
                 runs.into_iter().map(|run| run.join().unwrap_or(false)).collect()
             });
-            if let Some((case, _)) = some.iter().zip(broken).find(|(_, broken)| *broken) {
+            if let Some((case, _)) = chunk.iter().zip(violated).find(|(_, violated)| *violated) {
                 let (faults, nodes) = case.size();
                 let runs = self.runs;
                 self.bar.set_message(format!("{faults} faults, {nodes} nodes, {runs} runs"));
@@ -167,7 +178,7 @@ impl<P: Fn() + Sync + Copy> Oracle for Trials<P> {
         None
     }
 
-    fn is_over(&self) -> bool {
-        Instant::now() > self.until
+    fn is_exhausted(&self) -> bool {
+        Instant::now() > self.deadline
     }
 }

@@ -6,73 +6,76 @@ use std::time::{Duration, SystemTime};
 use clap::Args;
 
 use super::failures::report;
-use super::run::World;
-use super::span;
-use super::sums::Sums;
+use super::parse_duration;
+use super::run::WorldSelection;
+use super::select::BugArg;
+use super::summary::Summary;
 use super::sweep::Sweep;
-use super::which::Bug;
-use crate::search::case::{Case, Kind, Origin};
-use crate::search::mutate::Pool;
-use crate::trace::Watch;
+use crate::search::case::{SeedSpec, TestCase, WorldKind};
+use crate::search::mutate::PlanPool;
+use crate::trace::RunOptions;
 use crate::worlds::cluster::Scenario;
 
 #[derive(Args)]
-pub(super) struct Soak {
+pub(super) struct SoakArgs {
     /// Start no more seeds after this much real time
-    #[arg(long = "for", value_parser = span)]
+    #[arg(long = "for", value_parser = parse_duration)]
     lasts: Duration,
     /// World in which each seed runs
     #[arg(long, value_enum, default_value = "both")]
-    world: World,
+    world: WorldSelection,
     /// First seed [default: derived from the current time]
     #[arg(long)]
     from: Option<u64>,
     #[command(flatten)]
-    bug: Bug,
+    bug: BugArg,
 }
 
 /// Seeds reserved per second of the clock; more than can be run in a second.
 const STRIDE: u64 = 1_000_000;
 
 /// A world, and the pool of its plans that reached new coverage.
-type Shared = (Kind, Mutex<Pool>);
+type WorldPool = (WorldKind, Mutex<PlanPool>);
 
 /// The number of plans run, and of those that reached new coverage.
 #[derive(Clone, Copy, Default)]
-struct Tally {
+struct PlanCounts {
     runs: u64,
     new: u64,
 }
 
-impl Soak {
+impl SoakArgs {
     pub(super) fn run(self) -> u8 {
         let plant = self.bug.plant();
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let from = self.from.unwrap_or(now.as_secs() * STRIDE);
         println!("starting at seed {from}");
         let kinds = self.world.kinds(Scenario::default());
-        let pools: Vec<Shared> = kinds.into_iter().map(|kind| (kind, Mutex::default())).collect();
-        let live = |seed: u64| {
-            let run = |shared: &Shared| {
-                let (origin, case) = next(shared, seed);
-                let ran = case.run(Watch::none(), plant);
-                (origin, case, ran)
+        let pools: Vec<WorldPool> =
+            kinds.into_iter().map(|kind| (kind, Mutex::default())).collect();
+        let run_seed = |seed: u64| {
+            let run = |world_pool: &WorldPool| {
+                let (spec, case) = next_case(world_pool, seed);
+                let result = case.run(RunOptions::quiet(), plant);
+                (spec, case, result)
             };
             pools.iter().map(run).collect::<Vec<_>>()
         };
-        let (mut sums, mut sown, mut bred) = (Sums::new(), Tally::default(), Tally::default());
-        Sweep::endless(from, self.lasts).run(live, |_, seen| {
-            for ((_, pool), (origin, case, ran)) in pools.iter().zip(seen) {
-                let name = origin.map(|origin| origin.to_string());
-                report(name.as_deref(), &self.bug, &case, &ran);
-                let tally = if origin.is_some() { &mut sown } else { &mut bred };
-                tally.runs += 1;
-                tally.new += u64::from(lock(pool).keep(&case, ran.reached()));
-                sums.add(&ran);
+        let (mut summary, mut seeded, mut mutated) =
+            (Summary::new(), PlanCounts::default(), PlanCounts::default());
+        Sweep::endless(from, self.lasts).run(run_seed, |_, results| {
+            for ((_, pool), (spec, case, result)) in pools.iter().zip(results) {
+                let name = spec.map(|spec| spec.to_string());
+                report(name.as_deref(), &self.bug, &case, &result);
+                let counts = if spec.is_some() { &mut seeded } else { &mut mutated };
+                counts.runs += 1;
+                counts.new += u64::from(lock(pool).add_if_new(&case, result.coverage()));
+                summary.add(&result);
             }
         });
-        let code = sums.conclude();
-        for (what, Tally { runs, new }) in [("from seeds", sown), ("from mutation", bred)] {
+        let code = summary.report();
+        for (what, PlanCounts { runs, new }) in [("from seeds", seeded), ("from mutation", mutated)]
+        {
             println!("plans {what}: {runs}, of which {new} reached new coverage");
         }
         code
@@ -81,14 +84,14 @@ impl Soak {
 
 /// Returns the next plan: a mutation for odd seeds if the pool has a plan, and otherwise the seed's
 /// own plan.
-fn next((kind, pool): &Shared, seed: u64) -> (Option<Origin>, Case) {
-    let bred = (seed % 2 == 1).then(|| lock(pool).bred(seed)).flatten();
-    bred.map(|case| (None, case)).unwrap_or_else(|| {
-        let origin = Origin::new(seed, *kind);
-        (Some(origin), origin.case())
+fn next_case((kind, pool): &WorldPool, seed: u64) -> (Option<SeedSpec>, TestCase) {
+    let mutated = (seed % 2 == 1).then(|| lock(pool).mutate(seed)).flatten();
+    mutated.map(|case| (None, case)).unwrap_or_else(|| {
+        let spec = SeedSpec::new(seed, *kind);
+        (Some(spec), spec.case())
     })
 }
 
-fn lock(pool: &Mutex<Pool>) -> MutexGuard<'_, Pool> {
+fn lock(pool: &Mutex<PlanPool>) -> MutexGuard<'_, PlanPool> {
     pool.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::span;
-use crate::worlds::apart;
+use super::parse_duration;
+use crate::worlds::on_new_thread;
 
 /// The seeds to run, and the parallelism.
 #[derive(Args, Clone, Debug)]
@@ -28,23 +28,23 @@ pub(super) struct Sweep {
     then_from: Option<u64>,
     /// Start no more seeds after this much real time. With --then-from, the first --seeds always
     /// run
-    #[arg(long, value_parser = span)]
+    #[arg(long, value_parser = parse_duration)]
     budget: Option<Duration>,
 }
 
 /// A sequence of seeds, in the order in which they start.
-pub(super) struct Seeds {
+pub(super) struct SeedSequence {
     first: Range<u64>,
     then_from: Option<u64>,
 }
 
-impl From<Range<u64>> for Seeds {
+impl From<Range<u64>> for SeedSequence {
     fn from(first: Range<u64>) -> Self {
         Self { first, then_from: None }
     }
 }
 
-impl Seeds {
+impl SeedSequence {
     /// Returns the seed at position `number`.
     fn nth(&self, number: u64) -> Option<u64> {
         match number.checked_sub(self.first.end - self.first.start) {
@@ -55,7 +55,7 @@ impl Seeds {
 
     /// Whether the seed at position `number` runs even after the budget is used up. This holds for
     /// the first range if `then_from` is set.
-    fn is_owed(&self, number: u64) -> bool {
+    fn is_mandatory(&self, number: u64) -> bool {
         self.then_from.is_some() && number < self.first.end - self.first.start
     }
 }
@@ -77,8 +77,8 @@ impl Sweep {
                 .expect("the template is valid"),
         );
         let first = self.from..self.from.saturating_add(self.seeds);
-        let seeds = Seeds { first, then_from: self.then_from };
-        side_by_side(seeds, self.jobs, self.budget, run, |seed, outcome| {
+        let seeds = SeedSequence { first, then_from: self.then_from };
+        run_parallel(seeds, self.jobs, self.budget, run, |seed, outcome| {
             // The number of additional seeds is not known in advance.
             if bar.position() == self.seeds {
                 bar.inc_length(1);
@@ -92,29 +92,29 @@ impl Sweep {
 }
 
 /// Runs each seed on a new thread, until the seeds or the budget run out, or `done` returns false.
-pub(super) fn side_by_side<T: Send>(
-    seeds: impl Into<Seeds>,
+pub(super) fn run_parallel<T: Send>(
+    seeds: impl Into<SeedSequence>,
     jobs: Option<usize>,
     budget: Option<Duration>,
     run: impl Fn(u64) -> T + Sync,
     done: impl FnMut(u64, T) -> bool + Send,
 ) {
     let jobs = jobs.or(std::thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
-    let (seeds, next, began) = (seeds.into(), AtomicU64::new(0), Instant::now());
+    let (seeds, next, started) = (seeds.into(), AtomicU64::new(0), Instant::now());
     let done = Mutex::new((done, true));
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    let late = budget.is_some_and(|budget| began.elapsed() > budget);
-                    let late = late && !seeds.is_owed(number);
+                    let late = budget.is_some_and(|budget| started.elapsed() > budget);
+                    let late = late && !seeds.is_mandatory(number);
                     let Some(seed) = seeds.nth(number).filter(|_| !late) else { return };
-                    let outcome = apart(|| run(seed));
+                    let outcome = on_new_thread(|| run(seed));
                     let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
-                    let (tell, on) = &mut *done;
-                    *on = *on && tell(seed, outcome);
-                    if !*on {
+                    let (callback, keep_going) = &mut *done;
+                    *keep_going = *keep_going && callback(seed, outcome);
+                    if !*keep_going {
                         return;
                     }
                 }
@@ -128,14 +128,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_come_after_those_that_were_asked_for() {
-        let seeds = Seeds { first: 5..7, then_from: Some(100) };
+    fn additional_seeds_follow_the_requested_range() {
+        let seeds = SeedSequence { first: 5..7, then_from: Some(100) };
         let all: Vec<_> = (0..4).filter_map(|number| seeds.nth(number)).collect();
         assert_eq!(all, [5, 6, 100, 101]);
-        assert_eq!([0, 1, 2].map(|number| seeds.is_owed(number)), [true, true, false]);
-        let seeds = Seeds::from(5..7);
+        assert_eq!([0, 1, 2].map(|number| seeds.is_mandatory(number)), [true, true, false]);
+        let seeds = SeedSequence::from(5..7);
         assert_eq!(seeds.nth(1), Some(6));
         assert_eq!(seeds.nth(2), None);
-        assert!(!seeds.is_owed(0));
+        assert!(!seeds.is_mandatory(0));
     }
 }

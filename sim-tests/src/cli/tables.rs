@@ -10,20 +10,20 @@ use clap::Args;
 use super::exit;
 use crate::invariants::is_liveness;
 use crate::plan;
-use crate::plan::{Class, Draw};
-use crate::search::zoo::{Planted, Record, ZOO};
+use crate::plan::{FaultClass, SimRng};
+use crate::search::zoo::{PlantedBug, RecordedStats, ZOO};
 use crate::worlds::cluster;
 
-const DOCUMENT: &str = "docs/simulation.md";
+const DOCUMENT: &str = "docs/invariants.md";
 
 #[derive(Args)]
-pub(super) struct Tables {
+pub(super) struct TablesArgs {
     /// Rewrite the tables instead of checking them
     #[arg(long)]
     bless: bool,
 }
 
-impl Tables {
+impl TablesArgs {
     pub(super) fn run(self) -> u8 {
         self.try_run().unwrap_or_else(|error| {
             eprintln!("failed to generate the tables: {error}");
@@ -32,18 +32,20 @@ impl Tables {
     }
 
     fn try_run(&self) -> io::Result<u8> {
-        let of_a_node = faults("plan/mod.rs", &plan::CLASSES, plan::classes())?;
-        let of_a_cluster = faults("cluster/event.rs", &cluster::CLASSES, cluster::classes())?;
+        let node_faults = faults("plan/mod.rs", &plan::CLASSES, plan::classes())?;
+        let cluster_faults =
+            faults("worlds/cluster/event.rs", &cluster::CLASSES, cluster::classes())?;
         let before = read(DOCUMENT)?;
         let mut text = before.clone();
         for (name, table) in [
-            ("faults of a node", of_a_node),
-            ("faults of a cluster", of_a_cluster),
+            ("faults of a node", node_faults),
+            ("faults of a cluster", cluster_faults),
             ("invariants", invariants()?),
             ("planted bugs", bugs()?),
         ] {
-            let lacks = || io::Error::other(format!("{DOCUMENT} has no marker for the table '{name}'"));
-            text = replaced(&text, name, &table).ok_or_else(lacks)?;
+            let missing =
+                || io::Error::other(format!("{DOCUMENT} has no marker for the table '{name}'"));
+            text = replace_table(&text, name, &table).ok_or_else(missing)?;
         }
         if self.bless {
             std::fs::write(path(DOCUMENT), text)?;
@@ -65,14 +67,14 @@ fn read(file: &str) -> io::Result<String> {
 }
 
 /// Returns the document with the table between the named markers replaced.
-fn replaced(text: &str, name: &str, table: &str) -> Option<String> {
-    let mark = format!("<!-- generated: {name} -->\n");
-    let (head, rest) = text.split_once(&mark)?;
-    Some(format!("{head}{mark}\n{table}\n{}", &rest[rest.find("<!-- end -->")?..]))
+fn replace_table(text: &str, name: &str, table: &str) -> Option<String> {
+    let marker = format!("<!-- generated: {name} -->\n");
+    let (head, rest) = text.split_once(&marker)?;
+    Some(format!("{head}{marker}\n{table}\n{}", &rest[rest.find("<!-- end -->")?..]))
 }
 
 /// Returns the doc comment of a value's enum variant in `source`, joined into one line.
-fn comment(source: &str, value: impl Debug) -> io::Result<String> {
+fn variant_doc(source: &str, value: impl Debug) -> io::Result<String> {
     let word = |text: &str| text.trim().split([' ', ',']).next().map(str::to_owned);
     let (variant, mut lines) = (word(&format!("{value:?}")), Vec::new());
     for line in source.lines() {
@@ -85,12 +87,12 @@ fn comment(source: &str, value: impl Debug) -> io::Result<String> {
     Err(io::Error::other(format!("{value:?} has no doc comment")))
 }
 
-fn faults<T: Debug>(file: &str, classes: &[Class<T>], names: Vec<&str>) -> io::Result<String> {
+fn faults<T: Debug>(file: &str, classes: &[FaultClass<T>], names: Vec<&str>) -> io::Result<String> {
     let source = read(&format!("sim-tests/src/{file}"))?;
     let mut table = "| class | maximum per run | effect |\n|---|---|---|\n".to_owned();
     for (class, name) in classes.iter().zip(names) {
-        let what = comment(&source, (class.draw)(&mut Draw::new(0, 0)))?;
-        table += &format!("| {name} | {} | {what} |\n", class.most);
+        let what = variant_doc(&source, (class.sample)(&mut SimRng::new(0, 0)))?;
+        table += &format!("| {name} | {} | {what} |\n", class.count_max);
     }
     Ok(table)
 }
@@ -98,7 +100,7 @@ fn faults<T: Debug>(file: &str, classes: &[Class<T>], names: Vec<&str>) -> io::R
 /// Builds the table of invariants. The names come from the documentation, which a test compares
 /// with the names that the checkers report.
 fn invariants() -> io::Result<String> {
-    let document = read("docs/ARCHITECTURE.md")?;
+    let document = read(DOCUMENT)?;
     let section = document.split("\n## ").filter(|section| section.starts_with("Invariants"));
     let rows = section.flat_map(str::lines).filter_map(|line| line.strip_prefix("| **"));
     let mut table = "| invariant | kind | planted bugs that it must catch |\n".to_owned();
@@ -113,16 +115,16 @@ fn invariants() -> io::Result<String> {
 }
 
 fn bugs() -> io::Result<String> {
-    let (source, record) = (read("core/src/zoo.rs")?, Record::read()?);
+    let (source, record) = (read("core/src/zoo.rs")?, RecordedStats::read()?);
     let mut table = "| bug | effect | rule | invariant | world and conditions ".to_owned();
     table += "| median seeds | median runs | maximum runs |\n|---|---|---|---|---|---|---|---|\n";
-    for planted @ Planted { bug, rule, invariant, world, needs } in ZOO {
-        let (id, what) = (planted.id(), comment(&source, bug)?);
+    for planted @ PlantedBug { bug, rule, invariant, world, needs } in ZOO {
+        let (id, what) = (planted.id(), variant_doc(&source, bug)?);
         let world = format!("{world:?}").to_lowercase();
         let place = [&[world.as_str()], *needs].concat().join(", ");
         table += &format!("| `{id}` | {what} | {rule} | {invariant} | {place} ");
         table += &match record.0.get(&id) {
-            Some(took) => format!("| {} | {} | {} |\n", took.seeds, took.runs, took.runs_max),
+            Some(stats) => format!("| {} | {} | {} |\n", stats.seeds, stats.runs, stats.runs_max),
             None => "| not measured | | |\n".to_owned(),
         };
     }
@@ -134,16 +136,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variant_has_its_own_comment_or_none() {
+    fn variant_doc_is_the_comment_directly_above() {
         let source = "/// Other.\nSome,\n/// Nothing\n/// at all.\nNone,\ntrue,";
-        assert_eq!(comment(source, None::<u8>).ok().as_deref(), Some("Nothing at all."));
-        assert!(comment(source, true).is_err());
+        assert_eq!(variant_doc(source, None::<u8>).ok().as_deref(), Some("Nothing at all."));
+        assert!(variant_doc(source, true).is_err());
     }
 
     #[test]
-    fn only_what_is_between_the_marks_is_replaced() {
+    fn only_text_between_markers_is_replaced() {
         let text = |table| format!("a\n<!-- generated: b -->\n\n{table}\n<!-- end -->\nc");
-        assert_eq!(replaced(&text("old\n"), "b", "new\n"), Some(text("new\n")));
-        assert_eq!(replaced(&text("old\n"), "d", "new\n"), None);
+        assert_eq!(replace_table(&text("old\n"), "b", "new\n"), Some(text("new\n")));
+        assert_eq!(replace_table(&text("old\n"), "d", "new\n"), None);
     }
 }

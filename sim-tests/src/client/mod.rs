@@ -3,10 +3,10 @@
 
 mod administrator;
 mod http;
-mod judge;
 mod publisher;
 mod reader;
 mod subscriber;
+mod verifier;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,20 +16,20 @@ use serde_json::Value;
 use sprawl_core::ids::Offset;
 use tokio::sync::Notify;
 
-pub(crate) use administrator::{administrate, configure};
-pub(crate) use http::{Answer, Http};
-pub(crate) use judge::{look, probe, read_back, read_letters};
-pub(crate) use publisher::{publish, rush};
+pub(crate) use administrator::{configure, run_admin};
+pub(crate) use http::{HttpClient, HttpResult};
+pub(crate) use publisher::{publish, publish_bursts};
 pub(crate) use reader::read;
 pub(crate) use subscriber::subscribe;
+pub(crate) use verifier::{probe, read_back, read_dead_letters, refresh_start_offset};
 
-use crate::history::{Asked, History, Seen};
-use crate::invariants::{Findings, check_alive, check_seen};
+use crate::history::{History, ObservedMessage, RequestWindow};
+use crate::invariants::{Findings, check_not_expired, check_seen};
 use crate::trace::SimTrace;
 
 /// State shared by all clients of a run.
 #[derive(Clone)]
-pub(crate) struct Shared {
+pub(crate) struct ClientContext {
     pub(crate) history: Arc<Mutex<History>>,
     pub(crate) findings: Findings,
     pub(crate) trace: SimTrace,
@@ -37,8 +37,8 @@ pub(crate) struct Shared {
     starts: Arc<AtomicU64>,
     /// Total downtime of the node in milliseconds, including the rest of the current outage.
     down_ms: Arc<AtomicU64>,
-    began: tokio::time::Instant,
-    phase: Arc<Mutex<Phase>>,
+    started_at: tokio::time::Instant,
+    phase: Arc<Mutex<RunPhase>>,
     /// Notified on every acknowledged publish (index 0), and on every acknowledged duplicate (index
     /// 1).
     acknowledged: Arc<[Notify; 2]>,
@@ -46,58 +46,58 @@ pub(crate) struct Shared {
 
 /// The phase of a run, which determines what the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
+pub(crate) enum RunPhase {
     /// Clients run their workload while faults are injected.
     Chaos,
     /// Faults are healed. Clients publish nothing new, and receive and settle the remaining
     /// messages.
     Drain,
     /// Clients stop.
-    Over,
+    Finished,
 }
 
-impl Shared {
+impl ClientContext {
     pub(crate) fn new(
         history: History,
         findings: Findings,
         trace: SimTrace,
         starts: Arc<AtomicU64>,
     ) -> Self {
-        let began = tokio::time::Instant::now();
-        let phase = Arc::new(Mutex::new(Phase::Chaos));
+        let started_at = tokio::time::Instant::now();
+        let phase = Arc::new(Mutex::new(RunPhase::Chaos));
         let history = Arc::new(Mutex::new(history));
         let (down_ms, acknowledged) = (Arc::default(), Arc::default());
-        Self { history, findings, trace, starts, down_ms, began, phase, acknowledged }
+        Self { history, findings, trace, starts, down_ms, started_at, phase, acknowledged }
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> RunPhase {
         *self.phase.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn enter(&self, phase: Phase) {
+    pub(crate) fn set_phase(&self, phase: RunPhase) {
         *self.phase.lock().unwrap_or_else(PoisonError::into_inner) = phase;
     }
 
     /// Wakes the tasks that wait for an acknowledged publish.
-    fn acknowledge(&self, repeat: bool) {
+    fn notify_acknowledged(&self, duplicate: bool) {
         self.acknowledged[0].notify_waiters();
-        if repeat {
+        if duplicate {
             self.acknowledged[1].notify_waiters();
         }
     }
 
     /// Waits for the next acknowledged publish, or for the next acknowledged duplicate.
-    pub(crate) async fn acknowledged(&self, repeat: bool) {
-        self.acknowledged[usize::from(repeat)].notified().await;
+    pub(crate) async fn next_acknowledgement(&self, duplicate: bool) {
+        self.acknowledged[usize::from(duplicate)].notified().await;
     }
 
     /// Simulated milliseconds since the run began.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+        self.started_at.elapsed().as_millis() as u64
     }
 
     /// Returns the number of node starts.
@@ -106,7 +106,7 @@ impl Shared {
     }
 
     /// Records that the node goes down for `down`.
-    pub(crate) fn goes_down(&self, down: Duration) {
+    pub(crate) fn add_downtime(&self, down: Duration) {
         self.down_ms.fetch_add(down.as_millis() as u64, Ordering::Relaxed);
     }
 
@@ -117,20 +117,20 @@ impl Shared {
     }
 
     /// Opens the window of a request.
-    fn ask(&self) -> Asked {
+    fn begin_request(&self) -> RequestWindow {
         let (now_ms, starts) = (self.now_ms(), self.starts());
         let overlapped = false;
-        Asked { from_ms: now_ms, to_ms: now_ms, starts, starts_after: starts, overlapped }
+        RequestWindow { from_ms: now_ms, to_ms: now_ms, starts, starts_after: starts, overlapped }
     }
 
     /// Closes the window of a request when its response arrives.
-    fn answered(&self, asked: Asked) -> Asked {
-        Asked { to_ms: self.now_ms(), starts_after: self.starts(), ..asked }
+    fn end_request(&self, window: RequestWindow) -> RequestWindow {
+        RequestWindow { to_ms: self.now_ms(), starts_after: self.starts(), ..window }
     }
 
     /// Parses, checks and records a message that the node returned to a reader or subscriber.
-    fn saw(&self, message: &Value, asked: Asked) -> Option<Seen> {
-        let Some(seen) = seen(message) else {
+    fn observe(&self, message: &Value, window: RequestWindow) -> Option<ObservedMessage> {
+        let Some(seen) = parse_message(message) else {
             let detail = format!("a response contains a malformed message: {message}");
             self.findings.violated("NoPhantom", detail);
             return None;
@@ -138,12 +138,12 @@ impl Shared {
         let mut history = self.history();
         history.seen += 1;
         check_seen(&history, &seen, &self.findings);
-        check_alive(&history, &seen, asked, &self.findings);
+        check_not_expired(&history, &seen, window, &self.findings);
         if let Some(message) = history.published.get_mut(&seen.id) {
-            message.known(asked.to_ms);
+            message.mark_known(window.to_ms);
         }
         drop(history);
-        self.trace.client(&seen);
+        self.trace.log_client(&seen);
         Some(seen)
     }
 }
@@ -164,13 +164,13 @@ fn topic_number(name: &str) -> Option<u32> {
 }
 
 /// Parses a message in a response.
-fn seen(message: &Value) -> Option<Seen> {
+fn parse_message(message: &Value) -> Option<ObservedMessage> {
     let payload = match message.get("payload") {
         Some(text) => text.as_str()?.as_bytes().to_vec(),
         // The clients publish only text, so a binary payload never matches a published one.
         None => message.get("payload_base64")?.as_str()?.as_bytes().to_vec(),
     };
-    Some(Seen {
+    Some(ObservedMessage {
         id: message.get("id")?.as_str()?.to_owned(),
         topic: topic_number(message.get("topic")?.as_str()?)?,
         partition: u32::try_from(message.get("partition")?.as_u64()?).ok()?,
@@ -181,6 +181,6 @@ fn seen(message: &Value) -> Option<Seen> {
 }
 
 /// Returns the backoff after the `n`th consecutive failure.
-fn back_off(n: u32) -> Duration {
+fn backoff(n: u32) -> Duration {
     Duration::from_millis((20 << n.min(6)).min(1_000))
 }

@@ -5,222 +5,236 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Answer, Http, Phase, Shared, back_off, topic_name};
+use super::{ClientContext, HttpClient, HttpResult, RunPhase, backoff, topic_name};
 use crate::history;
-use crate::history::{Seen, Subscribed};
+use crate::history::{ObservedMessage, SubscriptionRecord};
 use crate::invariants::{check_count, check_due, check_order, check_wanted};
-use crate::plan::{Draw, Filter, Subscriber};
+use crate::plan::{Filter, SimRng, SubscriberPlan};
 
 /// Long-poll wait of a pull.
 const WAIT: Duration = Duration::from_secs(2);
 
 /// Timeout of an ack, nack or extend request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Batch size of a pull after healing.
-const CATCH_UP: u64 = 1_000;
+const CATCH_UP_BATCH: u64 = 1_000;
 
 /// A delivered message that has not been settled.
-struct Held {
-    seen: Seen,
+struct Delivery {
+    message: ObservedMessage,
     token: Value,
     /// Whether the client always fails to process the message.
     poison: bool,
 }
 
-struct Working {
-    shared: Shared,
+struct SubscriberClient {
+    ctx: ClientContext,
     name: String,
-    plan: Subscriber,
-    http: Http,
-    dice: Draw,
+    plan: SubscriberPlan,
+    http: HttpClient,
+    rng: SimRng,
 }
 
 /// Subscribes, and consumes messages until the run ends.
-pub(crate) async fn subscribe(shared: Shared, number: usize, plan: Subscriber, dice: Draw) {
+pub(crate) async fn subscribe(
+    ctx: ClientContext,
+    number: usize,
+    plan: SubscriberPlan,
+    rng: SimRng,
+) {
     tokio::time::sleep(Duration::from_millis(plan.at_ms)).await;
     let (name, idle) = (format!("s{number}"), Duration::from_millis(plan.idle_ms));
-    let subscribed = Subscribed {
+    let subscribed = SubscriptionRecord {
         topics: plan.topics.clone(),
         latest: plan.latest,
         filter: plan.filter.clone(),
         max_deliver: plan.max_deliver(),
-        ..Subscribed::default()
+        ..SubscriptionRecord::default()
     };
-    shared.history().subscribed.insert(name.clone(), subscribed);
-    let mut client = Working { shared, name, plan, http: Http::default(), dice };
-    client.begin().await;
+    ctx.history().subscribed.insert(name.clone(), subscribed);
+    let mut client = SubscriberClient { ctx, name, plan, http: HttpClient::default(), rng };
+    client.create_subscription().await;
     tokio::time::sleep(idle).await;
-    while client.shared.phase() != Phase::Over {
-        let held = client.pull().await;
-        if !held.is_empty() {
-            client.work(held).await;
+    while client.ctx.phase() != RunPhase::Finished {
+        let deliveries = client.pull().await;
+        if !deliveries.is_empty() {
+            client.process(deliveries).await;
         }
     }
 }
 
-impl Working {
+impl SubscriberClient {
     /// Creates the subscription, retrying until it succeeds or the run ends.
-    async fn begin(&mut self) {
-        let body = description(&self.name, &self.plan);
+    async fn create_subscription(&mut self) {
+        let body = subscribe_body(&self.name, &self.plan);
         for n in 0.. {
-            let answer = self.http.post("/subscribe", &body, Duration::from_secs(12)).await;
-            if answer.ok().is_some() {
-                let now_ms = self.shared.now_ms();
-                if let Some(own) = self.shared.history().subscribed.get_mut(&self.name) {
-                    own.answered_ms = Some(now_ms);
+            let response = self.http.post("/subscribe", &body, Duration::from_secs(12)).await;
+            if response.ok().is_some() {
+                let now_ms = self.ctx.now_ms();
+                if let Some(subscription) = self.ctx.history().subscribed.get_mut(&self.name) {
+                    subscription.subscribed_ms = Some(now_ms);
                 }
-                self.shared.trace.client(&(&self.name, "subscribed"));
+                self.ctx.trace.log_client(&(&self.name, "subscribed"));
                 return;
             }
-            if self.shared.phase() == Phase::Over {
+            if self.ctx.phase() == RunPhase::Finished {
                 return;
             }
-            tokio::time::sleep(back_off(n)).await;
+            tokio::time::sleep(backoff(n)).await;
         }
     }
 
     /// Pulls a batch of messages.
-    async fn pull(&mut self) -> Vec<Held> {
-        let chaos = self.shared.phase() == Phase::Chaos;
+    async fn pull(&mut self) -> Vec<Delivery> {
+        let chaos = self.ctx.phase() == RunPhase::Chaos;
         // After healing, even a slow client catches up as fast as it can.
-        let max = if chaos { self.plan.max } else { CATCH_UP };
+        let max = if chaos { self.plan.max } else { CATCH_UP_BATCH };
         let path =
             format!("/subscriptions/{}/messages?max={max}&wait={}ms", self.name, WAIT.as_millis());
-        let breaks = chaos && self.dice.share(self.plan.breaks_percent);
-        let patience = match breaks {
-            true => Duration::from_millis(self.dice.log_range(1, 200)),
+        let aborts = chaos && self.rng.chance(self.plan.breaks_percent);
+        let timeout = match aborts {
+            true => Duration::from_millis(self.rng.log_range(1, 200)),
             false => WAIT + Duration::from_secs(3),
         };
-        let asked = self.shared.ask();
-        let overlaps = self.shared.trace.overlaps(&self.name);
-        let answer = self.http.get(&path, patience).await;
-        let overlapped = self.shared.trace.overlaps(&self.name) != overlaps;
-        let asked = history::Asked { overlapped, ..self.shared.answered(asked) };
-        let Some(messages) = answer.ok().and_then(|body| body["messages"].as_array()) else {
+        let window = self.ctx.begin_request();
+        let overlaps = self.ctx.trace.overlaps(&self.name);
+        let response = self.http.get(&path, timeout).await;
+        let overlapped = self.ctx.trace.overlaps(&self.name) != overlaps;
+        let window = history::RequestWindow { overlapped, ..self.ctx.end_request(window) };
+        let Some(messages) = response.ok().and_then(|body| body["messages"].as_array()) else {
             tokio::time::sleep(Duration::from_millis(300)).await;
             return Vec::new();
         };
-        let mut held = Vec::new();
+        let mut deliveries = Vec::new();
         for message in messages {
-            let Some(seen) = self.shared.saw(message, asked) else { continue };
-            self.received(&seen, asked);
+            let Some(seen) = self.ctx.observe(message, window) else { continue };
+            self.on_delivery(&seen, window);
             let poison = message["headers"]["poison"] == "yes";
-            held.push(Held { seen, token: message["ack_token"].clone(), poison });
+            deliveries.push(Delivery {
+                message: seen,
+                token: message["ack_token"].clone(),
+                poison,
+            });
         }
-        held
+        deliveries
     }
 
     /// Checks a delivery against the subscription invariants.
-    fn received(&self, seen: &Seen, asked: history::Asked) {
-        let findings = &self.shared.findings;
-        let mut history = self.shared.history();
-        check_due(&history, seen, asked, findings);
+    fn on_delivery(&self, seen: &ObservedMessage, window: history::RequestWindow) {
+        let findings = &self.ctx.findings;
+        let mut history = self.ctx.history();
+        check_due(&history, seen, window, findings);
         check_wanted(&history, &self.name, seen, findings);
-        check_order(&mut history, &self.name, seen, asked, findings);
-        if let Some(own) = history.subscribed.get_mut(&self.name) {
-            check_count(own, seen, asked, findings);
+        check_order(&mut history, &self.name, seen, window, findings);
+        if let Some(subscription) = history.subscribed.get_mut(&self.name) {
+            check_count(subscription, seen, window, findings);
         }
         let message = history.published.get(&seen.id);
-        let delayed = message.is_some_and(|message| message.terms.delay_ms > 0);
+        let delayed = message.is_some_and(|message| message.attributes.delay_ms > 0);
         history.count(history::DELAYED, u64::from(delayed));
         history.count(history::REDELIVERED, u64::from(seen.attempt > 1));
     }
 
     /// Simulates processing a batch, and settles its messages as the plan specifies.
-    async fn work(&mut self, held: Vec<Held>) {
-        let chaos = self.shared.phase() == Phase::Chaos;
-        let work = Duration::from_millis(self.dice.range(0, self.plan.work_ms));
-        let forgets = self.dice.share(self.plan.forgets_percent);
+    async fn process(&mut self, deliveries: Vec<Delivery>) {
+        let chaos = self.ctx.phase() == RunPhase::Chaos;
+        let work = Duration::from_millis(self.rng.range(0, self.plan.work_ms));
+        let forgets = self.rng.chance(self.plan.forgets_percent);
         if chaos {
-            if self.dice.share(self.plan.extends_percent) {
-                self.extend(&held).await;
+            if self.rng.chance(self.plan.extends_percent) {
+                self.extend(&deliveries).await;
             }
             tokio::time::sleep(work).await;
             if forgets {
                 return;
             }
         }
-        let (mut good, mut back, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
-        for one in held {
+        let (mut processed, mut nacked, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
+        for one in deliveries {
             let (nacks, rejects) = (self.plan.nacks_percent, self.plan.rejects_percent);
             if one.poison {
                 // Nack a poison message, or let its lease expire.
-                if !chaos || self.dice.percent(50) {
-                    back.push(one);
+                if !chaos || self.rng.percent(50) {
+                    nacked.push(one);
                 }
-            } else if chaos && self.dice.share(nacks) {
-                back.push(one);
-            } else if chaos && self.dice.share(rejects) {
+            } else if chaos && self.rng.chance(nacks) {
+                nacked.push(one);
+            } else if chaos && self.rng.chance(rejects) {
                 rejected.push(one);
             } else {
-                good.push(one);
+                processed.push(one);
             }
         }
-        self.acknowledge(good).await;
+        self.acknowledge(processed).await;
         let pause = self.plan.nack_delay_ms;
-        let pause = if chaos && pause > 0 { Some(self.dice.range(1, pause)) } else { None };
+        let pause = if chaos && pause > 0 { Some(self.rng.range(1, pause)) } else { None };
         let mut body = json!({});
         if let Some(pause) = pause {
             body["delay"] = json!(format!("{pause}ms"));
         }
-        self.give_back(&back, body, history::GIVEN_BACK).await;
-        self.give_back(&rejected, json!({ "dead_letter": true }), history::REJECTED).await;
+        self.nack(&nacked, body, history::NACKED).await;
+        self.nack(&rejected, json!({ "dead_letter": true }), history::REJECTED).await;
     }
 
-    async fn acknowledge(&mut self, held: Vec<Held>) {
-        if held.is_empty() {
+    async fn acknowledge(&mut self, deliveries: Vec<Delivery>) {
+        if deliveries.is_empty() {
             return;
         }
-        let answer = self.judge("ack", &held, json!({})).await;
-        let mut history = self.shared.history();
-        history.acknowledged += answer.ok().and_then(|body| body["acked"].as_u64()).unwrap_or(0);
-        let refused = match answer.ok() {
+        let response = self.settle("ack", &deliveries, json!({})).await;
+        let mut history = self.ctx.history();
+        history.acknowledged += response.ok().and_then(|body| body["acked"].as_u64()).unwrap_or(0);
+        let expired = match response.ok() {
             Some(body) => body["expired"].as_array().cloned().unwrap_or_default(),
-            None if answer.is_unclear() => Vec::new(),
+            None if response.is_outcome_unknown() => Vec::new(),
             None => return,
         };
-        let Some(own) = history.subscribed.get_mut(&self.name) else { return };
-        for Held { seen, token, .. } in held {
-            if !refused.contains(&token)
-                && let Some(received) = own.received.get_mut(&(seen.topic, seen.id))
+        let Some(subscription) = history.subscribed.get_mut(&self.name) else { return };
+        for Delivery { message: seen, token, .. } in deliveries {
+            if !expired.contains(&token)
+                && let Some(received) = subscription.received.get_mut(&(seen.topic, seen.id))
             {
                 received.acknowledged = true;
             }
         }
     }
 
-    async fn give_back(&mut self, held: &[Held], body: Value, what: &'static str) {
-        if !held.is_empty() {
-            let answer = self.judge("nack", held, body).await;
-            let taken = answer.ok().and_then(|body| body["acked"].as_u64()).unwrap_or(0);
-            self.shared.history().count(what, taken);
+    async fn nack(&mut self, deliveries: &[Delivery], body: Value, kind: &'static str) {
+        if !deliveries.is_empty() {
+            let response = self.settle("nack", deliveries, body).await;
+            let accepted = response.ok().and_then(|body| body["acked"].as_u64()).unwrap_or(0);
+            self.ctx.history().count(kind, accepted);
         }
     }
 
-    async fn extend(&mut self, held: &[Held]) {
-        let by = self.dice.log_range(100, 10_000);
-        let answer = self.judge("extend", held, json!({ "by": format!("{by}ms") })).await;
-        let taken = answer.ok().and_then(|body| body["acked"].as_u64()).unwrap_or(0);
-        self.shared.history().count(history::EXTENDED, taken);
+    async fn extend(&mut self, deliveries: &[Delivery]) {
+        let by = self.rng.log_range(100, 10_000);
+        let response = self.settle("extend", deliveries, json!({ "by": format!("{by}ms") })).await;
+        let accepted = response.ok().and_then(|body| body["acked"].as_u64()).unwrap_or(0);
+        self.ctx.history().count(history::EXTENDED, accepted);
     }
 
     /// Sends an ack, nack or extend request for the deliveries.
-    async fn judge(&mut self, verdict: &str, held: &[Held], mut body: Value) -> Answer {
-        body["tokens"] = held.iter().map(|one| one.token.clone()).collect();
-        let path = format!("/subscriptions/{}/{verdict}", self.name);
-        let answer = self.http.post(&path, &body, PATIENCE).await;
-        let status = match &answer {
-            Answer::Came(status, _) => *status,
-            Answer::None => 0,
+    async fn settle(
+        &mut self,
+        action: &str,
+        deliveries: &[Delivery],
+        mut body: Value,
+    ) -> HttpResult {
+        body["tokens"] = deliveries.iter().map(|one| one.token.clone()).collect();
+        let path = format!("/subscriptions/{}/{action}", self.name);
+        let response = self.http.post(&path, &body, SETTLE_TIMEOUT).await;
+        let status = match &response {
+            HttpResult::Response(status, _) => *status,
+            HttpResult::NoResponse => 0,
         };
-        self.shared.trace.client(&(&self.name, verdict, held.len(), status));
-        answer
+        self.ctx.trace.log_client(&(&self.name, action, deliveries.len(), status));
+        response
     }
 }
 
 /// Returns the body of the subscribe request.
-fn description(name: &str, plan: &Subscriber) -> Value {
+fn subscribe_body(name: &str, plan: &SubscriberPlan) -> Value {
     let topics: Vec<String> = match &plan.pattern {
         Some(pattern) => vec![pattern.clone()],
         None => plan.topics.iter().map(|&topic| topic_name(topic)).collect(),

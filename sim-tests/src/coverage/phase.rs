@@ -7,8 +7,8 @@ use sprawl_core::broker::event::{ShardEffect, ShardInput};
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::request::Response;
 use sprawl_core::cluster::event::Report;
-use sprawl_core::cluster::message::Complaint;
-use sprawl_core::cluster::metadata::{Partition, Standing, View};
+use sprawl_core::cluster::message::ReplicaReport;
+use sprawl_core::cluster::metadata::{IsrState, Partition, View};
 use sprawl_core::ids::EntryIndex;
 use sprawl_core::testing::raft_model::RaftEvent;
 
@@ -104,10 +104,11 @@ impl Phase {
     ];
 
     /// The phases tracked for a cluster: all except `Delay`.
-    pub(crate) const OF_A_CLUSTER: &[Self] = Self::ALL.split_last().expect("the list of phases is not empty").1;
+    pub(crate) const CLUSTER: &[Self] =
+        Self::ALL.split_last().expect("the list of phases is not empty").1;
 
     /// The phases tracked for a single node.
-    pub(crate) const OF_A_NODE: [Self; 9] = [
+    pub(crate) const SINGLE_NODE: [Self; 9] = [
         Self::Start,
         Self::Trim,
         Self::Checkpoint,
@@ -174,49 +175,49 @@ impl Phase {
     }
 
     /// Reports the phases indicated by the changes between two metadata views.
-    pub(crate) fn of_views(before: &View, after: &View, mut tell: impl FnMut(Self)) {
+    pub(crate) fn of_views(before: &View, after: &View, mut report: impl FnMut(Self)) {
         for (disk, node) in &after.nodes {
             match before.nodes.get(disk) {
-                None => tell(Self::Join),
+                None => report(Self::Join),
                 Some(old) => {
                     if old.down.is_some() != node.down.is_some() {
-                        tell(Self::Verdict);
+                        report(Self::Verdict);
                     }
                     if old.leaving.is_none() && node.leaving.is_some() {
-                        tell(Self::Leave);
+                        report(Self::Leave);
                     }
                 }
             }
         }
         for (id, new) in &after.partitions {
             match before.partitions.get(id) {
-                None => tell(Self::Made),
-                Some(old) => Self::of_partitions(old, new, &mut tell),
+                None => report(Self::Made),
+                Some(old) => Self::of_partitions(old, new, &mut report),
             }
         }
     }
 
-    fn of_partitions(old: &Arc<Partition>, new: &Arc<Partition>, mut tell: impl FnMut(Self)) {
+    fn of_partitions(old: &Arc<Partition>, new: &Arc<Partition>, mut report: impl FnMut(Self)) {
         if Arc::ptr_eq(old, new) {
             return;
         }
         if (old.epoch, old.leader) != (new.epoch, new.leader) {
-            tell(Self::Lead);
+            report(Self::Lead);
         }
         if old.in_sync != new.in_sync {
-            tell(Self::InSync);
+            report(Self::InSync);
             let is_tail = |disk| {
                 let tail = |of: &Partition| {
-                    of.member(disk).is_some_and(|member| member.standing == Standing::Tail)
+                    of.member(disk).is_some_and(|member| member.standing == IsrState::Tail)
                 };
                 tail(new) && !tail(old)
             };
             if new.members().any(is_tail) {
-                tell(Self::Tail);
+                report(Self::Tail);
             }
         }
         if new.replicas.iter().any(|disk| !old.replicas.contains(disk)) {
-            tell(Self::Placed);
+            report(Self::Placed);
         }
     }
 
@@ -245,28 +246,28 @@ impl Phase {
     }
 
     /// Reports the phases that a shard's effect indicates, given the current view.
-    pub(crate) fn of_effect(effect: &ShardEffect, view: &View, mut tell: impl FnMut(Self)) {
+    pub(crate) fn of_effect(effect: &ShardEffect, view: &View, mut report: impl FnMut(Self)) {
         match effect {
             ShardEffect::Store(store) => {
-                for (is_so, phase) in [
+                for (applies, phase) in [
                     (store.cut_after.is_some(), Self::Cut),
                     (store.cut.is_some(), Self::Trim),
                     (store.checkpoint.is_some(), Self::Checkpoint),
                 ] {
-                    if is_so {
-                        tell(phase);
+                    if applies {
+                        report(phase);
                     }
                 }
             }
             ShardEffect::Tell { to, partition, message, .. } => match message {
-                ReplicaMessage::Match { .. } => tell(Self::Match),
-                ReplicaMessage::Install { .. } => tell(Self::Install),
-                ReplicaMessage::Older { .. } => tell(Self::Older),
+                ReplicaMessage::Match { .. } => report(Self::Match),
+                ReplicaMessage::Install { .. } => report(Self::Install),
+                ReplicaMessage::Older { .. } => report(Self::Older),
                 ReplicaMessage::Append { records, .. } => {
-                    let counts =
+                    let in_isr =
                         view.partitions.get(partition).is_none_or(|one| one.member(*to).is_some());
-                    if !records.is_empty() && !counts {
-                        tell(Self::CatchUp);
+                    if !records.is_empty() && !in_isr {
+                        report(Self::CatchUp);
                     }
                 }
                 ReplicaMessage::MatchAnswer { .. }
@@ -279,27 +280,29 @@ impl Phase {
             ShardEffect::Reply { response: Response::Pulled(all), .. } => {
                 for one in all {
                     if one.token.attempt > 1 {
-                        tell(Self::Redelivery);
+                        report(Self::Redelivery);
                     }
                     if one.record.header().timing.due.0 > 0 {
-                        tell(Self::Delay);
+                        report(Self::Delay);
                     }
                 }
             }
             ShardEffect::Reply {
                 response: Response::Published { duplicate: true, .. }, ..
             } => {
-                tell(Self::Repeat);
+                report(Self::Repeat);
             }
             ShardEffect::Reply { response: Response::Batch(all), .. } => {
                 let repeated =
                     |one: &Response| matches!(one, Response::Published { duplicate: true, .. });
                 if all.iter().any(repeated) {
-                    tell(Self::Repeat);
+                    report(Self::Repeat);
                 }
             }
-            ShardEffect::Report(Report::Complaint(Complaint::Damaged { .. })) => tell(Self::Damage),
-            ShardEffect::Recall { .. } => tell(Self::Recall),
+            ShardEffect::Report(Report::Complaint(ReplicaReport::Damaged { .. })) => {
+                report(Self::Damage)
+            }
+            ShardEffect::Recall { .. } => report(Self::Recall),
             ShardEffect::Reply { .. }
             | ShardEffect::Archive { .. }
             | ShardEffect::Answer { .. }

@@ -7,42 +7,42 @@ use sprawl_core::testing::raft_model::RaftEvent;
 
 /// The status of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stand {
+pub(crate) enum MachineStatus {
     /// The machine has power, but no process runs.
-    Ended,
+    Stopped,
     /// The machine has no power.
-    Dark,
+    PoweredOff,
     /// The process is starting, and has not joined the metadata Raft group yet.
-    Starts,
+    Starting,
     /// A follower in the metadata Raft group.
-    Follows,
+    Follower,
     /// A candidate in the metadata Raft group.
-    Runs,
+    Candidate,
     /// The leader of the metadata Raft group.
-    Leads,
+    Leader,
     /// The process is in a controlled shutdown.
-    Ends,
+    ShuttingDown,
 }
 
-impl Stand {
+impl MachineStatus {
     const ALL: [(Self, char, &'static str); 7] = [
-        (Self::Ended, '.', "no process"),
-        (Self::Dark, 'x', "no power"),
-        (Self::Starts, 's', "starting"),
-        (Self::Follows, 'f', "follower"),
-        (Self::Runs, 'c', "candidate"),
-        (Self::Leads, 'L', "metadata leader"),
-        (Self::Ends, 'e', "shutting down"),
+        (Self::Stopped, '.', "no process"),
+        (Self::PoweredOff, 'x', "no power"),
+        (Self::Starting, 's', "starting"),
+        (Self::Follower, 'f', "follower"),
+        (Self::Candidate, 'c', "candidate"),
+        (Self::Leader, 'L', "metadata leader"),
+        (Self::ShuttingDown, 'e', "shutting down"),
     ];
 
     /// Returns a node's status after a Raft event, or `None` if the event does not change it.
     pub(crate) fn after(node: NodeId, event: &RaftEvent) -> Option<Self> {
         match event {
-            RaftEvent::Elected { .. } => Some(Self::Leads),
-            RaftEvent::VoteStored { candidate, .. } if *candidate == node => Some(Self::Runs),
+            RaftEvent::Elected { .. } => Some(Self::Leader),
+            RaftEvent::VoteStored { candidate, .. } if *candidate == node => Some(Self::Candidate),
             RaftEvent::LeaderStored { leader, .. } if *leader == node => None,
             RaftEvent::Started | RaftEvent::VoteStored { .. } | RaftEvent::LeaderStored { .. } => {
-                Some(Self::Follows)
+                Some(Self::Follower)
             }
             RaftEvent::Recovered(_)
             | RaftEvent::VoteAnswered { .. }
@@ -58,50 +58,51 @@ impl Stand {
     }
 
     fn letter(self) -> char {
-        Self::ALL.iter().find(|(stand, ..)| *stand == self).map_or('?', |(_, letter, _)| *letter)
+        Self::ALL.iter().find(|(status, ..)| *status == self).map_or('?', |(_, letter, _)| *letter)
     }
 }
 
 /// The letter of a paused machine, regardless of its status.
-const STILL: char = 'z';
+const PAUSED: char = 'z';
 
 /// The status of every machine, by machine number.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Columns {
+pub(crate) struct StatusColumns {
     /// Each machine's status, and whether it is paused.
-    all: Vec<(Stand, bool)>,
+    all: Vec<(MachineStatus, bool)>,
 }
 
-impl Columns {
+impl StatusColumns {
     /// Sets a machine's status, and clears its paused flag.
-    pub(crate) fn set(&mut self, machine: usize, stand: Stand) {
-        *self.of(machine) = (stand, false);
+    pub(crate) fn set(&mut self, machine: usize, status: MachineStatus) {
+        *self.entry(machine) = (status, false);
     }
 
     /// Pauses or resumes a machine, keeping its status.
-    pub(crate) fn stands_still(&mut self, machine: usize, still: bool) {
-        self.of(machine).1 = still;
+    pub(crate) fn set_paused(&mut self, machine: usize, paused: bool) {
+        self.entry(machine).1 = paused;
     }
 
-    fn of(&mut self, machine: usize) -> &mut (Stand, bool) {
+    fn entry(&mut self, machine: usize) -> &mut (MachineStatus, bool) {
         if self.all.len() <= machine {
-            self.all.resize(machine + 1, (Stand::Ended, false));
+            self.all.resize(machine + 1, (MachineStatus::Stopped, false));
         }
         &mut self.all[machine]
     }
 
     /// Returns a legend of the letters.
     pub(crate) fn legend() -> String {
-        let letters = Stand::ALL.iter().map(|(_, letter, means)| format!("{letter} {means}"));
-        let letters: Vec<_> = letters.chain([format!("{STILL} paused")]).collect();
+        let letters =
+            MachineStatus::ALL.iter().map(|(_, letter, meaning)| format!("{letter} {meaning}"));
+        let letters: Vec<_> = letters.chain([format!("{PAUSED} paused")]).collect();
         format!("one column per machine: {}", letters.join(", "))
     }
 }
 
-impl Display for Columns {
+impl Display for StatusColumns {
     fn fmt(&self, to: &mut Formatter<'_>) -> Result {
-        for (stand, is_still) in &self.all {
-            write!(to, "{} ", if *is_still { STILL } else { stand.letter() })?;
+        for (status, is_paused) in &self.all {
+            write!(to, "{} ", if *is_paused { PAUSED } else { status.letter() })?;
         }
         Ok(())
     }
@@ -112,26 +113,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_that_goes_on_is_what_it_was() {
-        let mut columns = Columns::default();
-        columns.set(2, Stand::Leads);
-        columns.set(0, Stand::Follows);
+    fn resumed_machine_keeps_its_status() {
+        let mut columns = StatusColumns::default();
+        columns.set(2, MachineStatus::Leader);
+        columns.set(0, MachineStatus::Follower);
         assert_eq!(columns.to_string(), "f . L ");
-        columns.stands_still(2, true);
+        columns.set_paused(2, true);
         assert_eq!(columns.to_string(), "f . z ");
-        columns.stands_still(2, false);
+        columns.set_paused(2, false);
         assert_eq!(columns.to_string(), "f . L ");
-        columns.stands_still(2, true);
-        columns.set(2, Stand::Dark);
+        columns.set_paused(2, true);
+        columns.set(2, MachineStatus::PoweredOff);
         assert_eq!(columns.to_string(), "f . x ", "a machine without power is not paused");
     }
 
     #[test]
-    fn no_two_letters_are_the_same() {
-        let mut letters: Vec<_> = Stand::ALL.iter().map(|(stand, ..)| stand.letter()).collect();
-        letters.push(STILL);
+    fn status_letters_are_unique() {
+        let mut letters: Vec<_> =
+            MachineStatus::ALL.iter().map(|(status, ..)| status.letter()).collect();
+        letters.push(PAUSED);
         letters.sort_unstable();
         letters.dedup();
-        assert_eq!(letters.len(), Stand::ALL.len() + 1);
+        assert_eq!(letters.len(), MachineStatus::ALL.len() + 1);
     }
 }

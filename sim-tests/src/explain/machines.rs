@@ -1,47 +1,51 @@
 //! Describes the inputs and effects of shards, and metadata changes, for the timeline.
 
 use sprawl_core::broker::event::{ArchiveDone, ShardEffect, ShardInput};
-use sprawl_core::broker::log::Store;
+use sprawl_core::broker::log::WriteBatch;
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, PartitionId};
 
-use super::{Kind, Lane, Story, machine_at};
+use super::{EventCategory, Lane, Timeline, machine_at};
 
 /// Records a shard's input.
-pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
+pub(crate) fn record_shard_input(timeline: &Timeline, at: Lane, input: &ShardInput) {
     match input {
         ShardInput::Requested { request: Request::Describe, .. } => {}
         ShardInput::Requested { id, request } => {
-            story.happens(at, Kind::Client, None, || format!("request {}: {request:?}", id.0));
+            timeline.record(at, EventCategory::Client, None, || {
+                format!("request {}: {request:?}", id.0)
+            });
         }
-        ShardInput::Asked { id, ask, .. } => story.asked(at, *id, ask),
+        ShardInput::Asked { id, ask, .. } => timeline.on_request(at, *id, ask),
         ShardInput::Called { result: Ok(answer), .. } => {
-            story.arrives(at, answer);
+            timeline.on_receive(at, answer);
         }
         ShardInput::Called { result: Err(failed), .. } => {
-            story.happens(at, Kind::Call, None, || format!("no response: {failed:?}"));
+            timeline.record(at, EventCategory::Call, None, || format!("no response: {failed:?}"));
         }
         ShardInput::Replicated { messages, .. } => {
             for message in messages {
-                story.arrives(at, message);
+                timeline.on_receive(at, message);
             }
         }
         ShardInput::Stored(all) => {
             for (partition, number) in all {
                 let text = || format!("write {} is durable", *number as u32);
-                story.happens(at, Kind::Disk, Some(*partition), text);
+                timeline.record(at, EventCategory::Disk, Some(*partition), text);
             }
         }
         ShardInput::DiskFailed => {
-            story.happens(at, Kind::Disk, None, || "a sync failed".to_owned());
+            timeline.record(at, EventCategory::Disk, None, || "a sync failed".to_owned());
         }
         ShardInput::DiskSpace(space) => {
-            story.happens(at, Kind::Disk, None, || format!("disk space: {space:?}"));
+            timeline.record(at, EventCategory::Disk, None, || format!("disk space: {space:?}"));
         }
         ShardInput::ReadDone { result: Err(unreadable), .. } => {
-            story.happens(at, Kind::Disk, Some(unreadable.partition), || unreadable.to_string());
+            timeline.record(at, EventCategory::Disk, Some(unreadable.partition), || {
+                unreadable.to_string()
+            });
         }
         ShardInput::Archived { partition, number, result } => {
             let text = || match result {
@@ -62,9 +66,9 @@ pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
                     format!("verified that the entries below {below} are still in the object store")
                 }
                 Ok(ArchiveDone::Done) => format!("object store job {number} succeeded"),
-                Err(why) => format!("object store job {number} failed: {why}"),
+                Err(error) => format!("object store job {number} failed: {error}"),
             };
-            story.happens(at, Kind::Disk, Some(*partition), text);
+            timeline.record(at, EventCategory::Disk, Some(*partition), text);
         }
         ShardInput::ReadDone { result: Ok(_), .. }
         | ShardInput::Viewed(_)
@@ -77,46 +81,50 @@ pub(crate) fn shard_takes(story: &Story, at: Lane, input: &ShardInput) {
 }
 
 /// Records a shard's effects.
-pub(crate) fn shard_does(story: &Story, at: Lane, effects: &[ShardEffect]) {
+pub(crate) fn record_shard_effects(timeline: &Timeline, at: Lane, effects: &[ShardEffect]) {
     for effect in effects {
         match effect {
             ShardEffect::Tell { address, partition, message, .. } => {
                 if let Some(to) = machine_at(*address) {
-                    story.leaves_as(
+                    timeline.on_send_with_text(
                         (at, to),
-                        (Kind::Replica, Some(*partition)),
+                        (EventCategory::Replica, Some(*partition)),
                         &(partition, message),
-                        || said(message),
+                        || describe_message(message),
                     );
                 }
             }
             ShardEffect::Call { address, ask, .. } => {
                 if let Some(to) = machine_at(*address) {
-                    story.leaves((at, to), Kind::Call, None, ask);
+                    timeline.on_send((at, to), EventCategory::Call, None, ask);
                 }
             }
-            ShardEffect::Answer { id, answer } => story.answers(at, *id, answer),
+            ShardEffect::Answer { id, answer } => timeline.on_response(at, *id, answer),
             ShardEffect::Reply { response: Response::Described(_), .. } => {}
             ShardEffect::Reply { id, response } => {
-                story.happens(at, Kind::Client, None, || format!("response {}: {response:?}", id.0));
+                timeline.record(at, EventCategory::Client, None, || {
+                    format!("response {}: {response:?}", id.0)
+                });
             }
             ShardEffect::Store(store) => {
-                story.happens(at, Kind::Disk, Some(store.partition), || written(store));
+                timeline.record(at, EventCategory::Disk, Some(store.partition), || {
+                    describe_write(store)
+                });
             }
             ShardEffect::Archive { partition, number, work, .. } => {
                 let text = || format!("object store job {number} starts: {work:?}");
-                story.happens(at, Kind::Disk, Some(*partition), text);
+                timeline.record(at, EventCategory::Disk, Some(*partition), text);
             }
             ShardEffect::Recall { partition, segment, wanted, .. } => {
                 let (first, last) = (segment.first, segment.last);
                 let text = || format!("remote read of {wanted:?} from entries {first} to {last}");
-                story.happens(at, Kind::Disk, Some(*partition), text);
+                timeline.record(at, EventCategory::Disk, Some(*partition), text);
             }
             ShardEffect::Erase { partition } => {
-                story.happens(at, Kind::Disk, Some(*partition), || "erased".to_owned());
+                timeline.record(at, EventCategory::Disk, Some(*partition), || "erased".to_owned());
             }
             ShardEffect::Report(report) => {
-                story.happens(at, Kind::Control, None, || format!("reports {report:?}"));
+                timeline.record(at, EventCategory::Control, None, || format!("reports {report:?}"));
             }
             ShardEffect::Read { .. }
             | ShardEffect::Scan { .. }
@@ -127,16 +135,19 @@ pub(crate) fn shard_does(story: &Story, at: Lane, effects: &[ShardEffect]) {
 }
 
 /// Describes a replication message, without its payload.
-fn said(message: &ReplicaMessage) -> String {
+fn describe_message(message: &ReplicaMessage) -> String {
     match message {
         ReplicaMessage::Match { epoch, round, starts, .. } => {
             let starts = starts.iter().map(|(epoch, index)| format!("{epoch} from {index}"));
             let starts = starts.collect::<Vec<_>>().join(", ");
             format!("reconcile in epoch {epoch}, round {round}; leader epochs: {starts}")
         }
-        ReplicaMessage::MatchAnswer { epoch, matched, lacks, .. } => {
-            let lacks = lacks.map(|from| format!(", needs backfill from {from}"));
-            format!("reconcile response in epoch {epoch}: {matched:?}{}", lacks.unwrap_or_default())
+        ReplicaMessage::MatchAnswer { epoch, matched, lacks: backfill, .. } => {
+            let backfill = backfill.map(|from| format!(", needs backfill from {from}"));
+            format!(
+                "reconcile response in epoch {epoch}: {matched:?}{}",
+                backfill.unwrap_or_default()
+            )
         }
         ReplicaMessage::Append { epoch, previous, records, commit, .. } => {
             let (first, count) = (previous.index.0 + 1, records.len() as u64);
@@ -150,7 +161,10 @@ fn said(message: &ReplicaMessage) -> String {
         }
         ReplicaMessage::AppendAnswer { epoch, durable, last, gap, .. } => {
             let gap = if *gap { ", with a gap" } else { "" };
-            format!("append response in epoch {epoch}: durable up to {durable}, received up to {last}{gap}")
+            format!(
+                "append response in epoch {epoch}: durable up to {durable}, received up to \
+                 {last}{gap}"
+            )
         }
         ReplicaMessage::Lacks { from, .. } => format!("backfill request from {from}"),
         ReplicaMessage::Older { from, records } => {
@@ -172,10 +186,10 @@ fn said(message: &ReplicaMessage) -> String {
 }
 
 /// A metadata change for the timeline: lane, category, partition and text.
-type Change = (Lane, Kind, Option<PartitionId>, String);
+type ViewChange = (Lane, EventCategory, Option<PartitionId>, String);
 
 /// Describes the changes of partition leaders, ISRs and node liveness between two metadata views.
-pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
+pub(crate) fn view_changes(before: &View, after: &View) -> Vec<ViewChange> {
     let machine = |disk: DiskId| {
         let number = after.nodes.get(&disk)?.name.strip_prefix('n')?;
         number.parse().ok().map(Lane::Machine)
@@ -194,9 +208,9 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
         }) {
             continue;
         }
-        let led = new.led_by();
-        let lane = led.and_then(machine).unwrap_or(Lane::World);
-        let led = led.map_or("no leader".to_owned(), |disk| {
+        let leader = new.led_by();
+        let lane = leader.and_then(machine).unwrap_or(Lane::World);
+        let leader = leader.map_or("no leader".to_owned(), |disk| {
             format!("led by machine {} in epoch {}", name(disk), new.epoch)
         });
         let members = new.in_sync.iter();
@@ -204,8 +218,8 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
         let members = members.collect::<Vec<_>>().join(", ");
         let frozen = if new.frozen { ", frozen" } else { "" };
         let (topic, version) = (&new.topic, new.version);
-        let text = format!("'{topic}', {led}; ISR: {members}{frozen}, version {version}");
-        changes.push((lane, Kind::Partition, Some(new.id), text));
+        let text = format!("'{topic}', {leader}; ISR: {members}{frozen}, version {version}");
+        changes.push((lane, EventCategory::Partition, Some(new.id), text));
     }
     for (disk, node) in &after.nodes {
         let was = before.nodes.get(disk).map(|node| (node.down.is_some(), node.boot));
@@ -214,7 +228,7 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
         {
             let what = if node.down.is_some() { "down" } else { "up" };
             let text = format!("metadata marks {} as {what}, boot {}", node.name, node.boot);
-            changes.push((lane, Kind::Control, None, text));
+            changes.push((lane, EventCategory::Control, None, text));
         }
     }
     changes
@@ -222,7 +236,7 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<Change> {
 
 /// Describes a disk write. Shows only the lower half of its number, because the upper half
 /// identifies the partition.
-fn written(store: &Store) -> String {
+fn describe_write(store: &WriteBatch) -> String {
     let ends = store.records.first().zip(store.records.last());
     let ends = ends.map(|(first, last)| (first.header().index, last.header().index));
     let parts = [

@@ -13,8 +13,8 @@ use serde::Serialize;
 use sprawl_core::digest::Digest;
 use sprawl_core::ids::{PartitionId, RequestId};
 
-pub(crate) use machines::{shard_does, shard_takes, view_changes};
-pub(crate) use page::{Heading, page};
+pub(crate) use machines::{record_shard_effects, record_shard_input, view_changes};
+pub(crate) use page::{Heading, render_page};
 
 /// Maximum length of an event's text in characters. Longer texts are truncated.
 const TEXT_MAX: usize = 240;
@@ -51,7 +51,7 @@ impl Lane {
 /// The category of an event, by which the page filters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+pub(crate) enum EventCategory {
     /// An invariant violation.
     Violation,
     /// A fault, or its end.
@@ -76,33 +76,33 @@ pub(crate) enum Kind {
 
 /// An event in one lane.
 #[derive(Clone, Debug, Serialize)]
-struct Moment {
+struct TimelineEvent {
     at_us: u64,
     lane: usize,
-    kind: Kind,
+    kind: EventCategory,
     partition: Option<u64>,
     text: String,
 }
 
 /// A message from one lane to another.
 #[derive(Clone, Debug, Serialize)]
-struct Flight {
+struct TimelineMessage {
     from: usize,
     sent_us: u64,
     to: usize,
     /// Arrival time, or `None` if the message never arrived.
     came_us: Option<u64>,
-    kind: Kind,
+    kind: EventCategory,
     partition: Option<u64>,
     text: String,
 }
 
 /// The recorded events and messages. `page.html` reads them as JSON.
 #[derive(Debug, Default, Serialize)]
-struct Told {
+struct TimelineData {
     lanes: Vec<String>,
-    moments: Vec<Moment>,
-    flights: Vec<Flight>,
+    moments: Vec<TimelineEvent>,
+    flights: Vec<TimelineMessage>,
     /// Indexes of messages in flight, by destination lane and message hash. Identical messages are
     /// assumed to arrive in the order in which they were sent.
     #[serde(skip)]
@@ -114,77 +114,78 @@ struct Told {
 
 /// A handle that records a timeline. Clones share it, and the default is disabled.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Story {
-    told: Option<Arc<Mutex<Told>>>,
+pub(crate) struct Timeline {
+    data: Option<Arc<Mutex<TimelineData>>>,
 }
 
-impl Story {
+impl Timeline {
     /// Creates an enabled timeline.
-    pub(crate) fn heard() -> Self {
-        Self { told: Some(Arc::default()) }
+    pub(crate) fn enabled() -> Self {
+        Self { data: Some(Arc::default()) }
     }
 
     /// Whether events are recorded.
-    pub(crate) fn is_heard(&self) -> bool {
-        self.told.is_some()
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.data.is_some()
     }
 
     /// Calls `f` with the data and the current time in microseconds, if the timeline is enabled.
-    fn tell<T>(&self, tell: impl FnOnce(&mut Told, u64) -> T) -> Option<T> {
-        let told = self.told.as_ref()?;
+    fn with_data<T>(&self, f: impl FnOnce(&mut TimelineData, u64) -> T) -> Option<T> {
+        let data = self.data.as_ref()?;
         let now = madsim::time::TimeHandle::current().elapsed().as_micros() as u64;
-        Some(tell(&mut told.lock().unwrap_or_else(PoisonError::into_inner), now))
+        Some(f(&mut data.lock().unwrap_or_else(PoisonError::into_inner), now))
     }
 
     /// Records an event.
-    pub(crate) fn happens(
+    pub(crate) fn record(
         &self,
         lane: Lane,
-        kind: Kind,
+        kind: EventCategory,
         partition: Option<PartitionId>,
         text: impl FnOnce() -> String,
     ) {
-        self.tell(|told, at_us| {
-            let lane = told.lane(lane);
-            let (partition, text) = (partition.map(|id| id.0), cut(text()));
-            told.moments.push(Moment { at_us, lane, kind, partition, text });
+        self.with_data(|data, at_us| {
+            let lane = data.lane(lane);
+            let (partition, text) = (partition.map(|id| id.0), truncate(text()));
+            data.moments.push(TimelineEvent { at_us, lane, kind, partition, text });
         });
     }
 
     /// Records a sent message, described by its `Debug` output.
-    pub(crate) fn leaves(
+    pub(crate) fn on_send(
         &self,
-        way: (Lane, Lane),
-        kind: Kind,
+        route: (Lane, Lane),
+        kind: EventCategory,
         partition: Option<PartitionId>,
         message: &(impl Hash + std::fmt::Debug),
     ) {
-        self.leaves_as(way, (kind, partition), message, || format!("{message:?}"));
+        self.on_send_with_text(route, (kind, partition), message, || format!("{message:?}"));
     }
 
     /// Records a sent message with a custom description.
-    fn leaves_as(
+    fn on_send_with_text(
         &self,
         (from, to): (Lane, Lane),
-        (kind, partition): (Kind, Option<PartitionId>),
+        (kind, partition): (EventCategory, Option<PartitionId>),
         message: &impl Hash,
         text: impl FnOnce() -> String,
     ) {
-        self.tell(|told, sent_us| {
-            let (from, to) = (told.lane(from), told.lane(to));
-            let (partition, text) = (partition.map(|id| id.0), cut(text()));
-            let number = told.flights.len();
-            let flight = Flight { from, sent_us, to, came_us: None, kind, partition, text };
-            told.flights.push(flight);
-            told.under_way.entry((to, key(message))).or_default().push_back(number);
+        self.with_data(|data, sent_us| {
+            let (from, to) = (data.lane(from), data.lane(to));
+            let (partition, text) = (partition.map(|id| id.0), truncate(text()));
+            let number = data.flights.len();
+            let flight =
+                TimelineMessage { from, sent_us, to, came_us: None, kind, partition, text };
+            data.flights.push(flight);
+            data.under_way.entry((to, message_hash(message))).or_default().push_back(number);
         });
     }
 
     /// Records the arrival of a message. Returns its source lane if its sending was recorded.
-    pub(crate) fn arrives(&self, to: Lane, message: &impl Hash) -> Option<Lane> {
-        let from = self.tell(|told, came_us| {
-            let waiting = told.under_way.get_mut(&(to.number(), key(message)))?;
-            let flight = &mut told.flights[waiting.pop_front()?];
+    pub(crate) fn on_receive(&self, to: Lane, message: &impl Hash) -> Option<Lane> {
+        let from = self.with_data(|data, came_us| {
+            let waiting = data.under_way.get_mut(&(to.number(), message_hash(message)))?;
+            let flight = &mut data.flights[waiting.pop_front()?];
             flight.came_us = Some(came_us);
             Some(flight.from)
         })??;
@@ -196,24 +197,24 @@ impl Story {
     }
 }
 
-impl Story {
+impl Timeline {
     /// Records the arrival of a peer request.
-    fn asked(&self, at: Lane, id: RequestId, ask: &impl Hash) {
-        if let Some(from) = self.arrives(at, ask) {
-            self.tell(|told, _| told.asked.insert((at.number(), id), from));
+    fn on_request(&self, at: Lane, id: RequestId, request: &impl Hash) {
+        if let Some(from) = self.on_receive(at, request) {
+            self.with_data(|data, _| data.asked.insert((at.number(), id), from));
         }
     }
 
     /// Records the sending of the response to a peer request.
-    fn answers(&self, at: Lane, id: RequestId, answer: &(impl Hash + std::fmt::Debug)) {
-        let asker = self.tell(|told, _| told.asked.remove(&(at.number(), id)));
-        if let Some(asker) = asker.flatten() {
-            self.leaves((at, asker), Kind::Call, None, answer);
+    fn on_response(&self, at: Lane, id: RequestId, response: &(impl Hash + std::fmt::Debug)) {
+        let requester = self.with_data(|data, _| data.asked.remove(&(at.number(), id)));
+        if let Some(requester) = requester.flatten() {
+            self.on_send((at, requester), EventCategory::Call, None, response);
         }
     }
 }
 
-impl Told {
+impl TimelineData {
     /// Returns the number of a lane, adding it and all lower lanes if necessary.
     fn lane(&mut self, lane: Lane) -> usize {
         let number = lane.number();
@@ -224,14 +225,14 @@ impl Told {
     }
 }
 
-fn key(message: &impl Hash) -> u64 {
+fn message_hash(message: &impl Hash) -> u64 {
     let mut digest = Digest::default();
     message.hash(&mut digest);
     digest.finish()
 }
 
 /// Truncates a text to `TEXT_MAX` characters.
-fn cut(text: String) -> String {
+fn truncate(text: String) -> String {
     match text.char_indices().nth(TEXT_MAX) {
         Some((at, _)) => format!("{}…", &text[..at]),
         None => text,

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{PoisonError, Story, Told};
+use super::{PoisonError, Timeline, TimelineData};
 
 /// The information shown above the timeline.
 #[derive(Serialize)]
@@ -20,22 +20,25 @@ pub(crate) struct Heading {
 }
 
 /// The placeholder for the data in `page.html`.
-const PLACE: &str = "/*STORY*/null";
+const PLACEHOLDER: &str = "/*STORY*/null";
 
 /// Renders the page.
-pub(crate) fn page(heading: &Heading, story: &Story) -> String {
+pub(crate) fn render_page(heading: &Heading, timeline: &Timeline) -> String {
     #[derive(Serialize)]
-    struct Whole<'a> {
+    struct PageData<'a> {
         heading: &'a Heading,
         #[serde(flatten)]
-        told: &'a Told,
+        told: &'a TimelineData,
     }
-    let nothing = Told::default();
-    let told = story.told.as_ref().map(|told| told.lock().unwrap_or_else(PoisonError::into_inner));
-    let whole = Whole { heading, told: told.as_deref().unwrap_or(&nothing) };
-    let data = serde_json::to_string(&whole).expect("a timeline serializes to JSON");
+    let empty = TimelineData::default();
+    let recorded = timeline
+        .data
+        .as_ref()
+        .map(|recorded| recorded.lock().unwrap_or_else(PoisonError::into_inner));
+    let page_data = PageData { heading, told: recorded.as_deref().unwrap_or(&empty) };
+    let data = serde_json::to_string(&page_data).expect("a timeline serializes to JSON");
     // Escape `</`, so that no text can close the enclosing script element.
-    include_str!("page.html").replacen(PLACE, &data.replace("</", "<\\/"), 1)
+    include_str!("page.html").replacen(PLACEHOLDER, &data.replace("</", "<\\/"), 1)
 }
 
 #[cfg(test)]
@@ -43,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_text_ends_the_script_that_it_stands_in() {
+    fn embedded_text_cannot_close_the_script_element() {
         let heading = Heading {
             command: "cargo sim replay 1".to_owned(),
             commit: "1a2b3c4".to_owned(),
@@ -51,9 +54,13 @@ mod tests {
             plan: serde_json::Value::Null,
             chain: String::new(),
         };
-        let page = page(&heading, &Story::default());
+        let page = render_page(&heading, &Timeline::default());
         assert!(page.contains("<\\/script><b>"), "the text is escaped");
-        assert_eq!(page.matches("</script>").count(), 1, "the page has exactly one closing script tag");
-        assert!(!page.contains(PLACE));
+        assert_eq!(
+            page.matches("</script>").count(),
+            1,
+            "the page has exactly one closing script tag"
+        );
+        assert!(!page.contains(PLACEHOLDER));
     }
 }

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 
 use super::Findings;
 use super::messages::ReadBack;
-use crate::history::{History, Seen, Subscribed};
+use crate::history::{History, ObservedMessage, SubscriptionRecord};
 
 /// Checks all subscriptions against the messages that were read back.
 pub(crate) fn check_subscriptions(
     history: &History,
-    back: &BTreeMap<u32, ReadBack>,
+    read_back: &BTreeMap<u32, ReadBack>,
     now_ms: u64,
     findings: &Findings,
 ) {
     for (name, subscription) in &history.subscribed {
-        for (topic, read) in back {
+        for (topic, read) in read_back {
             if read.damaged || !subscription.topics.contains(topic) {
                 continue;
             }
@@ -28,31 +28,33 @@ pub(crate) fn check_subscriptions(
 
 fn check_message(
     history: &History,
-    (name, subscription): (&str, &Subscribed),
-    seen: &Seen,
+    (name, subscription): (&str, &SubscriptionRecord),
+    seen: &ObservedMessage,
     now_ms: u64,
     findings: &Findings,
 ) {
     let (Some(answered_ms), Some(message)) =
-        (subscription.answered_ms, history.published.get(&seen.id))
+        (subscription.subscribed_ms, history.published.get(&seen.id))
     else {
         return;
     };
     let until = now_ms + history.tolerance_ms;
     let expired = message.expires_from().is_some_and(|from| from <= until);
     let removed = seen.offset < history.start_of(seen.topic);
-    let gone = expired || removed || history.gave_way(message, seen.offset, now_ms);
-    if gone || !subscription.wants(&message.terms) {
+    let gone = expired || removed || history.may_be_compacted(message, seen.offset, now_ms);
+    if gone || !subscription.matches_filter(&message.attributes) {
         return;
     }
     let received = subscription.received.get(&(seen.topic, seen.id.clone()));
     let done = received.is_some_and(|received| received.acknowledged);
-    if done || history.buried.has(name, seen.topic, &seen.id) {
+    if done || history.dead_letters.has(name, seen.topic, &seen.id) {
         return;
     }
     let (id, offset, count) = (&seen.id, seen.offset, received.map_or(0, |held| held.count));
     if received.is_none() && message.sent_ms > answered_ms {
-        let detail = format!("{name} was created at {answered_ms} ms, but never received the later message {id}");
+        let detail = format!(
+            "{name} was created at {answered_ms} ms, but never received the later message {id}"
+        );
         findings.violated("SubscribedMeansFromHere", detail);
     } else if received.is_some() || !subscription.latest {
         let detail =
@@ -64,20 +66,24 @@ fn check_message(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Buried, Published, Received, Terms};
+    use crate::history::{DeadLetterIndex, DeliveryRecord, MessageAttributes, PublishedMessage};
     use crate::plan::Filter;
 
-    const NEVER: Received = Received { count: 0, starts: 0, acknowledged: false };
-    const ONCE: Received = Received { count: 1, starts: 0, acknowledged: false };
-    const DONE: Received = Received { count: 1, starts: 0, acknowledged: true };
+    const NEVER: DeliveryRecord = DeliveryRecord { count: 0, starts: 0, acknowledged: false };
+    const ONCE: DeliveryRecord = DeliveryRecord { count: 1, starts: 0, acknowledged: false };
+    const DONE: DeliveryRecord = DeliveryRecord { count: 1, starts: 0, acknowledged: true };
 
-    fn world(answered_ms: u64, latest: bool, received: Received) -> History {
+    fn history_with(answered_ms: u64, latest: bool, received: DeliveryRecord) -> History {
         let mut history = History { tolerance_ms: 50, ..History::default() };
-        let message = Published { sent_ms: 50, ..Published::default() };
+        let message = PublishedMessage { sent_ms: 50, ..PublishedMessage::default() };
         history.published.insert("a".to_owned(), message);
         let answered_ms = Some(answered_ms);
-        let mut subscribed =
-            Subscribed { topics: vec![0], latest, answered_ms, ..Subscribed::default() };
+        let mut subscribed = SubscriptionRecord {
+            topics: vec![0],
+            latest,
+            subscribed_ms: answered_ms,
+            ..SubscriptionRecord::default()
+        };
         if received != NEVER {
             subscribed.received.insert((0, "a".to_owned()), received);
         }
@@ -85,17 +91,19 @@ mod tests {
         history
     }
 
-    fn broken(history: &History) -> Vec<&'static str> {
-        let seen = Seen { id: "a".to_owned(), ..Seen::default() };
-        let back = ReadBack { messages: vec![seen], ..ReadBack::default() };
+    fn violations(history: &History) -> Vec<&'static str> {
+        let seen = ObservedMessage { id: "a".to_owned(), ..ObservedMessage::default() };
+        let read_back = ReadBack { messages: vec![seen], ..ReadBack::default() };
         let findings = Findings::default();
-        check_subscriptions(history, &BTreeMap::from([(0, back)]), 1_000, &findings);
+        check_subscriptions(history, &BTreeMap::from([(0, read_back)]), 1_000, &findings);
         findings.violations().into_keys().collect()
     }
 
     #[test]
-    fn a_subscription_receives_and_acknowledges_what_it_is_to() {
-        let with = |answered_ms, latest, received| broken(&world(answered_ms, latest, received));
+    fn subscription_must_receive_and_acknowledge_its_messages() {
+        let with = |answered_ms, latest, received| {
+            violations(&history_with(answered_ms, latest, received))
+        };
         assert_eq!(with(10, true, DONE), [""; 0]);
         assert_eq!(with(10, true, NEVER), ["SubscribedMeansFromHere"]);
         assert_eq!(with(10, true, ONCE), ["AtLeastOnce"]);
@@ -106,29 +114,35 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_letter_is_as_good_for_its_own_subscription() {
-        let with = |buried| broken(&History { buried, ..world(90, false, ONCE) });
-        assert_eq!(with(Buried::of("s", 0, "a")), [""; 0]);
-        assert_eq!(with(Buried::of("other", 0, "a")), ["AtLeastOnce"]);
-        assert_eq!(with(Buried::of("s", 0, "b")), ["AtLeastOnce"]);
+    fn dead_letter_settles_a_message_only_for_its_own_subscription() {
+        let with =
+            |buried| violations(&History { dead_letters: buried, ..history_with(90, false, ONCE) });
+        assert_eq!(with(DeadLetterIndex::of("s", 0, "a")), [""; 0]);
+        assert_eq!(with(DeadLetterIndex::of("other", 0, "a")), ["AtLeastOnce"]);
+        assert_eq!(with(DeadLetterIndex::of("s", 0, "b")), ["AtLeastOnce"]);
     }
 
     #[test]
-    fn what_expired_was_removed_or_is_not_wanted_need_not_come() {
+    fn expired_removed_and_filtered_messages_need_no_delivery() {
         let with = |change: &dyn Fn(&mut History)| {
-            let mut history = world(90, false, NEVER);
+            let mut history = history_with(90, false, NEVER);
             change(&mut history);
-            broken(&history)
+            violations(&history)
         };
         let terms = |history: &mut History, terms| {
-            history.published.get_mut("a").expect("the message is in the history").terms = terms;
+            history.published.get_mut("a").expect("the message is in the history").attributes =
+                terms;
         };
-        let ttl = |ttl| Terms { ttl_ms: Some(ttl), ..Terms::default() };
+        let ttl = |ttl| MessageAttributes { ttl_ms: Some(ttl), ..MessageAttributes::default() };
         assert_eq!(with(&|history| terms(history, ttl(900))), [""; 0]);
         assert_eq!(with(&|history| terms(history, ttl(1_001))), ["AtLeastOnce"]);
-        assert_eq!(with(&|history| history.begins(0, sprawl_core::ids::Offset(1), 1)), [""; 0]);
+        assert_eq!(
+            with(&|history| history.observe_start(0, sprawl_core::ids::Offset(1), 1)),
+            [""; 0]
+        );
         let filter = |history: &mut History| {
-            let subscribed = history.subscribed.get_mut("s").expect("the subscription is in the history");
+            let subscribed =
+                history.subscribed.get_mut("s").expect("the subscription is in the history");
             subscribed.filter = Some(Filter::Kinds(Vec::new()));
         };
         assert_eq!(with(&filter), [""; 0]);

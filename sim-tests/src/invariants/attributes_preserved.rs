@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Envelope, Header, Submission};
+use sprawl_core::broker::log::{Envelope, Header, PublishRequest};
 
 use super::Findings;
 
@@ -14,7 +14,7 @@ const LOG_AHEAD_MS_MAX: u64 = 60_000;
 /// Checks a message that was read or delivered against its publish request. `skew_ms` bounds the
 /// difference between the clocks of the run.
 pub(crate) fn check_attributes(
-    published: &Submission,
+    published: &PublishRequest,
     (header, envelope): (&Header, &Envelope),
     skew_ms: u64,
     findings: &Findings,
@@ -46,12 +46,12 @@ pub(crate) fn check_letter_attributes(original: &Envelope, letter: &Envelope, fi
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::log::{Terms, Timing};
+    use sprawl_core::broker::log::{PublishOptions, Timing};
     use sprawl_core::ids::{Priority, Source};
     use sprawl_core::time::WallTime;
 
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken, draft, sealed};
+    use crate::invariants::fixtures::{HOLDS, draft, sealed, violations_of};
 
     const CHANGES: [fn(&mut Envelope); 3] = [
         |envelope| envelope.key = None,
@@ -59,14 +59,19 @@ mod tests {
         |envelope| envelope.headers.clear(),
     ];
 
-    fn published() -> Submission {
+    fn published() -> PublishRequest {
         let mut draft = draft("a", None, "a");
         draft.envelope.key = Some("k".to_owned());
         draft.envelope.content_type = Some("text/plain".to_owned());
         draft.envelope.headers.push(("kind".to_owned(), "b".to_owned()));
         let (delay, ttl) = (Duration::from_millis(20), Some(Duration::from_millis(50)));
-        let terms = Terms { delay, ttl, priority: Priority::MAX, expected: None };
-        Submission { source: Source(1), topic: "t".parse().expect("the topic name is valid"), draft, terms }
+        let terms = PublishOptions { delay, ttl, priority: Priority::MAX, expected: None };
+        PublishRequest {
+            source: Source(1),
+            topic: "t".parse().expect("the topic name is valid"),
+            draft,
+            terms,
+        }
     }
 
     #[test]
@@ -75,7 +80,7 @@ mod tests {
         let check = |timing, envelope: &Envelope| {
             let plain = *sealed(1, 1, 0, published.draft.clone()).header();
             let header = Header { time: WallTime(100), timing, ..plain };
-            broken(|findings| check_attributes(&published, (&header, envelope), 0, findings))
+            violations_of(|findings| check_attributes(&published, (&header, envelope), 0, findings))
         };
         let right =
             Timing { due: WallTime(120), expires: Some(WallTime(150)), priority: Priority::MAX };
@@ -100,7 +105,7 @@ mod tests {
         let check = |change: fn(&mut Envelope)| {
             let mut letter = original.clone();
             change(&mut letter);
-            broken(|findings| check_letter_attributes(&original, &letter, findings))
+            violations_of(|findings| check_letter_attributes(&original, &letter, findings))
         };
         assert_eq!(check(|letter| letter.headers.push(Default::default())), HOLDS);
         assert_eq!(CHANGES.map(check), [["AttributesPreserved"]; 3]);

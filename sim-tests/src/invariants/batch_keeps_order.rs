@@ -20,7 +20,10 @@ pub(crate) fn check_batch(
             && let Some(before) = newest.insert((topic, *partition), *offset)
             && before > *offset
         {
-            let detail = format!("{id} is at {offset} in '{topic}', but an earlier message of its batch is at {before}");
+            let detail = format!(
+                "{id} is at {offset} in '{topic}', but an earlier message of its batch is at \
+                 {before}"
+            );
             findings.violated("BatchKeepsOrder", detail);
         }
     }
@@ -29,15 +32,16 @@ pub(crate) fn check_batch(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken};
+    use crate::invariants::fixtures::{HOLDS, violations_of};
 
     #[test]
-    fn only_a_repeat_or_a_message_of_another_log_stands_before_the_one_before() {
+    fn batch_order_applies_per_partition_and_ignores_duplicates() {
         let second = |topic, partition, offset, duplicate| {
-            let batch = ["t", topic].map(|name| (String::new(), name.parse().expect("the topic name is valid")));
+            let batch = ["t", topic]
+                .map(|name| (String::new(), name.parse().expect("the topic name is valid")));
             let first = Response::Published { partition: 0, offset: Offset(5), duplicate: false };
             let second = Response::Published { partition, offset: Offset(offset), duplicate };
-            broken(|findings| check_batch(&batch, &[first, second], findings))
+            violations_of(|findings| check_batch(&batch, &[first, second], findings))
         };
         assert_eq!([second("t", 0, 6, false), second("t", 0, 4, true)], [HOLDS; 2]);
         assert_eq!([second("u", 0, 4, false), second("t", 1, 4, false)], [HOLDS; 2]);

@@ -10,7 +10,7 @@ use super::Findings;
 pub(crate) struct BoundsHold;
 
 impl BoundsHold {
-    pub(crate) fn stepped<M: Machine>(machine: &M, findings: &Findings) {
+    pub(crate) fn on_step<M: Machine>(machine: &M, findings: &Findings) {
         if let Err(broken) = machine.check() {
             let of_hops = broken.invariant == "HopBound";
             let invariant = if of_hops { "HopBound" } else { "BoundsHold" };
@@ -20,7 +20,7 @@ impl BoundsHold {
 
     /// Checks a metadata view. Once per version is enough, because views of the same version are
     /// compared, and the cost grows with the number of topics.
-    pub(crate) fn shown(view: &View, findings: &Findings) {
+    pub(crate) fn on_view(view: &View, findings: &Findings) {
         if let Err(broken) = view.check() {
             findings.violated("BoundsHold", format!("view {}: {broken}", view.version));
         }
@@ -30,16 +30,16 @@ impl BoundsHold {
 #[cfg(test)]
 mod tests {
     use sprawl_core::digest::Digest;
-    use sprawl_core::state_machine::Broken;
+    use sprawl_core::state_machine::InvariantViolation;
     use sprawl_core::time::{Now, Time};
 
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken};
+    use crate::invariants::fixtures::{HOLDS, violations_of};
 
     /// A state machine whose self-check reports the given invariant.
-    struct Finds(Option<&'static str>);
+    struct StubMachine(Option<&'static str>);
 
-    impl Machine for Finds {
+    impl Machine for StubMachine {
         type Input = ();
         type Effect = ();
 
@@ -51,14 +51,17 @@ mod tests {
 
         fn digest(&self, _: &mut Digest) {}
 
-        fn check(&self) -> Result<(), Broken> {
-            self.0.map_or(Ok(()), |invariant| Err(Broken { invariant, detail: String::new() }))
+        fn check(&self) -> Result<(), InvariantViolation> {
+            self.0.map_or(Ok(()), |invariant| {
+                Err(InvariantViolation { invariant, detail: String::new() })
+            })
         }
     }
 
     #[test]
-    fn whatever_a_machine_finds_in_itself_is_a_violation() {
-        let stepped = |found| broken(|findings| BoundsHold::stepped(&Finds(found), findings));
+    fn failed_self_check_is_a_violation() {
+        let stepped =
+            |found| violations_of(|findings| BoundsHold::on_step(&StubMachine(found), findings));
         assert_eq!(stepped(None), HOLDS);
         assert_eq!(stepped(Some("HopBound")), ["HopBound"]);
         assert_eq!(stepped(Some("a table")), ["BoundsHold"]);

@@ -14,14 +14,15 @@ pub(crate) struct CommitNeverRegresses {
 
 impl CommitNeverRegresses {
     /// Forgets all commit indexes, because a new process resumes from what its disk holds.
-    pub(crate) fn restarted(&mut self) {
+    pub(crate) fn on_restart(&mut self) {
         self.commits.clear();
     }
 
     /// Checks a partition's commit index after a step.
-    pub(crate) fn stepped(&mut self, id: PartitionId, commit: EntryIndex, findings: &Findings) {
+    pub(crate) fn on_step(&mut self, id: PartitionId, commit: EntryIndex, findings: &Findings) {
         if let Some(before) = self.commits.insert(id, commit).filter(|before| *before > commit) {
-            let detail = format!("partition {id}: the commit index decreased from {before} to {commit}");
+            let detail =
+                format!("partition {id}: the commit index decreased from {before} to {commit}");
             findings.violated("CommitNeverRegresses", detail);
         }
     }
@@ -32,15 +33,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_index_rises_until_the_process_ends() {
+    fn commit_index_may_decrease_only_across_a_restart() {
         let (findings, mut commits) = (Findings::default(), CommitNeverRegresses::default());
         for commit in [1, 4, 4] {
-            commits.stepped(PartitionId(1), EntryIndex(commit), &findings);
+            commits.on_step(PartitionId(1), EntryIndex(commit), &findings);
         }
-        commits.restarted();
-        commits.stepped(PartitionId(1), EntryIndex(2), &findings);
+        commits.on_restart();
+        commits.on_step(PartitionId(1), EntryIndex(2), &findings);
         assert!(findings.violations().is_empty());
-        commits.stepped(PartitionId(1), EntryIndex(1), &findings);
+        commits.on_step(PartitionId(1), EntryIndex(1), &findings);
         assert!(findings.violations().contains_key("CommitNeverRegresses"));
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct CommittedPrefixAgrees {
 
 impl CommittedPrefixAgrees {
     /// Checks the hash chain of a replica that has applied all entries up to an index.
-    pub(crate) fn applied(
+    pub(crate) fn on_applied(
         &mut self,
         machine: usize,
         (partition, commit): (PartitionId, EntryIndex),
@@ -26,28 +26,31 @@ impl CommittedPrefixAgrees {
         let (known, first) = *self.chains.entry((partition, commit)).or_insert((chain, machine));
         if known != chain {
             let detail = format!(
-                "partition {partition} up to {commit}: machine {machine} has hash {chain:x}, but machine {first} has {known:x}"
+                "partition {partition} up to {commit}: machine {machine} has hash {chain:x}, but \
+                 machine {first} has {known:x}"
             );
             findings.violated("CommittedPrefixAgrees", detail);
         }
     }
 
     /// Returns the first machine that was seen at an index.
-    pub(crate) fn first_at(&self, place: (PartitionId, EntryIndex)) -> Option<usize> {
-        self.chains.get(&place).map(|(_, first)| *first)
+    pub(crate) fn first_at(&self, position: (PartitionId, EntryIndex)) -> Option<usize> {
+        self.chains.get(&position).map(|(_, first)| *first)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::{HOLDS, P, broken};
+    use crate::invariants::fixtures::{HOLDS, P, violations_of};
 
     #[test]
-    fn replicas_may_lag_and_may_not_fork() {
+    fn replicas_may_lag_but_not_diverge() {
         let mut prefixes = CommittedPrefixAgrees::default();
         let mut applied = |machine, commit, chain| {
-            broken(|findings| prefixes.applied(machine, (P, EntryIndex(commit)), chain, findings))
+            violations_of(|findings| {
+                prefixes.on_applied(machine, (P, EntryIndex(commit)), chain, findings)
+            })
         };
         assert_eq!([applied(0, 5, 0xa), applied(1, 4, 0xb), applied(1, 5, 0xa)], [HOLDS; 3]);
         assert_eq!(applied(2, 5, 0xb), ["CommittedPrefixAgrees"]);

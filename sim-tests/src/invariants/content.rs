@@ -2,10 +2,10 @@
 //! topic and with that payload.
 
 use super::Findings;
-use crate::history::{History, Seen};
+use crate::history::{History, ObservedMessage};
 
 /// Checks a message that a reader or subscriber received.
-pub(crate) fn check_seen(history: &History, seen: &Seen, findings: &Findings) {
+pub(crate) fn check_seen(history: &History, seen: &ObservedMessage, findings: &Findings) {
     let place = format!("{} at {}/{}/{}", seen.id, seen.topic, seen.partition, seen.offset);
     match history.published.get(&seen.id) {
         None => findings.violated("NoPhantom", format!("{place} was never published")),
@@ -24,23 +24,27 @@ pub(crate) fn check_seen(history: &History, seen: &Seen, findings: &Findings) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Published;
+    use crate::history::PublishedMessage;
     use sprawl_core::ids::Offset;
 
     fn seen(id: &str, topic: u32, payload: &[u8]) -> Vec<&'static str> {
         let mut history = History::default();
         let payload_before = b"p".to_vec();
-        let message = Published { payload: payload_before, open: 1, ..Published::default() };
+        let message = PublishedMessage {
+            payload: payload_before,
+            in_flight: 1,
+            ..PublishedMessage::default()
+        };
         history.published.insert("a".to_owned(), message);
         let findings = Findings::default();
         let (id, payload, offset) = (id.to_owned(), payload.to_vec(), Offset(0));
-        let seen = Seen { id, topic, offset, payload, ..Seen::default() };
+        let seen = ObservedMessage { id, topic, offset, payload, ..ObservedMessage::default() };
         check_seen(&history, &seen, &findings);
         findings.violations().into_keys().collect()
     }
 
     #[test]
-    fn what_was_published_may_be_read_and_nothing_else() {
+    fn only_published_messages_may_be_read() {
         assert_eq!(seen("a", 0, b"p"), [""; 0]);
         assert_eq!(seen("b", 0, b"p"), ["NoPhantom"]);
         assert_eq!(seen("a", 1, b"p"), ["NoPhantom"]);

@@ -1,46 +1,52 @@
 //! DamageStopsTheStart, and CopiesAreRefused for rolled-back disks: a process on a corrupt or
 //! outdated disk exits with an error that names the problem.
 
-use super::{Exit, Findings};
+use super::{Findings, ProcessExit};
 
 /// A defect of a disk from which no node may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct DiskDefect {
     /// The invariant that is violated if a node runs from the disk.
     invariant: &'static str,
     /// Text that the exit reason must contain.
-    says: &'static str,
+    expected_error: &'static str,
     /// Whether the node may start, and run until its peers reject it.
-    comes_up: bool,
+    may_start: bool,
 }
 
-impl Verdict {
+impl DiskDefect {
     /// The metadata on the disk is corrupt.
-    pub(crate) const DAMAGED: Self = Self {
+    pub(crate) const CORRUPT_METADATA: Self = Self {
         invariant: "DamageStopsTheStart",
-        says: "the metadata are damaged",
-        comes_up: false,
+        expected_error: "the metadata are damaged",
+        may_start: false,
     };
     /// The identity file is missing.
-    pub(crate) const NAMELESS: Self = Self { says: "no identity file", ..Self::DAMAGED };
+    pub(crate) const NO_IDENTITY: Self =
+        Self { expected_error: "no identity file", ..Self::CORRUPT_METADATA };
     /// The disk is older than the boot that the cluster has registered.
-    pub(crate) const OUTDATED: Self =
-        Self { invariant: "CopiesAreRefused", says: "rolled back", comes_up: true };
+    pub(crate) const ROLLED_BACK: Self =
+        Self { invariant: "CopiesAreRefused", expected_error: "rolled back", may_start: true };
 
     /// Checks a node that has started from the disk.
-    pub(crate) fn runs(self, machine: usize, findings: &Findings) {
-        if !self.comes_up {
-            let detail = format!("machine {machine} is running, but should have exited with '{}'", self.says);
+    pub(crate) fn check_running(self, machine: usize, findings: &Findings) {
+        if !self.may_start {
+            let detail = format!(
+                "machine {machine} is running, but should have exited with '{}'",
+                self.expected_error
+            );
             findings.violated(self.invariant, detail);
         }
     }
 
     /// Checks the exit reason. A decommissioned node may report that instead, whatever its disk
     /// holds.
-    pub(crate) fn ended(self, exit: &Exit, findings: &Findings) {
-        if !exit.has_left() && !exit.reason.contains(self.says) {
-            let detail =
-                format!("machine {} exited with '{}', expected '{}'", exit.machine, exit.reason, self.says);
+    pub(crate) fn check_exit(self, exit: &ProcessExit, findings: &Findings) {
+        if !exit.has_left() && !exit.reason.contains(self.expected_error) {
+            let detail = format!(
+                "machine {} exited with '{}', expected '{}'",
+                exit.machine, exit.reason, self.expected_error
+            );
             findings.violated(self.invariant, detail);
         }
     }
@@ -49,19 +55,30 @@ impl Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken};
+    use crate::invariants::fixtures::{HOLDS, violations_of};
 
     #[test]
-    fn only_an_older_disk_comes_up_until_it_is_told() {
-        assert_eq!(broken(|findings| Verdict::OUTDATED.runs(0, findings)), HOLDS);
-        assert_eq!(broken(|findings| Verdict::NAMELESS.runs(0, findings)), ["DamageStopsTheStart"]);
+    fn only_a_rolled_back_disk_may_start() {
+        assert_eq!(
+            violations_of(|findings| DiskDefect::ROLLED_BACK.check_running(0, findings)),
+            HOLDS
+        );
+        assert_eq!(
+            violations_of(|findings| DiskDefect::NO_IDENTITY.check_running(0, findings)),
+            ["DamageStopsTheStart"]
+        );
     }
 
     #[test]
-    fn the_last_line_names_what_is_wrong() {
+    fn exit_reason_must_name_the_defect() {
         let ended = |reason: &str, leaves| {
-            let exit = Exit { machine: 0, reason: reason.to_owned(), leaves, is_old: false };
-            broken(|findings| Verdict::OUTDATED.ended(&exit, findings))
+            let exit = ProcessExit {
+                machine: 0,
+                reason: reason.to_owned(),
+                decommissioning: leaves,
+                is_old: false,
+            };
+            violations_of(|findings| DiskDefect::ROLLED_BACK.check_exit(&exit, findings))
         };
         assert_eq!([ended("it was rolled back", false), ended("it is retired", true)], [HOLDS; 2]);
         assert_eq!(ended("it is retired", false), ["CopiesAreRefused"]);

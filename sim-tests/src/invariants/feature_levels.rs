@@ -26,8 +26,8 @@ pub(crate) struct FeatureLevels {
 impl FeatureLevels {
     pub(crate) fn on_control_effects(effects: &[ControlEffect], findings: &Findings) {
         let mut used = BASE_LEVEL;
-        let mut noted = findings.lock();
-        let Self { committed, proposed } = &mut noted.levels;
+        let mut state = findings.lock();
+        let Self { committed, proposed } = &mut state.levels;
         for effect in effects {
             match effect {
                 ControlEffect::Show(view) | ControlEffect::Meet(view) => {
@@ -49,7 +49,7 @@ impl FeatureLevels {
             }
         }
         let allowed = *committed;
-        drop(noted);
+        drop(state);
         check("a control machine", used, allowed, findings);
     }
 
@@ -84,7 +84,8 @@ impl FeatureLevels {
 
 fn check(source: &str, used: u32, allowed: u32, findings: &Findings) {
     if used > allowed {
-        let detail = format!("{source} used an encoding of level {used} at cluster level {allowed}");
+        let detail =
+            format!("{source} used an encoding of level {used} at cluster level {allowed}");
         findings.violated("FormsFitLevel", detail);
     }
 }
@@ -94,7 +95,8 @@ pub(crate) fn check_directory_format(level: u32, identity_file: &[u8], findings:
     let needed = format_of_level(level);
     // A fault may have corrupted the file since the start.
     if let Some(format) = format_of(identity_file).filter(|format| *format < needed) {
-        let detail = format!("a directory of format {format} stored data that needs format {needed}");
+        let detail =
+            format!("a directory of format {format} stored data that needs format {needed}");
         findings.violated("DirectoryFormatCoversData", detail);
     }
 }
@@ -107,7 +109,7 @@ mod tests {
     use sprawl_core::level::SETTINGS_LEVEL;
 
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken};
+    use crate::invariants::fixtures::{HOLDS, violations_of};
 
     #[test]
     fn a_change_needs_a_view_of_its_level() {
@@ -116,7 +118,7 @@ mod tests {
             view.level = level;
             let change = Change::Set { updates: Vec::new() };
             let effects = [ControlEffect::Show(Arc::new(view)), ControlEffect::Propose(change)];
-            broken(|findings| FeatureLevels::on_control_effects(&effects, findings))
+            violations_of(|findings| FeatureLevels::on_control_effects(&effects, findings))
         };
         assert_eq!(propose_at(SETTINGS_LEVEL), HOLDS);
         assert_eq!(propose_at(SETTINGS_LEVEL - 1), ["FormsFitLevel"]);

@@ -15,17 +15,17 @@ use std::time::Duration;
 use sprawl_core::ids::{RequestId, ShardId};
 
 use super::Findings;
-use crate::history::{Asked, History, Seen, Subscribed};
+use crate::history::{History, ObservedMessage, RequestWindow, SubscriptionRecord};
 
 /// Checks a delivery. Messages with a delay or a priority may arrive out of order.
 pub(crate) fn check_order(
     history: &mut History,
     name: &str,
-    seen: &Seen,
-    asked: Asked,
+    seen: &ObservedMessage,
+    asked: RequestWindow,
     findings: &Findings,
 ) {
-    let Some(terms) = history.published.get(&seen.id).map(|message| &message.terms) else {
+    let Some(terms) = history.published.get(&seen.id).map(|message| &message.attributes) else {
         return;
     };
     let Some(key) = terms.key.clone() else { return };
@@ -34,16 +34,16 @@ pub(crate) fn check_order(
         return;
     }
     if let Some(subscribed) = history.subscribed.get_mut(name) {
-        note(subscribed, name, seen, key, asked, findings);
+        check_and_record(subscribed, name, seen, key, asked, findings);
     }
 }
 
-fn note(
-    subscribed: &mut Subscribed,
+fn check_and_record(
+    subscribed: &mut SubscriptionRecord,
     name: &str,
-    seen: &Seen,
+    seen: &ObservedMessage,
     key: String,
-    asked: Asked,
+    asked: RequestWindow,
     findings: &Findings,
 ) {
     let run = asked.starts;
@@ -65,27 +65,32 @@ fn note(
 
 /// The pulls that the node is working on, including those that their clients have abandoned.
 #[derive(Debug, Default)]
-pub(crate) struct PullsUnderWay {
+pub(crate) struct InFlightPulls {
     /// The subscription and start time of each pull, by entry shard and request id.
     pulls: BTreeMap<(ShardId, RequestId), (String, Duration)>,
     /// Per subscription, the number of pulls that started while another was in flight.
     overlaps: BTreeMap<String, u64>,
 }
 
-impl PullsUnderWay {
-    pub(crate) fn began(&mut self, pull: (ShardId, RequestId), subscription: &str, now: Duration) {
+impl InFlightPulls {
+    pub(crate) fn on_start(
+        &mut self,
+        pull: (ShardId, RequestId),
+        subscription: &str,
+        now: Duration,
+    ) {
         if self.pulls.values().any(|(other, _)| other == subscription) {
             *self.overlaps.entry(subscription.to_owned()).or_insert(0) += 1;
         }
         self.pulls.insert(pull, (subscription.to_owned(), now));
     }
 
-    pub(crate) fn ended(&mut self, pull: (ShardId, RequestId)) {
+    pub(crate) fn on_finish(&mut self, pull: (ShardId, RequestId)) {
         self.pulls.remove(&pull);
     }
 
     /// Forgets all pulls, because the process has restarted.
-    pub(crate) fn restarted(&mut self) {
+    pub(crate) fn on_restart(&mut self) {
         self.pulls.clear();
     }
 
@@ -106,70 +111,87 @@ impl PullsUnderWay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Published, Terms};
+    use crate::history::{MessageAttributes, PublishedMessage};
     use sprawl_core::ids::Offset;
 
-    fn broken(terms: &Terms, deliveries: &[(u64, u64, u64)]) -> Vec<&'static str> {
+    fn violations(terms: &MessageAttributes, deliveries: &[(u64, u64, u64)]) -> Vec<&'static str> {
         let alone = |&(offset, attempt, starts): &_| (offset, attempt, starts, false);
         overlapping(terms, &deliveries.iter().map(alone).collect::<Vec<_>>())
     }
 
-    fn overlapping(terms: &Terms, deliveries: &[(u64, u64, u64, bool)]) -> Vec<&'static str> {
+    fn overlapping(
+        terms: &MessageAttributes,
+        deliveries: &[(u64, u64, u64, bool)],
+    ) -> Vec<&'static str> {
         let mut history = History::default();
-        history.subscribed.insert("s".to_owned(), Subscribed::default());
-        let message = Published { terms: terms.clone(), ..Published::default() };
+        history.subscribed.insert("s".to_owned(), SubscriptionRecord::default());
+        let message = PublishedMessage { attributes: terms.clone(), ..PublishedMessage::default() };
         history.published.insert("a".to_owned(), message);
         let findings = Findings::default();
         for &(offset, attempt, starts, overlapped) in deliveries {
             let offset = Offset(offset);
-            let seen = Seen { id: "a".to_owned(), offset, attempt, ..Seen::default() };
-            let asked = Asked { starts, starts_after: starts, overlapped, ..Asked::default() };
+            let seen = ObservedMessage {
+                id: "a".to_owned(),
+                offset,
+                attempt,
+                ..ObservedMessage::default()
+            };
+            let asked = RequestWindow {
+                starts,
+                starts_after: starts,
+                overlapped,
+                ..RequestWindow::default()
+            };
             check_order(&mut history, "s", &seen, asked, &findings);
         }
         findings.violations().into_keys().collect()
     }
 
     #[test]
-    fn first_deliveries_of_a_key_ascend_within_a_run() {
-        let keyed = Terms { key: Some("k".to_owned()), ..Terms::default() };
-        assert_eq!(broken(&keyed, &[(1, 1, 1), (2, 1, 1), (5, 1, 1)]), [""; 0]);
-        assert_eq!(broken(&keyed, &[(2, 1, 1), (1, 1, 1)]), ["KeyOrder"]);
-        assert_eq!(broken(&keyed, &[(2, 1, 1), (1, 2, 1)]), [""; 0], "a redelivery");
-        assert_eq!(broken(&keyed, &[(2, 1, 1), (1, 1, 2)]), [""; 0], "a different boot");
-        let delayed = Terms { delay_ms: 1, ..keyed };
-        assert_eq!(broken(&delayed, &[(2, 1, 1), (1, 1, 1)]), [""; 0]);
-        assert_eq!(broken(&Terms::default(), &[(2, 1, 1), (1, 1, 1)]), [""; 0]);
+    fn first_deliveries_of_a_key_ascend_within_a_boot() {
+        let keyed = MessageAttributes { key: Some("k".to_owned()), ..MessageAttributes::default() };
+        assert_eq!(violations(&keyed, &[(1, 1, 1), (2, 1, 1), (5, 1, 1)]), [""; 0]);
+        assert_eq!(violations(&keyed, &[(2, 1, 1), (1, 1, 1)]), ["KeyOrder"]);
+        assert_eq!(violations(&keyed, &[(2, 1, 1), (1, 2, 1)]), [""; 0], "a redelivery");
+        assert_eq!(violations(&keyed, &[(2, 1, 1), (1, 1, 2)]), [""; 0], "a different boot");
+        let delayed = MessageAttributes { delay_ms: 1, ..keyed };
+        assert_eq!(violations(&delayed, &[(2, 1, 1), (1, 1, 1)]), [""; 0]);
+        assert_eq!(violations(&MessageAttributes::default(), &[(2, 1, 1), (1, 1, 1)]), [""; 0]);
     }
 
     #[test]
-    fn what_overlaps_a_pull_that_was_broken_off_may_come_before_what_that_gives_back() {
-        let keyed = Terms { key: Some("k".to_owned()), ..Terms::default() };
-        let broken = |deliveries: &[_]| overlapping(&keyed, deliveries);
-        assert_eq!(broken(&[(1, 1, 1, false), (4, 1, 1, true), (2, 1, 1, false)]), [""; 0]);
+    fn overlapping_pull_may_overtake_messages_of_an_abandoned_pull() {
+        let keyed = MessageAttributes { key: Some("k".to_owned()), ..MessageAttributes::default() };
+        let violations = |deliveries: &[_]| overlapping(&keyed, deliveries);
+        assert_eq!(violations(&[(1, 1, 1, false), (4, 1, 1, true), (2, 1, 1, false)]), [""; 0]);
         let after = [(4, 1, 1, true), (2, 1, 1, false), (3, 1, 1, false), (5, 1, 1, false)];
-        assert_eq!(broken(&after), [""; 0]);
+        assert_eq!(violations(&after), [""; 0]);
         let back = [(3, 1, 1, false), (5, 1, 1, true), (2, 1, 1, true)];
-        assert_eq!(broken(&back), ["KeyOrder"], "the offset is below one delivered before the overlap");
+        assert_eq!(
+            violations(&back),
+            ["KeyOrder"],
+            "the offset is below one delivered before the overlap"
+        );
         let later = [(4, 1, 1, true), (5, 1, 1, false), (9, 1, 1, false), (7, 1, 1, false)];
-        assert_eq!(broken(&later), ["KeyOrder"], "the overlap had ended");
+        assert_eq!(violations(&later), ["KeyOrder"], "the overlap had ended");
     }
 
     #[test]
-    fn pulls_overlap_while_the_node_works_on_them() {
-        let (mut pulls, now) = (PullsUnderWay::default(), Duration::from_secs);
+    fn pulls_overlap_while_both_are_in_flight() {
+        let (mut pulls, now) = (InFlightPulls::default(), Duration::from_secs);
         let pull = |shard, id| (ShardId(shard), RequestId(id));
-        pulls.began(pull(0, 1), "s", now(1));
-        pulls.began(pull(1, 1), "t", now(1));
+        pulls.on_start(pull(0, 1), "s", now(1));
+        pulls.on_start(pull(1, 1), "t", now(1));
         assert_eq!(pulls.overlaps("s"), 0, "pulls of other subscriptions do not overlap");
-        pulls.began(pull(1, 2), "s", now(2));
+        pulls.on_start(pull(1, 2), "s", now(2));
         assert_eq!((pulls.overlaps("s"), pulls.overlaps("t")), (1, 0));
-        pulls.ended(pull(0, 1));
-        pulls.ended(pull(1, 2));
-        pulls.began(pull(0, 3), "s", now(3));
+        pulls.on_finish(pull(0, 1));
+        pulls.on_finish(pull(1, 2));
+        pulls.on_start(pull(0, 3), "s", now(3));
         assert_eq!(pulls.overlaps("s"), 1);
         assert!(pulls.stuck(now(1)).is_none() && pulls.stuck(now(2)).is_some());
-        pulls.restarted();
-        pulls.began(pull(0, 1), "s", now(4));
+        pulls.on_restart();
+        pulls.on_start(pull(0, 1), "s", now(4));
         assert_eq!(pulls.overlaps("s"), 1, "a restart clears the pulls in flight");
     }
 }

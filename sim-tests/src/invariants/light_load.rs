@@ -12,7 +12,7 @@ const FORGOTTEN_MS: u64 = 30_000;
 
 /// A request of a light client, which sends small requests one at a time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tried {
+pub(crate) struct LightRequest {
     /// Time at which the request was sent.
     pub(crate) from_ms: u64,
     /// Time at which the response arrived, or the client stopped waiting.
@@ -24,8 +24,8 @@ pub(crate) struct Tried {
 }
 
 /// Checks the response to a light client's request.
-pub(crate) fn check_served(id: &str, tried: Tried, findings: &Findings) {
-    let Tried { from_ms, to_ms, unanswered_ms, shed } = tried;
+pub(crate) fn check_served(id: &str, request: LightRequest, findings: &Findings) {
+    let LightRequest { from_ms, to_ms, unanswered_ms, shed } = request;
     let alone = unanswered_ms.is_none_or(|at| at + FORGOTTEN_MS < from_ms);
     if shed && alone && to_ms - from_ms < WAIT_MS {
         let detail = format!("{id} was sent at {from_ms} ms and shed at {to_ms} ms");
@@ -37,20 +37,24 @@ pub(crate) fn check_served(id: &str, tried: Tried, findings: &Findings) {
 mod tests {
     use super::*;
 
-    fn broken(to_ms: u64, unanswered_ms: Option<u64>, shed: bool) -> Vec<&'static str> {
+    fn violations(to_ms: u64, unanswered_ms: Option<u64>, shed: bool) -> Vec<&'static str> {
         let findings = Findings::default();
-        let tried = Tried { from_ms: 40_000, to_ms, unanswered_ms, shed };
-        check_served("a", tried, &findings);
+        let request = LightRequest { from_ms: 40_000, to_ms, unanswered_ms, shed };
+        check_served("a", request, &findings);
         findings.violations().into_keys().collect()
     }
 
     #[test]
-    fn who_asks_for_little_is_not_refused_at_once() {
-        assert_eq!(broken(40_010, None, false), [""; 0]);
-        assert_eq!(broken(40_010, None, true), ["LightLoadIsServed"]);
-        assert_eq!(broken(44_000, None, true), ["LightLoadIsServed"]);
-        assert_eq!(broken(45_001, None, true), [""; 0], "the queue timeout has passed");
-        assert_eq!(broken(40_010, Some(30_000), true), [""; 0], "an earlier request may still be queued");
-        assert_eq!(broken(40_010, Some(9_000), true), ["LightLoadIsServed"]);
+    fn light_client_is_not_shed_before_the_queue_timeout() {
+        assert_eq!(violations(40_010, None, false), [""; 0]);
+        assert_eq!(violations(40_010, None, true), ["LightLoadIsServed"]);
+        assert_eq!(violations(44_000, None, true), ["LightLoadIsServed"]);
+        assert_eq!(violations(45_001, None, true), [""; 0], "the queue timeout has passed");
+        assert_eq!(
+            violations(40_010, Some(30_000), true),
+            [""; 0],
+            "an earlier request may still be queued"
+        );
+        assert_eq!(violations(40_010, Some(9_000), true), ["LightLoadIsServed"]);
     }
 }

@@ -6,35 +6,35 @@ use std::collections::BTreeMap;
 use sprawl_core::broker::log::{Body, Draft, Record};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 
-use crate::explain::Story;
-use crate::history::Number;
+use crate::explain::Timeline;
+use crate::history::ProducerSequence;
 
 /// The durable messages of a partition.
 #[derive(Debug, Default)]
-struct Durable {
+struct DurableMessages {
     ids: BTreeMap<String, Offset>,
     /// The offset of each producer sequence number.
-    numbers: BTreeMap<Number, Offset>,
+    numbers: BTreeMap<ProducerSequence, Offset>,
     messages: Vec<Draft>,
 }
 
 /// Checks every entry that is written, and every entry that becomes durable.
 #[derive(Debug, Default)]
-pub(crate) struct Log {
+pub(crate) struct LogChecker {
     written: BTreeMap<(PartitionId, Epoch, EntryIndex), u32>,
-    durable: BTreeMap<PartitionId, Durable>,
+    durable: BTreeMap<PartitionId, DurableMessages>,
     violations: BTreeMap<&'static str, String>,
-    story: Story,
+    timeline: Timeline,
 }
 
-impl Log {
+impl LogChecker {
     /// Returns a checker that also reports each violation to a timeline.
-    pub(crate) fn telling(story: Story) -> Self {
-        Self { story, ..Self::default() }
+    pub(crate) fn with_timeline(timeline: Timeline) -> Self {
+        Self { timeline, ..Self::default() }
     }
 
     fn violated(&mut self, invariant: &'static str, detail: String) {
-        super::note(&mut self.violations, &self.story, invariant, detail);
+        super::record_violation(&mut self.violations, &self.timeline, invariant, detail);
     }
 
     pub(crate) fn violations(&self) -> &BTreeMap<&'static str, String> {
@@ -42,20 +42,21 @@ impl Log {
     }
 
     /// Checks an entry that was written to the disk, synced or not.
-    pub(crate) fn written(&mut self, partition: PartitionId, record: &Record) {
+    pub(crate) fn on_write(&mut self, partition: PartitionId, record: &Record) {
         let header = record.header();
-        let place = (partition, header.epoch, header.index);
-        let before = self.written.insert(place, record.checksum());
+        let position = (partition, header.epoch, header.index);
+        let before = self.written.insert(position, record.checksum());
         if before.is_some_and(|before| before != record.checksum()) {
             let (epoch, index) = (header.epoch, header.index);
-            let detail =
-                format!("partition {partition}: two different entries at epoch {epoch}, index {index}");
+            let detail = format!(
+                "partition {partition}: two different entries at epoch {epoch}, index {index}"
+            );
             self.violated("EpochIndexNamesOneEntry", detail);
         }
     }
 
     /// Checks an entry that has become durable.
-    pub(crate) fn durable(&mut self, partition: PartitionId, record: &Record) {
+    pub(crate) fn on_durable(&mut self, partition: PartitionId, record: &Record) {
         let Ok(Body::Message(draft)) = record.body() else {
             return;
         };
@@ -65,7 +66,7 @@ impl Log {
         held.ids.entry(id.clone()).or_insert(offset);
         let number = draft.envelope.sequence.as_ref().and_then(|sequence| {
             let (producer, number) = (sequence.producer.to_string(), sequence.number);
-            let number = Number { producer, number };
+            let number = ProducerSequence { producer, number };
             let before = *held.numbers.entry(number.clone()).or_insert(offset);
             (before != offset).then_some((number, before))
         });
@@ -75,29 +76,41 @@ impl Log {
             self.violated("OffsetsDense", detail);
         }
         if let Some(before) = before {
-            let detail = format!("partition {partition}: {id} is stored at both {before} and {offset}");
+            let detail =
+                format!("partition {partition}: {id} is stored at both {before} and {offset}");
             self.violated("NoDuplicateId", detail);
         }
         if let Some((number, before)) = number {
-            let detail =
-                format!("partition {partition}: {number:?} is stored at both {before} and {offset}");
+            let detail = format!(
+                "partition {partition}: {number:?} is stored at both {before} and {offset}"
+            );
             self.violated("NumberStandsOnce", detail);
         }
     }
 
     /// Checks an acknowledgement that the node is about to send. The disk must hold the message, or
     /// one with the same sequence number.
-    pub(crate) fn acknowledged(&mut self, partition: PartitionId, offset: Offset, message: &Draft) {
+    pub(crate) fn on_acknowledged(
+        &mut self,
+        partition: PartitionId,
+        offset: Offset,
+        message: &Draft,
+    ) {
         let held = self.durable.get(&partition);
         let id = &message.envelope.id;
         match held.and_then(|held| held.messages.get(offset.0 as usize)) {
             None => {
-                let detail = format!("partition {partition}: {id} was acknowledged at {offset}, but is not durable");
+                let detail = format!(
+                    "partition {partition}: {id} was acknowledged at {offset}, but is not durable"
+                );
                 self.violated("AckMeansDurable", detail);
             }
             Some(stored) if !is_same(stored, message) => {
                 let stored = &stored.envelope.id;
-                let detail = format!("partition {partition}: offset {offset} holds {stored}, not the acknowledged {id}");
+                let detail = format!(
+                    "partition {partition}: offset {offset} holds {stored}, not the acknowledged \
+                     {id}"
+                );
                 self.violated("AckBindsContent", detail);
             }
             Some(_) => {}
@@ -116,61 +129,61 @@ fn is_same(one: &Draft, other: &Draft) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::{P, draft, sealed};
+    use crate::invariants::fixtures::{P, draft, sealed};
 
     fn record(epoch: u64, index: u64, offset: u64, id: &str) -> Record {
         sealed(epoch, index, offset, draft(id, None, id))
     }
 
-    fn broken(log: &Log) -> Vec<&'static str> {
+    fn violations(log: &LogChecker) -> Vec<&'static str> {
         log.violations.keys().copied().collect()
     }
 
     #[test]
-    fn a_good_log_is_good() {
-        let mut log = Log::default();
+    fn valid_log_has_no_violations() {
+        let mut log = LogChecker::default();
         for (index, id) in (0..).zip(["a", "b", "c"]) {
-            log.written(P, &record(1, index + 1, index, id));
-            log.durable(P, &record(1, index + 1, index, id));
+            log.on_write(P, &record(1, index + 1, index, id));
+            log.on_durable(P, &record(1, index + 1, index, id));
         }
-        log.written(P, &record(2, 3, 2, "d"));
-        log.acknowledged(P, Offset(1), &draft("b", None, "b"));
-        assert_eq!(broken(&log), [""; 0]);
+        log.on_write(P, &record(2, 3, 2, "d"));
+        log.on_acknowledged(P, Offset(1), &draft("b", None, "b"));
+        assert_eq!(violations(&log), [""; 0]);
     }
 
     #[test]
-    fn each_bad_log_breaks_its_invariant() {
-        let mut log = Log::default();
-        log.written(P, &record(1, 1, 0, "a"));
-        log.written(P, &record(1, 1, 0, "b"));
-        assert_eq!(broken(&log), ["EpochIndexNamesOneEntry"]);
+    fn each_invalid_log_violates_its_invariant() {
+        let mut log = LogChecker::default();
+        log.on_write(P, &record(1, 1, 0, "a"));
+        log.on_write(P, &record(1, 1, 0, "b"));
+        assert_eq!(violations(&log), ["EpochIndexNamesOneEntry"]);
 
-        let mut log = Log::default();
-        log.durable(P, &record(1, 1, 0, "a"));
-        log.durable(P, &record(1, 2, 2, "b"));
-        assert_eq!(broken(&log), ["OffsetsDense"]);
+        let mut log = LogChecker::default();
+        log.on_durable(P, &record(1, 1, 0, "a"));
+        log.on_durable(P, &record(1, 2, 2, "b"));
+        assert_eq!(violations(&log), ["OffsetsDense"]);
 
-        let mut log = Log::default();
-        log.durable(P, &record(1, 1, 0, "a"));
-        log.durable(P, &record(1, 2, 1, "a"));
-        assert_eq!(broken(&log), ["NoDuplicateId"]);
+        let mut log = LogChecker::default();
+        log.on_durable(P, &record(1, 1, 0, "a"));
+        log.on_durable(P, &record(1, 2, 1, "a"));
+        assert_eq!(violations(&log), ["NoDuplicateId"]);
 
-        let mut log = Log::default();
-        log.durable(P, &record(1, 1, 0, "a"));
-        log.acknowledged(P, Offset(1), &draft("b", None, "b"));
-        assert_eq!(broken(&log), ["AckMeansDurable"]);
-        log.acknowledged(P, Offset(0), &draft("b", None, "b"));
-        assert_eq!(broken(&log), ["AckBindsContent", "AckMeansDurable"]);
+        let mut log = LogChecker::default();
+        log.on_durable(P, &record(1, 1, 0, "a"));
+        log.on_acknowledged(P, Offset(1), &draft("b", None, "b"));
+        assert_eq!(violations(&log), ["AckMeansDurable"]);
+        log.on_acknowledged(P, Offset(0), &draft("b", None, "b"));
+        assert_eq!(violations(&log), ["AckBindsContent", "AckMeansDurable"]);
     }
 
     #[test]
-    fn a_number_stands_once_whatever_the_ids() {
+    fn sequence_number_is_stored_once_regardless_of_id() {
         let log = |second: Draft, answered: Draft| {
-            let mut log = Log::default();
-            log.durable(P, &sealed(1, 1, 0, draft("a", Some(7), "x")));
-            log.durable(P, &sealed(1, 2, 1, second));
-            log.acknowledged(P, Offset(0), &answered);
-            broken(&log)
+            let mut log = LogChecker::default();
+            log.on_durable(P, &sealed(1, 1, 0, draft("a", Some(7), "x")));
+            log.on_durable(P, &sealed(1, 2, 1, second));
+            log.on_acknowledged(P, Offset(0), &answered);
+            violations(&log)
         };
         let next = || draft("b", Some(8), "y");
         assert_eq!(log(next(), draft("c", Some(7), "x")), [""; 0]);

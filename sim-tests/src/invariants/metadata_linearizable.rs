@@ -17,12 +17,12 @@ pub(crate) struct MetadataLinearizable {
 impl MetadataLinearizable {
     /// Records a request to create or delete a topic. Its state is uncertain until that is
     /// acknowledged.
-    pub(crate) fn asked(&mut self, name: &TopicName) {
+    pub(crate) fn on_requested(&mut self, name: &TopicName) {
         self.exists.remove(name);
     }
 
     /// Records the acknowledged creation or deletion of a topic.
-    pub(crate) fn agreed(&mut self, name: &TopicName, exists: bool) {
+    pub(crate) fn on_committed(&mut self, name: &TopicName, exists: bool) {
         self.exists.insert(name.clone(), exists);
     }
 
@@ -49,21 +49,23 @@ impl MetadataLinearizable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken};
+    use crate::invariants::fixtures::{HOLDS, violations_of};
 
     /// Returns the violations of a view without the topic, and of a view with it.
-    fn judged(changes: &MetadataLinearizable) -> [Vec<&'static str>; 2] {
-        [false, true].map(|has| broken(|all| changes.check(0, changes.names(), |_| has, all)))
+    fn violations(changes: &MetadataLinearizable) -> [Vec<&'static str>; 2] {
+        [false, true]
+            .map(|has| violations_of(|all| changes.check(0, changes.names(), |_| has, all)))
     }
 
     #[test]
-    fn a_topic_is_as_was_acknowledged_until_another_change_is_asked_for() {
-        let (mut changes, name) = (MetadataLinearizable::default(), "t".parse().expect("the topic name is valid"));
-        changes.agreed(&name, true);
-        assert_eq!(judged(&changes), [&["MetadataLinearizable"][..], &HOLDS]);
-        changes.asked(&name);
-        assert_eq!(judged(&changes), [HOLDS; 2]);
-        changes.agreed(&name, false);
-        assert_eq!(judged(&changes), [&HOLDS[..], &["MetadataLinearizable"]]);
+    fn acknowledged_state_is_required_until_the_next_request() {
+        let (mut changes, name) =
+            (MetadataLinearizable::default(), "t".parse().expect("the topic name is valid"));
+        changes.on_committed(&name, true);
+        assert_eq!(violations(&changes), [&["MetadataLinearizable"][..], &HOLDS]);
+        changes.on_requested(&name);
+        assert_eq!(violations(&changes), [HOLDS; 2]);
+        changes.on_committed(&name, false);
+        assert_eq!(violations(&changes), [&HOLDS[..], &["MetadataLinearizable"]]);
     }
 }

@@ -1,17 +1,24 @@
 //! NoExpiredDelivery: no client receives a message after its TTL has passed.
 
 use super::Findings;
-use crate::history::{Asked, History, Seen};
+use crate::history::{History, ObservedMessage, RequestWindow};
 
 /// Checks a message that a reader or a subscription received. The message was stored no later than
 /// a client first knew of it, and was served no earlier than it was requested.
-pub(crate) fn check_alive(history: &History, seen: &Seen, asked: Asked, findings: &Findings) {
+pub(crate) fn check_not_expired(
+    history: &History,
+    seen: &ObservedMessage,
+    asked: RequestWindow,
+    findings: &Findings,
+) {
     let message = history.published.get(&seen.id);
     if let Some(over) = message.and_then(|message| message.expires_by())
         && asked.from_ms > over + history.tolerance_ms
     {
         let (id, offset, at) = (&seen.id, seen.offset, asked.from_ms);
-        let detail = format!("{id} at {offset} expired by {over} ms, but was served to a request sent at {at} ms");
+        let detail = format!(
+            "{id} at {offset} expired by {over} ms, but was served to a request sent at {at} ms"
+        );
         findings.violated("NoExpiredDelivery", detail);
     }
 }
@@ -19,23 +26,30 @@ pub(crate) fn check_alive(history: &History, seen: &Seen, asked: Asked, findings
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Published, Terms};
+    use crate::history::{MessageAttributes, PublishedMessage};
 
-    fn broken(ttl_ms: Option<u64>, known_ms: Option<u64>, from_ms: u64) -> Vec<&'static str> {
-        let terms = Terms { ttl_ms, ..Terms::default() };
-        let message = Published { known_ms, terms, ..Published::default() };
+    fn violations(ttl_ms: Option<u64>, known_ms: Option<u64>, from_ms: u64) -> Vec<&'static str> {
+        let terms = MessageAttributes { ttl_ms, ..MessageAttributes::default() };
+        let message =
+            PublishedMessage { known_ms, attributes: terms, ..PublishedMessage::default() };
         let mut history = History { tolerance_ms: 50, ..History::default() };
         history.published.insert("a".to_owned(), message);
-        let (findings, seen) = (Findings::default(), Seen { id: "a".into(), ..Seen::default() });
-        check_alive(&history, &seen, Asked { from_ms, ..Asked::default() }, &findings);
+        let (findings, seen) =
+            (Findings::default(), ObservedMessage { id: "a".into(), ..ObservedMessage::default() });
+        check_not_expired(
+            &history,
+            &seen,
+            RequestWindow { from_ms, ..RequestWindow::default() },
+            &findings,
+        );
         findings.violations().into_keys().collect()
     }
 
     #[test]
-    fn what_is_over_comes_to_nobody() {
-        assert_eq!(broken(Some(500), Some(1_000), 1_550), [""; 0]);
-        assert_eq!(broken(Some(500), Some(1_000), 1_551), ["NoExpiredDelivery"]);
-        assert_eq!(broken(None, Some(1_000), 9_000), [""; 0]);
-        assert_eq!(broken(Some(500), None, 9_000), [""; 0], "it may have been stored just now");
+    fn expired_message_is_not_delivered() {
+        assert_eq!(violations(Some(500), Some(1_000), 1_550), [""; 0]);
+        assert_eq!(violations(Some(500), Some(1_000), 1_551), ["NoExpiredDelivery"]);
+        assert_eq!(violations(None, Some(1_000), 9_000), [""; 0]);
+        assert_eq!(violations(Some(500), None, 9_000), [""; 0], "it may have been stored just now");
     }
 }

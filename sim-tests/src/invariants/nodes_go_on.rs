@@ -5,24 +5,24 @@ use super::Findings;
 
 /// The exit of a process that was not killed.
 #[derive(Clone, Debug)]
-pub(crate) struct Exit {
+pub(crate) struct ProcessExit {
     pub(crate) machine: usize,
     /// The reason that the process reported.
     pub(crate) reason: String,
     /// Whether the node was asked to decommission.
-    pub(crate) leaves: bool,
+    pub(crate) decommissioning: bool,
     /// Whether the process ran an older version.
     pub(crate) is_old: bool,
 }
 
-impl Exit {
-    pub(crate) fn is_retired(&self) -> bool {
+impl ProcessExit {
+    pub(crate) fn is_decommissioned(&self) -> bool {
         self.reason.contains("retired")
     }
 
     /// Whether the node exited because of a requested decommission.
     pub(super) fn has_left(&self) -> bool {
-        self.leaves && self.is_retired()
+        self.decommissioning && self.is_decommissioned()
     }
 
     /// Whether an old node exited because the cluster's feature level is above what it supports.
@@ -33,8 +33,8 @@ impl Exit {
     /// Checks the exit of a node whose disk has no known defect.
     pub(crate) fn check(&self, findings: &Findings) {
         let failed = self.reason.contains("consensus on the metadata failed");
-        let is_for_good = self.is_retired() || self.reason.contains("does not start");
-        if failed || is_for_good && !self.has_left() && !self.is_outdated() {
+        let is_permanent = self.is_decommissioned() || self.reason.contains("does not start");
+        if failed || is_permanent && !self.has_left() && !self.is_outdated() {
             findings.violated("NodesGoOn", format!("machine {}: {}", self.machine, self.reason));
         }
     }
@@ -43,11 +43,11 @@ impl Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::broken;
+    use crate::invariants::fixtures::violations_of;
 
     #[test]
-    fn only_who_is_told_to_leave_or_is_too_old_ends_for_good() {
-        for (reason, [untold, leaves, is_old]) in [
+    fn only_decommissioned_or_outdated_nodes_may_exit_permanently() {
+        for (reason, [ordinary, leaves, is_old]) in [
             ("the disk failed", [true, true, true]),
             ("it is retired", [false, true, false]),
             ("it does not start: feature level", [false, false, true]),
@@ -55,11 +55,16 @@ mod tests {
             ("consensus on the metadata failed", [false, false, false]),
         ] {
             let holds = |leaves, is_old| {
-                let exit = Exit { machine: 0, reason: reason.to_owned(), leaves, is_old };
-                broken(|findings| exit.check(findings)).is_empty()
+                let exit = ProcessExit {
+                    machine: 0,
+                    reason: reason.to_owned(),
+                    decommissioning: leaves,
+                    is_old,
+                };
+                violations_of(|findings| exit.check(findings)).is_empty()
             };
             let found = [holds(false, false), holds(true, false), holds(false, true)];
-            assert_eq!(found, [untold, leaves, is_old], "{reason}");
+            assert_eq!(found, [ordinary, leaves, is_old], "{reason}");
         }
     }
 }

@@ -2,40 +2,47 @@
 //! time.
 
 use super::Findings;
-use crate::history::{History, Published};
-use crate::plan::DUE_KEPT;
+use crate::history::{History, PublishedMessage};
+use crate::plan::RETENTION_AFTER_DUE;
 
 /// Whether a message below a topic's start may have been removed by `at_ms`: it was purged on
 /// request, the topic has a size limit, or the message is old enough.
-pub(super) fn may_be_gone(history: &History, message: &Published, offset: u64, at_ms: u64) -> bool {
+pub(super) fn may_be_removed(
+    history: &History,
+    message: &PublishedMessage,
+    offset: u64,
+    at_ms: u64,
+) -> bool {
     let purged = history.purged.get(&message.topic).is_some_and(|below| offset < below.0);
-    let keeping = history.keeping.get(message.topic as usize).cloned().unwrap_or_default();
+    let keeping = history.topic_plans.get(message.topic as usize).cloned().unwrap_or_default();
     let old = keeping.retention_ms.is_some_and(|retention| {
         // The message was stored after it was sent, so this is an upper bound on its age.
         message.sent_ms + retention <= at_ms + history.tolerance_ms
     });
     // A delayed message is kept for a while after it becomes due.
-    let stays = keeping.retention_ms.unwrap_or(u64::MAX).min(DUE_KEPT.as_millis() as u64);
-    let due = Some(message.terms.delay_ms).filter(|delay| *delay > 0);
-    let had =
-        due.is_none_or(|delay| message.sent_ms + delay + stays <= at_ms + history.tolerance_ms);
+    let kept_ms =
+        keeping.retention_ms.unwrap_or(u64::MAX).min(RETENTION_AFTER_DUE.as_millis() as u64);
+    let due = Some(message.attributes.delay_ms).filter(|delay| *delay > 0);
+    let is_past_due =
+        due.is_none_or(|delay| message.sent_ms + delay + kept_ms <= at_ms + history.tolerance_ms);
     // Retention by size moves the start past a delayed message and carries it in the state, where
     // only subscriptions reach it. The replica's own check verifies that (rule T5).
-    purged || (had && old) || keeping.retention_bytes.is_some()
+    purged || (is_past_due && old) || keeping.retention_bytes.is_some()
 }
 
 /// Checks all removals that readers have observed against the messages with known offsets.
 pub(crate) fn check_removals(history: &History, findings: &Findings) {
     for (id, message) in &history.published {
-        let Some((_, offset)) = message.place() else { continue };
+        let Some((_, offset)) = message.position() else { continue };
         let removals = history.removals.iter().filter(|removal| removal.topic == message.topic);
         let Some(first) = removals.into_iter().find(|removal| offset < removal.start) else {
             continue;
         };
-        if !may_be_gone(history, message, offset.0, first.at_ms) {
+        if !may_be_removed(history, message, offset.0, first.at_ms) {
             let (topic, sent, at) = (message.topic, message.sent_ms, first.at_ms);
             let detail = format!(
-                "{id} at {topic}/{offset}, sent at {sent} ms, was already removed at {at} ms, when the topic started at offset {}",
+                "{id} at {topic}/{offset}, sent at {sent} ms, was already removed at {at} ms, \
+                 when the topic started at offset {}",
                 first.start
             );
             findings.violated("NothingUnexpiredDeleted", detail);
@@ -46,32 +53,42 @@ pub(crate) fn check_removals(history: &History, findings: &Findings) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Try;
-    use crate::plan::Keeping;
+    use crate::history::AttemptOutcome;
+    use crate::plan::TopicPlan;
     use sprawl_core::ids::Offset;
 
-    fn broken(keeping: Keeping, start: u64, at_ms: u64, purged: u64) -> Vec<&'static str> {
-        let tries = vec![Try::Acknowledged { partition: 0, offset: Offset(5), duplicate: false }];
-        let message = Published { sent_ms: 1_000, tries, ..Published::default() };
+    fn violations(keeping: TopicPlan, start: u64, at_ms: u64, purged: u64) -> Vec<&'static str> {
+        let tries = vec![AttemptOutcome::Acknowledged {
+            partition: 0,
+            offset: Offset(5),
+            duplicate: false,
+        }];
+        let message =
+            PublishedMessage { sent_ms: 1_000, attempts: tries, ..PublishedMessage::default() };
         let mut history =
-            History { tolerance_ms: 50, keeping: vec![keeping], ..History::default() };
+            History { tolerance_ms: 50, topic_plans: vec![keeping], ..History::default() };
         history.published.insert("a".to_owned(), message);
         history.purged.insert(0, Offset(purged));
-        history.begins(0, Offset(start), at_ms);
+        history.observe_start(0, Offset(start), at_ms);
         let findings = Findings::default();
         check_removals(&history, &findings);
         findings.violations().into_keys().collect()
     }
 
     #[test]
-    fn only_what_is_old_enough_goes() {
-        let of = |retention_ms| Keeping { retention_ms: Some(retention_ms), ..Keeping::default() };
-        assert_eq!(broken(of(2_000), 6, 3_000, 0), [""; 0]);
-        assert_eq!(broken(of(2_000), 6, 2_900, 0), ["NothingUnexpiredDeleted"]);
-        assert_eq!(broken(of(2_000), 5, 1_001, 0), [""; 0], "the message is still retained");
-        assert_eq!(broken(of(2_000), 6, 1_001, 6), [""; 0], "the message was purged on request");
-        assert_eq!(broken(Keeping::default(), 6, 99_000, 5), ["NothingUnexpiredDeleted"]);
-        let bytes = Keeping { retention_bytes: Some(1), ..Keeping::default() };
-        assert_eq!(broken(bytes, 6, 1_001, 0), [""; 0]);
+    fn retention_removes_only_old_enough_messages() {
+        let of =
+            |retention_ms| TopicPlan { retention_ms: Some(retention_ms), ..TopicPlan::default() };
+        assert_eq!(violations(of(2_000), 6, 3_000, 0), [""; 0]);
+        assert_eq!(violations(of(2_000), 6, 2_900, 0), ["NothingUnexpiredDeleted"]);
+        assert_eq!(violations(of(2_000), 5, 1_001, 0), [""; 0], "the message is still retained");
+        assert_eq!(
+            violations(of(2_000), 6, 1_001, 6),
+            [""; 0],
+            "the message was purged on request"
+        );
+        assert_eq!(violations(TopicPlan::default(), 6, 99_000, 5), ["NothingUnexpiredDeleted"]);
+        let bytes = TopicPlan { retention_bytes: Some(1), ..TopicPlan::default() };
+        assert_eq!(violations(bytes, 6, 1_001, 0), [""; 0]);
     }
 }

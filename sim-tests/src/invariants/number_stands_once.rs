@@ -7,33 +7,39 @@ use std::collections::BTreeMap;
 use sprawl_core::ids::Offset;
 
 use super::Findings;
-use super::messages::{ReadBack, is_over};
-use crate::history::{History, Number};
+use super::messages::{ReadBack, may_be_absent};
+use crate::history::{History, ProducerSequence};
 
 /// Checks the responses for all sequence numbers against each other and against the read-back.
 pub(crate) fn check_numbers(
     history: &History,
-    back: &BTreeMap<u32, ReadBack>,
+    read_back: &BTreeMap<u32, ReadBack>,
     findings: &Findings,
 ) {
-    let mut told: BTreeMap<(u32, &Number), (u32, Offset)> = BTreeMap::new();
+    let mut acknowledged: BTreeMap<(u32, &ProducerSequence), (u32, Offset)> = BTreeMap::new();
     for (id, message) in &history.published {
-        let Some(number) = &message.terms.number else { continue };
-        for place in message.number_places() {
-            let first = *told.entry((message.topic, number)).or_insert(place);
+        let Some(number) = &message.attributes.sequence else { continue };
+        for place in message.sequence_positions() {
+            let first = *acknowledged.entry((message.topic, number)).or_insert(place);
             if first != place {
-                let detail =
-                    format!("{id} with {number:?} was acknowledged at both {first:?} and {place:?}");
+                let detail = format!(
+                    "{id} with {number:?} was acknowledged at both {first:?} and {place:?}"
+                );
                 findings.violated("NumberStandsOnce", detail);
             }
-            let read = back.get(&message.topic);
-            if read.is_none_or(|read| read.damaged) || is_over(history, message, place.1, back) {
+            let read = read_back.get(&message.topic);
+            if read.is_none_or(|read| read.damaged)
+                || may_be_absent(history, message, place.1, read_back)
+            {
                 continue;
             }
             let found = read.and_then(|read| read.at(place));
             let of = found.and_then(|seen| history.published.get(&seen.id));
-            if of.and_then(|found| found.terms.number.as_ref()) != Some(number) {
-                let detail = format!("{id} with {number:?} was acknowledged at {place:?}, but that offset holds {found:?}");
+            if of.and_then(|found| found.attributes.sequence.as_ref()) != Some(number) {
+                let detail = format!(
+                    "{id} with {number:?} was acknowledged at {place:?}, but that offset holds \
+                     {found:?}"
+                );
                 findings.violated("NothingAckedIsLost", detail);
             }
         }
@@ -43,33 +49,45 @@ pub(crate) fn check_numbers(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Published, Seen, Terms, Try};
+    use crate::history::{AttemptOutcome, MessageAttributes, ObservedMessage, PublishedMessage};
 
-    fn broken(offsets: [u64; 2], stands: &str) -> Vec<&'static str> {
+    fn violations(offsets: [u64; 2], stored_id: &str) -> Vec<&'static str> {
         let mut history = History::default();
         for (id, number, offset) in [("a", 1, offsets[0]), ("b", 1, offsets[1]), ("c", 2, 9)] {
             let offset = Offset(offset);
-            let tries = vec![Try::Unknown, Try::Repeats { partition: 0, offset }];
-            let number = Number { producer: "p".to_owned(), number };
-            let terms = Terms { number: Some(number), ..Terms::default() };
+            let tries = vec![
+                AttemptOutcome::Unknown,
+                AttemptOutcome::DuplicateSequence { partition: 0, offset },
+            ];
+            let number = ProducerSequence { producer: "p".to_owned(), number };
+            let terms =
+                MessageAttributes { sequence: Some(number), ..MessageAttributes::default() };
             let tries = if id == "c" { Vec::new() } else { tries };
-            let message = Published { tries, terms, ..Published::default() };
+            let message = PublishedMessage {
+                attempts: tries,
+                attributes: terms,
+                ..PublishedMessage::default()
+            };
             history.published.insert(id.to_owned(), message);
         }
-        let of = |offset| Seen { id: stands.to_owned(), offset, ..Seen::default() };
+        let of = |offset| ObservedMessage {
+            id: stored_id.to_owned(),
+            offset,
+            ..ObservedMessage::default()
+        };
         let messages = offsets.map(Offset).map(of).into();
-        let back = BTreeMap::from([(0, ReadBack { messages, ..ReadBack::default() })]);
+        let read_back = BTreeMap::from([(0, ReadBack { messages, ..ReadBack::default() })]);
         let findings = Findings::default();
-        check_numbers(&history, &back, &findings);
+        check_numbers(&history, &read_back, &findings);
         findings.violations().into_keys().collect()
     }
 
     #[test]
-    fn all_tries_of_a_number_are_told_one_place_and_it_is_there() {
-        assert_eq!(broken([3, 3], "a"), [""; 0]);
-        assert_eq!(broken([3, 3], "b"), [""; 0], "the first attempt to arrive is stored");
-        assert_eq!(broken([3, 4], "a"), ["NumberStandsOnce"]);
-        assert_eq!(broken([3, 3], "c"), ["NothingAckedIsLost"]);
-        assert_eq!(broken([3, 3], "nothing that was published"), ["NothingAckedIsLost"]);
+    fn all_attempts_of_a_sequence_number_get_one_stored_offset() {
+        assert_eq!(violations([3, 3], "a"), [""; 0]);
+        assert_eq!(violations([3, 3], "b"), [""; 0], "the first attempt to arrive is stored");
+        assert_eq!(violations([3, 4], "a"), ["NumberStandsOnce"]);
+        assert_eq!(violations([3, 3], "c"), ["NothingAckedIsLost"]);
+        assert_eq!(violations([3, 3], "nothing that was published"), ["NothingAckedIsLost"]);
     }
 }

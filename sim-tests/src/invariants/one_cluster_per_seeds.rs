@@ -13,7 +13,7 @@ pub(crate) struct OneClusterPerSeeds {
 
 impl OneClusterPerSeeds {
     /// Checks the cluster id of a machine's view.
-    pub(crate) fn shown(&mut self, view: &View, findings: &Findings) {
+    pub(crate) fn on_view(&mut self, view: &View, findings: &Findings) {
         let Some(cluster) = view.cluster else { return };
         let first = *self.first.get_or_insert(cluster);
         if first != cluster {
@@ -26,13 +26,16 @@ impl OneClusterPerSeeds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken, founded};
+    use crate::invariants::fixtures::{HOLDS, bootstrapped_view, violations_of};
 
     #[test]
-    fn a_node_is_of_the_first_cluster_or_of_none() {
+    fn second_cluster_id_is_a_violation() {
         let mut clusters = OneClusterPerSeeds::default();
-        let mut shown = |view| broken(|findings| clusters.shown(&view, findings));
-        assert_eq!([founded(1, 7), View::default(), founded(2, 7)].map(&mut shown), [HOLDS; 3]);
-        assert_eq!(shown(founded(1, 8)), ["OneClusterPerSeeds"]);
+        let mut shown = |view| violations_of(|findings| clusters.on_view(&view, findings));
+        assert_eq!(
+            [bootstrapped_view(1, 7), View::default(), bootstrapped_view(2, 7)].map(&mut shown),
+            [HOLDS; 3]
+        );
+        assert_eq!(shown(bootstrapped_view(1, 8)), ["OneClusterPerSeeds"]);
     }
 }

@@ -15,7 +15,7 @@ pub(crate) struct OneLeaderPerEpoch {
 
 impl OneLeaderPerEpoch {
     /// Checks a replication message that a machine sends.
-    pub(crate) fn tells(
+    pub(crate) fn on_send(
         &mut self,
         machine: usize,
         partition: PartitionId,
@@ -28,8 +28,9 @@ impl OneLeaderPerEpoch {
         };
         let first = *self.leaders.entry((partition, *epoch)).or_insert(machine);
         if first != machine {
-            let detail =
-                format!("partition {partition}: machines {first} and {machine} both lead epoch {epoch}");
+            let detail = format!(
+                "partition {partition}: machines {first} and {machine} both lead epoch {epoch}"
+            );
             findings.violated("OneLeaderPerEpoch", detail);
         }
     }
@@ -38,21 +39,21 @@ impl OneLeaderPerEpoch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::{HOLDS, P, broken};
+    use crate::invariants::fixtures::{HOLDS, P, violations_of};
 
     #[test]
-    fn whoever_leads_next_does_so_in_another_epoch() {
+    fn new_leader_must_use_a_new_epoch() {
         let mut leaders = OneLeaderPerEpoch::default();
-        let mut tells = |machine, partition, message| {
-            broken(|findings| leaders.tells(machine, partition, &message, findings))
+        let mut send = |machine, partition, message| {
+            violations_of(|findings| leaders.on_send(machine, partition, &message, findings))
         };
         let leads = |epoch| ReplicaMessage::Match { epoch, version: 1, round: 1, starts: vec![] };
-        assert_eq!(tells(0, P, leads(Epoch(1))), HOLDS);
-        assert_eq!(tells(1, P, ReplicaMessage::Unmatched { epoch: Epoch(1), round: 1 }), HOLDS);
-        assert_eq!(tells(1, PartitionId(2), leads(Epoch(1))), HOLDS);
-        assert_eq!(tells(1, P, leads(Epoch(2))), HOLDS);
+        assert_eq!(send(0, P, leads(Epoch(1))), HOLDS);
+        assert_eq!(send(1, P, ReplicaMessage::Unmatched { epoch: Epoch(1), round: 1 }), HOLDS);
+        assert_eq!(send(1, PartitionId(2), leads(Epoch(1))), HOLDS);
+        assert_eq!(send(1, P, leads(Epoch(2))), HOLDS);
         // The old leader has not yet learned that it was deposed.
-        assert_eq!(tells(0, P, leads(Epoch(1))), HOLDS);
-        assert_eq!(tells(0, P, leads(Epoch(2))), ["OneLeaderPerEpoch"]);
+        assert_eq!(send(0, P, leads(Epoch(1))), HOLDS);
+        assert_eq!(send(0, P, leads(Epoch(2))), ["OneLeaderPerEpoch"]);
     }
 }

@@ -1,11 +1,11 @@
 //! PipelineKeepsOrder: publishes of one key that a client submits through one node, without waiting
 //! for responses or retrying, are in the log in submission order if they were acknowledged.
 
-use super::{Findings, Sent};
+use super::{Findings, PublishHistory};
 
 /// Checks the ids of a pipeline, given in submission order, against the log that was read back.
 /// Messages missing from the log are left to NothingAckedIsLost.
-pub(crate) fn check_pipeline(submitted: &[String], sent: &Sent, findings: &Findings) {
+pub(crate) fn check_pipeline(submitted: &[String], sent: &PublishHistory, findings: &Findings) {
     let in_log = submitted.iter().filter_map(|id| {
         let ((topic, partition, offset), _) = sent.stored.get(id)?;
         let log = sent.found.get(&(topic.clone(), *partition))?;
@@ -28,15 +28,21 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken, letters};
+    use crate::invariants::fixtures::{HOLDS, letters, violations_of};
 
     fn check(acknowledged: &str, log: &str) -> Vec<&'static str> {
         let topic: TopicName = "t".parse().expect("the topic name is valid");
         let stored = letters(acknowledged).into_iter();
         let stored =
             stored.map(|(id, at)| (id, ((topic.clone(), 0, at), Instant::now()))).collect();
-        let sent = Sent { stored, found: [((topic, 0), letters(log))].into(), ..Sent::default() };
-        broken(|findings| check_pipeline(&["a", "b", "c"].map(str::to_owned), &sent, findings))
+        let sent = PublishHistory {
+            stored,
+            found: [((topic, 0), letters(log))].into(),
+            ..PublishHistory::default()
+        };
+        violations_of(|findings| {
+            check_pipeline(&["a", "b", "c"].map(str::to_owned), &sent, findings)
+        })
     }
 
     #[test]

@@ -3,26 +3,26 @@
 
 use sprawl_core::ids::Offset;
 
-use super::Found;
+use super::OffsetsById;
 
 /// A partition before all its disks were lost.
-pub(crate) struct Original<'a> {
+pub(crate) struct OriginalPartition<'a> {
     /// The offset at which readers found each message, by id.
-    pub(crate) found: &'a Found,
+    pub(crate) found: &'a OffsetsById,
     /// The end offset of the archived part.
     pub(crate) end: Offset,
     /// Whether retention may advance its start.
     pub(crate) is_trimmed: bool,
 }
 
-impl Original<'_> {
+impl OriginalPartition<'_> {
     /// Describes how the restored partition differs from the original, if it does. The closure
     /// tells whether a message may have been stored at an offset, judging by its publisher's
     /// responses.
-    pub(crate) fn differs(
+    pub(crate) fn difference(
         &self,
-        back: &Found,
-        stood: impl Fn(&str, Offset) -> bool,
+        back: &OffsetsById,
+        was_stored: impl Fn(&str, Offset) -> bool,
     ) -> Option<String> {
         let Self { found, end, is_trimmed } = *self;
         // Retention may have removed more messages since then.
@@ -31,10 +31,13 @@ impl Original<'_> {
             found.iter().find(|(id, at)| (first..end).contains(at) && back.get(*id) != Some(at));
         let begins = found.values().min().copied().unwrap_or(first);
         // The object store learns of a removal later than readers do.
-        let was_removed = |id, at| is_trimmed && at < begins && stood(id, at);
+        let was_removed = |id, at| is_trimmed && at < begins && was_stored(id, at);
         let new = back.iter().find(|(id, at)| found.get(*id) != Some(at) && !was_removed(id, **at));
         (lost.is_some() || new.is_some() || first > begins && !is_trimmed).then(|| {
-            format!("was archived up to {end} and restored from {first}: missing {lost:?}, unexpected {new:?}")
+            format!(
+                "was archived up to {end} and restored from {first}: missing {lost:?}, \
+                 unexpected {new:?}"
+            )
         })
     }
 }
@@ -42,17 +45,19 @@ impl Original<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::letters;
+    use crate::invariants::fixtures::letters;
 
     /// Checks a restore of the acknowledged log `abcde`, of which the first four messages were
     /// archived.
     fn holds(found: &str, back: &str, is_trimmed: bool) -> bool {
-        let original = Original { found: &letters(found), end: Offset(4), is_trimmed };
-        original.differs(&letters(back), |id, at| letters("abcde").get(id) == Some(&at)).is_none()
+        let original = OriginalPartition { found: &letters(found), end: Offset(4), is_trimmed };
+        original
+            .difference(&letters(back), |id, at| letters("abcde").get(id) == Some(&at))
+            .is_none()
     }
 
     #[test]
-    fn what_was_archived_is_back_where_it_stood() {
+    fn archived_messages_are_restored_at_their_offsets() {
         for is_trimmed in [false, true] {
             assert!(holds("abcde", "abcd", is_trimmed) && holds("abcde", "abcde", is_trimmed));
             for wrong in ["abc", "ab.d", "abdc", "abcdx"] {
@@ -62,14 +67,14 @@ mod tests {
     }
 
     #[test]
-    fn only_retention_moves_the_beginning() {
+    fn only_retention_may_move_the_start() {
         for (found, back) in [("abcde", "..cd"), ("..cde", "abcd")] {
             assert!(holds(found, back, true) && !holds(found, back, false), "{found} as {back}");
         }
     }
 
     #[test]
-    fn what_is_back_before_the_beginning_once_stood_there() {
+    fn messages_restored_below_the_start_must_have_been_stored_there() {
         for wrong in [".xcd", "bacd"] {
             assert!(!holds("..cde", wrong, true), "{wrong}");
         }

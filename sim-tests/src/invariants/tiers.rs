@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use sprawl_core::broker::log::{Manifest, Segment};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::cluster::origin::Home;
+use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{EntryIndex, Offset, PartitionId};
-use sprawl_core::state_machine::Broken;
+use sprawl_core::state_machine::InvariantViolation;
 
 /// The state of an object in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Object {
+pub(crate) enum ObjectState {
     /// Present in the cluster's object store.
     Stored,
     /// Deleted by a node.
@@ -24,7 +24,7 @@ pub(crate) enum Object {
 
 /// The newest manifest of a partition that any replica has applied.
 #[derive(Debug)]
-struct Newest {
+struct NewestManifest {
     manifest: Manifest,
     /// Its segments, each with the name of its object.
     segments: Vec<(Segment, String)>,
@@ -32,43 +32,46 @@ struct Newest {
     versions: BTreeMap<EntryIndex, u64>,
 }
 
-impl Newest {
+impl NewestManifest {
     /// Whether another manifest belongs to the same history, earlier or later.
     fn agrees(&self, other: &Manifest, segments: impl Iterator<Item = Segment>) -> bool {
         let own = &self.manifest;
-        let rises = |from: &Manifest, to: &Manifest| {
+        let is_monotonic = |from: &Manifest, to: &Manifest| {
             let seam = |of: &Manifest| of.seam.map(|seam| seam.first);
             from.version <= to.version && from.start <= to.start && seam(from) <= seam(to)
         };
         let known = self.versions.range(..=other.applied).next_back();
         known.is_none_or(|(_, known)| other.version >= *known)
-            && (other.applied < own.applied || rises(own, other))
-            && (other.applied > own.applied || rises(other, own))
+            && (other.applied < own.applied || is_monotonic(own, other))
+            && (other.applied > own.applied || is_monotonic(other, own))
             && (other.version != own.version || segments.eq(self.segments.iter().map(|one| one.0)))
     }
 }
 
 /// Checks the tiered storage of a cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Tiers {
+pub(crate) struct TierChecker {
     view: Arc<View>,
-    objects: BTreeMap<String, Object>,
-    newest: BTreeMap<PartitionId, Newest>,
-    broken: Vec<Broken>,
+    objects: BTreeMap<String, ObjectState>,
+    newest: BTreeMap<PartitionId, NewestManifest>,
+    violations: Vec<InvariantViolation>,
 }
 
-impl Tiers {
+impl TierChecker {
     /// Returns the violations found since the last call.
-    pub(super) fn take_broken(&mut self) -> Vec<Broken> {
-        std::mem::take(&mut self.broken)
+    pub(super) fn take_violations(&mut self) -> Vec<InvariantViolation> {
+        std::mem::take(&mut self.violations)
     }
 
     fn violated(&mut self, invariant: &'static str, partition: PartitionId, detail: &str) {
-        self.broken.push(Broken { invariant, detail: format!("partition {partition}: {detail}") });
+        self.violations.push(InvariantViolation {
+            invariant,
+            detail: format!("partition {partition}: {detail}"),
+        });
     }
 
     /// Updates the metadata view, and forgets the manifests of deleted topics.
-    pub(crate) fn shown(&mut self, view: &Arc<View>) {
+    pub(crate) fn on_view(&mut self, view: &Arc<View>) {
         if view.version >= self.view.version {
             self.newest.retain(|id, _| !view.has_deleted(*id));
             self.view = view.clone();
@@ -76,49 +79,54 @@ impl Tiers {
     }
 
     /// Records the new state of an object, and checks that a deleted one is not referenced.
-    pub(crate) fn object(&mut self, name: &str, fate: Object) {
-        self.objects.insert(name.to_owned(), fate);
-        let names = |newest: &&Newest| newest.segments.iter().any(|(_, named)| named == name);
-        if fate == Object::Removed
+    pub(crate) fn on_object(&mut self, name: &str, state: ObjectState) {
+        self.objects.insert(name.to_owned(), state);
+        let names =
+            |newest: &&NewestManifest| newest.segments.iter().any(|(_, named)| named == name);
+        if state == ObjectState::Removed
             && let Some(newest) = self.newest.values().find(names)
         {
             let Manifest { partition, applied, .. } = newest.manifest;
-            let detail = format!("{name} was deleted while the manifest at {applied} references it");
+            let detail =
+                format!("{name} was deleted while the manifest at {applied} references it");
             self.violated("NoReferencedObjectDeleted", partition, &detail);
         }
     }
 
     /// Checks that the messages below `end`, which a disk has evicted, are in the object store.
-    pub(crate) fn evicted(&mut self, partition: PartitionId, end: Offset) {
-        let Some(Newest { manifest, segments, .. }) = self.newest.get(&partition) else { return };
+    pub(crate) fn on_evict(&mut self, partition: PartitionId, end: Offset) {
+        let Some(NewestManifest { manifest, segments, .. }) = self.newest.get(&partition) else {
+            return;
+        };
         let mut safe = manifest.start;
         for (segment, name) in segments {
-            if segment.start <= safe && self.objects.get(name) == Some(&Object::Stored) {
+            if segment.start <= safe && self.objects.get(name) == Some(&ObjectState::Stored) {
                 safe = segment.end;
             }
         }
         if safe < end {
             let detail = format!(
-                "messages below offset {end} were evicted, but offset {safe} is in no referenced, existing object"
+                "messages below offset {end} were evicted, but offset {safe} is in no \
+                 referenced, existing object"
             );
             self.violated("EvictedMeansUploaded", partition, &detail);
         }
     }
 
     /// Checks a replica's manifest after a step.
-    pub(crate) fn stepped(
+    pub(crate) fn on_step(
         &mut self,
         manifest: Manifest,
-        segments: impl Iterator<Item = (Segment, Option<Home>)> + Clone,
+        segments: impl Iterator<Item = (Segment, Option<RemotePartition>)> + Clone,
     ) {
         let Manifest { partition, applied, version, .. } = manifest;
         let cluster = self.view.cluster.filter(|_| !self.view.has_deleted(partition));
         let Some(cluster) = cluster else { return };
-        let named = |(segment, home): (Segment, Option<Home>)| {
-            let home = home.unwrap_or(Home { cluster, partition });
+        let named = |(segment, home): (Segment, Option<RemotePartition>)| {
+            let home = home.unwrap_or(RemotePartition { cluster, partition });
             (segment, segment.name(home.cluster, home.partition))
         };
-        let newest = self.newest.entry(partition).or_insert_with(|| Newest {
+        let newest = self.newest.entry(partition).or_insert_with(|| NewestManifest {
             manifest: Manifest { applied: EntryIndex(0), version: 0, seam: None, ..manifest },
             segments: Vec::new(),
             versions: BTreeMap::new(),
@@ -126,7 +134,7 @@ impl Tiers {
         let before = newest.manifest;
         if !newest.agrees(&manifest, segments.clone().map(|(segment, _)| segment)) {
             let detail = format!("partition {partition}: {manifest:?} conflicts with {before:?}");
-            self.broken.push(Broken { invariant: "ManifestLinear", detail });
+            self.violations.push(InvariantViolation { invariant: "ManifestLinear", detail });
         }
         if applied < before.applied {
             return;
@@ -138,7 +146,7 @@ impl Tiers {
             self.check_segments(&before, &old);
         }
         if (version, manifest.seam) != (before.version, before.seam) {
-            self.check_seam(&manifest);
+            self.check_local_log_start(&manifest);
         }
     }
 
@@ -149,17 +157,25 @@ impl Tiers {
         let segments = self.newest[&partition].segments.clone();
         for ((one, _), (next, _)) in segments.iter().zip(segments.iter().skip(1)) {
             if (next.first, next.start) != (one.last.next(), one.end) {
-                self.violated("ManifestLinear", partition, &format!("{next:?} is not contiguous with {one:?}"));
+                self.violated(
+                    "ManifestLinear",
+                    partition,
+                    &format!("{next:?} is not contiguous with {one:?}"),
+                );
             }
         }
         let old: BTreeSet<&String> = old.iter().map(|(_, name)| name).collect();
         for (segment, name) in segments.iter().filter(|(_, name)| !old.contains(name)) {
             if before.applied > EntryIndex(0) && segment.epoch < before.epoch {
-                let detail = format!("{name} of an earlier epoch was added after an entry of epoch {}", before.epoch);
+                let detail = format!(
+                    "{name} of an earlier epoch was added after an entry of epoch {}",
+                    before.epoch
+                );
                 self.violated("StaleUploaderRefused", partition, &detail);
             }
-            if self.objects.get(name) == Some(&Object::Removed) {
-                let detail = format!("an entry that references the deleted object {name} was committed");
+            if self.objects.get(name) == Some(&ObjectState::Removed) {
+                let detail =
+                    format!("an entry that references the deleted object {name} was committed");
                 self.violated("NoReferencedObjectDeleted", partition, &detail);
             }
         }
@@ -167,19 +183,23 @@ impl Tiers {
 
     /// Checks that the local log starts exactly where a segment ends, and that everything before it
     /// is in the object store.
-    fn check_seam(&mut self, &Manifest { partition, start, seam, .. }: &Manifest) {
+    fn check_local_log_start(&mut self, &Manifest { partition, start, seam, .. }: &Manifest) {
         let Some(seam) = seam.filter(|seam| seam.offset > start) else { return };
         let mut ends = self.newest[&partition].segments.iter().map(|(one, _)| (one.last, one.end));
         if !ends.any(|(last, end)| (last.next(), end) == (seam.first, seam.offset)) {
-            self.violated("SeamExact", partition, &format!("no segment ends at the local log start {seam:?}"));
+            self.violated(
+                "SeamExact",
+                partition,
+                &format!("no segment ends at the local log start {seam:?}"),
+            );
         }
-        self.evicted(partition, seam.offset);
+        self.on_evict(partition, seam.offset);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::log::Seam;
+    use sprawl_core::broker::log::LocalLogStart;
     use sprawl_core::ids::{ClusterId, Epoch};
     use sprawl_core::time::WallTime;
 
@@ -206,8 +226,8 @@ mod tests {
     }
 
     /// Applies a step in epoch 2, with the index and offset of the local log start.
-    fn step(tiers: &mut Tiers, applied: u64, segments: &[Segment], seam: Option<(u64, u64)>) {
-        let seam = seam.map(|(first, offset)| Seam {
+    fn step(tiers: &mut TierChecker, applied: u64, segments: &[Segment], seam: Option<(u64, u64)>) {
+        let seam = seam.map(|(first, offset)| LocalLogStart {
             first: EntryIndex(first),
             offset: Offset(offset),
             time: WallTime(0),
@@ -215,71 +235,79 @@ mod tests {
         let (applied, version) = (EntryIndex(applied), segments.len() as u64);
         let manifest =
             Manifest { partition: P, applied, epoch: Epoch(2), version, start: Offset(0), seam };
-        tiers.stepped(manifest, segments.iter().map(|one| (*one, None)));
+        tiers.on_step(manifest, segments.iter().map(|one| (*one, None)));
     }
 
     /// Returns the violations of `then`, after the first segment is stored and referenced at entry
     /// 30.
-    fn broken(then: impl FnOnce(&mut Tiers, Segment)) -> Vec<&'static str> {
-        let (mut tiers, mut view, first) = (Tiers::default(), View::default(), segment(2, 0));
+    fn violations(then: impl FnOnce(&mut TierChecker, Segment)) -> Vec<&'static str> {
+        let (mut tiers, mut view, first) = (TierChecker::default(), View::default(), segment(2, 0));
         view.cluster = Some(CLUSTER);
-        tiers.shown(&Arc::new(view));
-        tiers.object(&first.name(CLUSTER, P), Object::Stored);
+        tiers.on_view(&Arc::new(view));
+        tiers.on_object(&first.name(CLUSTER, P), ObjectState::Stored);
         step(&mut tiers, 30, &[first], None);
         then(&mut tiers, first);
-        tiers.take_broken().iter().map(|broken| broken.invariant).collect()
+        tiers.take_violations().iter().map(|broken| broken.invariant).collect()
     }
 
     #[test]
-    fn replicas_may_lag_and_orphans_may_go() {
-        let found = broken(|tiers, first| {
+    fn replicas_may_lag_and_orphaned_objects_may_be_deleted() {
+        let found = violations(|tiers, first| {
             step(tiers, 29, &[], None);
             step(tiers, 31, &[first, segment(2, 1)], Some((11, 10)));
-            tiers.object(&segment(1, 0).name(CLUSTER, P), Object::Removed);
-            tiers.evicted(P, Offset(10));
+            tiers.on_object(&segment(1, 0).name(CLUSTER, P), ObjectState::Removed);
+            tiers.on_evict(P, Offset(10));
         });
         assert_eq!(found, [""; 0]);
     }
 
     #[test]
-    fn a_manifest_neither_goes_back_nor_forks_nor_has_a_gap() {
-        assert_eq!(broken(|tiers, _| step(tiers, 31, &[], None)), ["ManifestLinear"]);
-        assert_eq!(broken(|tiers, _| step(tiers, 30, &[segment(1, 0)], None)), ["ManifestLinear"]);
-        let gap = broken(|tiers, first| step(tiers, 31, &[first, segment(2, 2)], None));
+    fn manifest_must_not_regress_diverge_or_have_gaps() {
+        assert_eq!(violations(|tiers, _| step(tiers, 31, &[], None)), ["ManifestLinear"]);
+        assert_eq!(
+            violations(|tiers, _| step(tiers, 30, &[segment(1, 0)], None)),
+            ["ManifestLinear"]
+        );
+        let gap = violations(|tiers, first| step(tiers, 31, &[first, segment(2, 2)], None));
         assert_eq!(gap, ["ManifestLinear"]);
-        let seamless = broken(|tiers, first| {
+        let without_local_start = violations(|tiers, first| {
             step(tiers, 31, &[first], Some((11, 10)));
             step(tiers, 32, &[first], None);
         });
-        assert_eq!(seamless, ["ManifestLinear"]);
+        assert_eq!(without_local_start, ["ManifestLinear"]);
     }
 
     #[test]
-    fn the_seam_is_where_a_segment_ends() {
-        assert_eq!(broken(|tiers, first| step(tiers, 31, &[first], Some((12, 10)))), ["SeamExact"]);
+    fn local_log_start_must_be_at_a_segment_end() {
+        assert_eq!(
+            violations(|tiers, first| step(tiers, 31, &[first], Some((12, 10)))),
+            ["SeamExact"]
+        );
     }
 
     #[test]
-    fn an_object_of_an_earlier_reign_is_not_named() {
-        let found = broken(|tiers, first| step(tiers, 31, &[first, segment(1, 1)], None));
+    fn segment_of_an_earlier_leader_epoch_is_rejected() {
+        let found = violations(|tiers, first| step(tiers, 31, &[first, segment(1, 1)], None));
         assert_eq!(found, ["StaleUploaderRefused"]);
     }
 
     #[test]
-    fn only_what_is_named_and_there_leaves_the_disks() {
-        assert_eq!(broken(|tiers, _| tiers.evicted(P, Offset(11))), ["EvictedMeansUploaded"]);
-        let lost = broken(|tiers, first| {
-            tiers.object(&first.name(CLUSTER, P), Object::Lost);
+    fn only_referenced_and_stored_segments_may_be_evicted() {
+        assert_eq!(violations(|tiers, _| tiers.on_evict(P, Offset(11))), ["EvictedMeansUploaded"]);
+        let lost = violations(|tiers, first| {
+            tiers.on_object(&first.name(CLUSTER, P), ObjectState::Lost);
             step(tiers, 31, &[first], Some((11, 10)));
         });
         assert_eq!(lost, ["EvictedMeansUploaded"]);
     }
 
     #[test]
-    fn what_is_named_is_removed_neither_after_nor_before() {
-        let after = broken(|tiers, first| tiers.object(&first.name(CLUSTER, P), Object::Removed));
-        let before = broken(|tiers, first| {
-            tiers.object(&segment(2, 1).name(CLUSTER, P), Object::Removed);
+    fn referenced_object_must_never_be_deleted() {
+        let after = violations(|tiers, first| {
+            tiers.on_object(&first.name(CLUSTER, P), ObjectState::Removed)
+        });
+        let before = violations(|tiers, first| {
+            tiers.on_object(&segment(2, 1).name(CLUSTER, P), ObjectState::Removed);
             step(tiers, 31, &[first, segment(2, 1)], None);
         });
         assert_eq!([after, before], [["NoReferencedObjectDeleted"]; 2]);

@@ -11,7 +11,7 @@ use super::Findings;
 #[derive(Debug, Default)]
 pub(crate) struct ViewsArePrefixes {
     /// The fingerprint state of each machine's latest view.
-    shown: BTreeMap<usize, Fingerprint>,
+    latest: BTreeMap<usize, Fingerprint>,
     /// The fingerprint of each version seen on any machine.
     versions: BTreeMap<ChangeIndex, u64>,
     /// Number of comparisons made.
@@ -20,8 +20,8 @@ pub(crate) struct ViewsArePrefixes {
 
 impl ViewsArePrefixes {
     /// Checks a machine's view, and returns whether it is the first of its version.
-    pub(crate) fn shown(&mut self, machine: usize, view: &View, findings: &Findings) -> bool {
-        let found = self.shown.entry(machine).or_default().of(view);
+    pub(crate) fn on_view(&mut self, machine: usize, view: &View, findings: &Findings) -> bool {
+        let found = self.latest.entry(machine).or_default().of(view);
         let Some(known) = self.versions.insert(view.version, found) else { return true };
         self.compared += 1;
         if known != found {
@@ -32,7 +32,7 @@ impl ViewsArePrefixes {
     }
 
     /// Forgets all versions after an unsafe recovery, which discards the other nodes' histories.
-    pub(crate) fn recovered(&mut self) {
+    pub(crate) fn on_unsafe_recovery(&mut self) {
         self.versions.clear();
     }
 }
@@ -40,17 +40,21 @@ impl ViewsArePrefixes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::samples::{HOLDS, broken, founded};
+    use crate::invariants::fixtures::{HOLDS, bootstrapped_view, violations_of};
 
     #[test]
-    fn a_version_is_one_view_until_an_operator_decides() {
+    fn views_of_one_version_must_match_until_unsafe_recovery() {
         let mut views = ViewsArePrefixes::default();
-        let mut shown = |machine, view| broken(|findings| views.shown(machine, &view, findings));
-        assert_eq!([0, 1].map(|machine| shown(machine, founded(1, 7))), [HOLDS; 2]);
-        assert_eq!(shown(1, founded(2, 8)), HOLDS);
-        assert_eq!(shown(0, founded(2, 7)), ["ViewsArePrefixes"]);
+        let mut shown =
+            |machine, view| violations_of(|findings| views.on_view(machine, &view, findings));
+        assert_eq!([0, 1].map(|machine| shown(machine, bootstrapped_view(1, 7))), [HOLDS; 2]);
+        assert_eq!(shown(1, bootstrapped_view(2, 8)), HOLDS);
+        assert_eq!(shown(0, bootstrapped_view(2, 7)), ["ViewsArePrefixes"]);
         assert_eq!(views.compared, 2);
-        views.recovered();
-        assert_eq!(broken(|findings| views.shown(0, &founded(2, 9), findings)), HOLDS);
+        views.on_unsafe_recovery();
+        assert_eq!(
+            violations_of(|findings| views.on_view(0, &bootstrapped_view(2, 9), findings)),
+            HOLDS
+        );
     }
 }

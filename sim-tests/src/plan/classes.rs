@@ -1,11 +1,11 @@
 //! Fault classes and their scheduling. Each class is disabled in half of the seeds (swarm testing).
 
-use super::Draw;
+use super::SimRng;
 
 /// A fault class: the maximum number of its faults per run, and the function that samples one.
-pub(crate) struct Class<F> {
-    pub(crate) most: u64,
-    pub(crate) draw: fn(&mut Draw) -> F,
+pub(crate) struct FaultClass<F> {
+    pub(crate) count_max: u64,
+    pub(crate) sample: fn(&mut SimRng) -> F,
 }
 
 /// Returns the faults of a seed with their times, sorted by time. Each class has its own RNG
@@ -13,18 +13,18 @@ pub(crate) struct Class<F> {
 pub(crate) fn schedule<F>(
     seed: u64,
     stream: u64,
-    classes: &[Class<F>],
+    classes: &[FaultClass<F>],
     (first_ms, last_ms): (u64, u64),
 ) -> Vec<(u64, F)> {
     let mut faults = Vec::new();
-    for (stream, Class { most, draw }) in (stream..).zip(classes) {
-        let mut dice = Draw::new(seed, stream);
-        if dice.percent(50) {
+    for (stream, FaultClass { count_max, sample }) in (stream..).zip(classes) {
+        let mut rng = SimRng::new(seed, stream);
+        if rng.percent(50) {
             continue;
         }
-        for _ in 0..dice.log_range(1, *most) {
-            let at_ms = dice.range(first_ms, last_ms);
-            faults.push((at_ms, draw(&mut dice)));
+        for _ in 0..rng.log_range(1, *count_max) {
+            let at_ms = rng.range(first_ms, last_ms);
+            faults.push((at_ms, sample(&mut rng)));
         }
     }
     faults.sort_by_key(|(at_ms, _)| *at_ms);

@@ -1,99 +1,130 @@
 //! Expands a seed to a single-node plan. Each fault class is disabled in half of the seeds.
 
-use super::object_store::BucketPlan;
+use super::object_store::ObjectStorePlan;
 use super::{
-    Class, DiskPace, Draw, Fault, Keeping, Knobs, Mix, Plan, Publisher, Subscriber, VERSION, What,
-    features, schedule,
+    DiskLatency, Fault, FaultClass, FaultKind, FeatureMix, NodeConfig, NodePlan, PublisherPlan,
+    SimRng, SubscriberPlan, TopicPlan, VERSION, features, schedule,
 };
 
 /// Duration of the fault phase.
 pub(super) const CHAOS_MS: u64 = 60_000;
 /// Maximum local retention of uploaded data.
-const KEEP_MS_MAX: u64 = 10_000;
+const LOCAL_RETENTION_MS_MAX: u64 = 10_000;
 /// Earliest time of a fault, which gives the clients time to start.
 const FIRST_FAULT_MS: u64 = 1_500;
 
 /// The RNG streams used to expand a seed.
 #[repr(u64)]
-enum Purpose {
-    Knobs = 1,
-    Work = 2,
+enum RngStream {
+    Config = 1,
+    Workload = 2,
     Disk = 3,
-    Bucket = 4,
+    ObjectStore = 4,
     /// The first of consecutive streams, one per fault class.
     Faults = 16,
 }
 
-pub(crate) const CLASSES: [Class<What>; 13] = [
-    Class { most: 8, draw: |dice| What::Crash { down_ms: dice.log_range(10, 4_000) } },
-    Class { most: 8, draw: |dice| What::PowerFailure { down_ms: dice.log_range(50, 6_000) } },
-    Class { most: 5, draw: |dice| What::Pause { for_ms: dice.log_range(20, 8_000) } },
-    Class { most: 6, draw: jump },
-    Class { most: 3, draw: |_| What::SyncError },
-    Class { most: 4, draw: |dice| What::NoSpace { for_ms: dice.log_range(50, 8_000) } },
-    Class { most: 12, draw: |dice| What::Stall { for_ms: dice.log_range(20, 5_000) } },
-    Class { most: 4, draw: |dice| What::BitFlip { pick: dice.range(0, u64::MAX) } },
-    Class { most: 5, draw: |dice| What::Cut { for_ms: dice.log_range(20, 5_000) } },
-    Class { most: 3, draw: |dice| What::Misdirect { pick: dice.range(0, u64::MAX) } },
-    Class {
-        most: 8,
-        draw: |dice| {
+pub(crate) const CLASSES: [FaultClass<FaultKind>; 13] = [
+    FaultClass {
+        count_max: 8,
+        sample: |dice| FaultKind::Crash { down_ms: dice.log_range(10, 4_000) },
+    },
+    FaultClass {
+        count_max: 8,
+        sample: |dice| FaultKind::PowerFailure { down_ms: dice.log_range(50, 6_000) },
+    },
+    FaultClass {
+        count_max: 5,
+        sample: |dice| FaultKind::Pause { for_ms: dice.log_range(20, 8_000) },
+    },
+    FaultClass { count_max: 6, sample: clock_jump },
+    FaultClass { count_max: 3, sample: |_| FaultKind::SyncError },
+    FaultClass {
+        count_max: 4,
+        sample: |dice| FaultKind::NoSpace { for_ms: dice.log_range(50, 8_000) },
+    },
+    FaultClass {
+        count_max: 12,
+        sample: |dice| FaultKind::Stall { for_ms: dice.log_range(20, 5_000) },
+    },
+    FaultClass {
+        count_max: 4,
+        sample: |dice| FaultKind::BitFlip { pick: dice.range(0, u64::MAX) },
+    },
+    FaultClass {
+        count_max: 5,
+        sample: |dice| FaultKind::Cut { for_ms: dice.log_range(20, 5_000) },
+    },
+    FaultClass {
+        count_max: 3,
+        sample: |dice| FaultKind::Misdirect { pick: dice.range(0, u64::MAX) },
+    },
+    FaultClass {
+        count_max: 8,
+        sample: |dice| {
             let (repeat, down_ms) = (dice.percent(50), dice.log_range(50, 2_000));
-            What::PowerAnswered { repeat, down_ms }
+            FaultKind::PowerAnswered { repeat, down_ms }
         },
     },
-    Class { most: 3, draw: |dice| What::LostWrite { pick: dice.range(0, u64::MAX) } },
-    Class { most: 3, draw: |dice| What::BadSector { pick: dice.range(0, u64::MAX) } },
+    FaultClass {
+        count_max: 3,
+        sample: |dice| FaultKind::LostWrite { pick: dice.range(0, u64::MAX) },
+    },
+    FaultClass {
+        count_max: 3,
+        sample: |dice| FaultKind::BadSector { pick: dice.range(0, u64::MAX) },
+    },
 ];
 
 /// Returns the names of all fault classes.
 pub(crate) fn classes() -> Vec<&'static str> {
-    let drawn = |(at, class): (u64, Class<What>)| (class.draw)(&mut Draw::new(1, at)).class();
-    (0..).zip(CLASSES).map(drawn).collect()
+    let class_name =
+        |(at, class): (u64, FaultClass<FaultKind>)| (class.sample)(&mut SimRng::new(1, at)).class();
+    (0..).zip(CLASSES).map(class_name).collect()
 }
 
-fn jump(dice: &mut Draw) -> What {
-    let far = dice.log_range(10, 3_600_000) as i64;
-    What::ClockJump { by_ms: if dice.percent(50) { far } else { -far } }
+fn clock_jump(rng: &mut SimRng) -> FaultKind {
+    let distance_ms = rng.log_range(10, 3_600_000) as i64;
+    FaultKind::ClockJump { by_ms: if rng.percent(50) { distance_ms } else { -distance_ms } }
 }
 
-pub(super) fn plan(seed: u64, calm: bool) -> Plan {
-    let mut work = Draw::new(seed, Purpose::Work as u64);
+pub(super) fn plan(seed: u64, calm: bool) -> NodePlan {
+    let mut work = SimRng::new(seed, RngStream::Workload as u64);
     let topics = work.range(1, 3) as u32;
     let publishers = (0..work.range(2, 4)).map(|_| publisher(&mut work, topics)).collect();
     let subscribers = (0..work.range(1, 3)).map(|_| subscriber(&mut work, topics)).collect();
-    let mut plan = Plan {
+    let mut plan = NodePlan {
         version: VERSION,
         seed,
-        knobs: knobs(&mut Draw::new(seed, Purpose::Knobs as u64)),
+        knobs: node_config(&mut SimRng::new(seed, RngStream::Config as u64)),
         topics,
-        keeping: vec![Keeping::default(); topics as usize],
+        keeping: vec![TopicPlan::default(); topics as usize],
         publishers,
         greedy: None,
         subscribers,
         readers: work.range(1, 2) as u32,
         administrator: None,
-        disk: pace(&mut Draw::new(seed, Purpose::Disk as u64)),
+        disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
         bucket: {
-            let mut dice = Draw::new(seed, Purpose::Bucket as u64);
-            BucketPlan::draw(&mut dice, calm, CHAOS_MS, KEEP_MS_MAX)
+            let mut rng = SimRng::new(seed, RngStream::ObjectStore as u64);
+            ObjectStorePlan::sample(&mut rng, calm, CHAOS_MS, LOCAL_RETENTION_MS_MAX)
         },
         chaos_ms: CHAOS_MS,
         faults: if calm { Vec::new() } else { faults(seed) },
     };
-    features::draw(&mut plan);
+    features::sample(&mut plan);
     plan
 }
 
 /// Samples each setting as its minimum, its default, its maximum, or a value in between.
-fn knobs(dice: &mut Draw) -> Knobs {
-    let mut knob = |least: u64, default: u64, most: u64| match dice.range(0, 3) {
-        0 => least,
+fn node_config(rng: &mut SimRng) -> NodeConfig {
+    let mut knob = |min: u64, default: u64, max: u64| match rng.range(0, 3) {
+        0 => min,
         1 => default,
-        2 => most,
-        _ => dice.log_range(least, most),
+        2 => max,
+        _ => rng.log_range(min, max),
     };
-    Knobs {
+    NodeConfig {
         shards: knob(1, 2, 4) as u16,
         cache_bytes: knob(1, 64 << 20, 64 << 20) as usize,
         in_flight_bytes: knob(4 << 10, 64 << 20, 64 << 20) as usize,
@@ -102,16 +133,16 @@ fn knobs(dice: &mut Draw) -> Knobs {
     }
 }
 
-fn publisher(dice: &mut Draw, topics: u32) -> Publisher {
-    Publisher {
-        topic: dice.range(0, u64::from(topics) - 1) as u32,
+fn publisher(rng: &mut SimRng, topics: u32) -> PublisherPlan {
+    PublisherPlan {
+        topic: rng.range(0, u64::from(topics) - 1) as u32,
         at_ms: 0,
-        pause_ms: dice.log_range(20, 300),
+        pause_ms: rng.log_range(20, 300),
         payload_bytes_min: 16,
-        payload_bytes_max: dice.log_range(16, 4_096) as usize,
-        keyed_percent: dice.pick(&[0, 50, 100]),
-        twice_percent: dice.pick(&[0, 5, 50]),
-        patience_ms: dice.log_range(200, 12_000),
+        payload_bytes_max: rng.log_range(16, 4_096) as usize,
+        keyed_percent: rng.pick(&[0, 50, 100]),
+        twice_percent: rng.pick(&[0, 5, 50]),
+        patience_ms: rng.log_range(200, 12_000),
         breaks_percent: 0,
         batch_max: 1,
         lines_percent: 0,
@@ -119,28 +150,28 @@ fn publisher(dice: &mut Draw, topics: u32) -> Publisher {
         numbered: false,
         renames_percent: 0,
         again_percent: 0,
-        mix: Mix::default(),
+        mix: FeatureMix::default(),
     }
 }
 
-fn subscriber(dice: &mut Draw, topics: u32) -> Subscriber {
-    let mut of = Vec::new();
+fn subscriber(rng: &mut SimRng, topics: u32) -> SubscriberPlan {
+    let mut subscribed = Vec::new();
     for topic in 0..topics {
-        if dice.percent(60) {
-            of.push(topic);
+        if rng.percent(60) {
+            subscribed.push(topic);
         }
     }
-    if of.is_empty() {
-        of.push(dice.range(0, u64::from(topics) - 1) as u32);
+    if subscribed.is_empty() {
+        subscribed.push(rng.range(0, u64::from(topics) - 1) as u32);
     }
-    Subscriber {
-        topics: of,
-        latest: dice.percent(50),
-        at_ms: dice.pick(&[0, 0, 1_000, 20_000]),
-        ack_wait_ms: dice.log_range(300, 10_000),
-        forgets_percent: dice.pick(&[0, 10, 40]),
-        work_ms: dice.log_range(1, 1_500),
-        max: dice.log_range(1, 200),
+    SubscriberPlan {
+        topics: subscribed,
+        latest: rng.percent(50),
+        at_ms: rng.pick(&[0, 0, 1_000, 20_000]),
+        ack_wait_ms: rng.log_range(300, 10_000),
+        forgets_percent: rng.pick(&[0, 10, 40]),
+        work_ms: rng.log_range(1, 1_500),
+        max: rng.log_range(1, 200),
         idle_ms: 0,
         pattern: None,
         filter: None,
@@ -154,15 +185,15 @@ fn subscriber(dice: &mut Draw, topics: u32) -> Subscriber {
     }
 }
 
-fn pace(dice: &mut Draw) -> DiskPace {
-    let sync_us_min = dice.log_range(50, 5_000);
-    let sync_us_max = dice.log_range(sync_us_min, 60_000);
-    DiskPace { sync_us_min, sync_us_max, read_us_max: dice.log_range(50, 20_000) }
+fn disk_latency(rng: &mut SimRng) -> DiskLatency {
+    let sync_us_min = rng.log_range(50, 5_000);
+    let sync_us_max = rng.log_range(sync_us_min, 60_000);
+    DiskLatency { sync_us_min, sync_us_max, read_us_max: rng.log_range(50, 20_000) }
 }
 
 pub(super) fn faults(seed: u64) -> Vec<Fault> {
     let times = (FIRST_FAULT_MS, CHAOS_MS);
-    let faults = schedule(seed, Purpose::Faults as u64, &CLASSES, times);
+    let faults = schedule(seed, RngStream::Faults as u64, &CLASSES, times);
     faults.into_iter().map(|(at_ms, what)| Fault { at_ms, what }).collect()
 }
 
@@ -171,17 +202,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_one_plan_and_a_plan_survives_its_text() {
+    fn plan_is_deterministic_and_round_trips_through_json() {
         for seed in 0..200 {
             let plan = plan(seed, false);
             assert_eq!(plan, super::plan(seed, false));
             let text = serde_json::to_string(&plan).expect("a plan serializes to JSON");
-            assert_eq!(serde_json::from_str::<Plan>(&text).expect("a serialized plan parses"), plan);
+            assert_eq!(
+                serde_json::from_str::<NodePlan>(&text).expect("a serialized plan parses"),
+                plan
+            );
         }
     }
 
     #[test]
-    fn every_class_is_on_in_some_seeds_and_off_in_others() {
+    fn every_fault_class_is_enabled_in_some_seeds_only() {
         for class in classes() {
             let has = |seed| plan(seed, false).faults.iter().any(|f| f.what.class() == class);
             let on = (0..100).filter(|&seed| has(seed)).count();

@@ -1,22 +1,22 @@
 //! The broker features that the clients of a run use. Each feature is disabled in half of the
 //! seeds.
 
-use super::{Administrator, Draw, Filter, Greedy, Mix, Plan, What};
+use super::{AdminPlan, FaultKind, FeatureMix, Filter, GreedyPlan, NodePlan, SimRng};
 
 /// The first of consecutive RNG streams, one per feature.
-const PURPOSE: u64 = 64;
+const FIRST_STREAM: u64 = 64;
 
 /// Adds a feature with random parameters to a plan.
-type Feature = fn(&mut Plan, &mut Draw);
+type Feature = fn(&mut NodePlan, &mut SimRng);
 
 const FEATURES: [Feature; 22] = [
-    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.ttl = share(dice)),
-    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.delay = share(dice)),
-    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.priority = share(dice)),
+    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.ttl = usage_percent(dice)),
+    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.delay = usage_percent(dice)),
+    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.priority = usage_percent(dice)),
     |plan, dice| {
         plan.publishers.iter_mut().for_each(|one| one.mix.expected = dice.pick(&[0, 5, 30]))
     },
-    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.raw = share(dice)),
+    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.raw = usage_percent(dice)),
     batches,
     poison,
     filter,
@@ -25,71 +25,71 @@ const FEATURES: [Feature; 22] = [
         plan.subscribers.iter_mut().for_each(|one| one.max_deliver = Some(dice.log_range(1, 8)));
     },
     backoff,
-    give_back,
+    nacks,
     extend,
-    keeping,
+    retention,
     administrator,
-    breaks,
-    late,
+    aborts,
+    late_topic,
     bulk,
     greedy,
-    numbers,
+    sequence_numbers,
     compaction,
     outage,
 ];
 
 /// Enables each feature with a probability of one half.
-pub(super) fn draw(plan: &mut Plan) {
-    for (purpose, feature) in (PURPOSE..).zip(FEATURES) {
-        let mut dice = Draw::new(plan.seed, purpose);
-        if dice.percent(50) {
-            feature(plan, &mut dice);
+pub(super) fn sample(plan: &mut NodePlan) {
+    for (stream, feature) in (FIRST_STREAM..).zip(FEATURES) {
+        let mut rng = SimRng::new(plan.seed, stream);
+        if rng.percent(50) {
+            feature(plan, &mut rng);
         }
     }
 }
 
 /// Samples the percentage of a client's messages that use a feature.
-fn share(dice: &mut Draw) -> u64 {
-    dice.pick(&[0, 5, 30, 100])
+fn usage_percent(rng: &mut SimRng) -> u64 {
+    rng.pick(&[0, 5, 30, 100])
 }
 
-fn batches(plan: &mut Plan, dice: &mut Draw) {
+fn batches(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.publishers {
-        one.batch_max = dice.log_range(1, 50);
-        one.lines_percent = dice.pick(&[0, 50, 100]);
+        one.batch_max = rng.log_range(1, 50);
+        one.lines_percent = rng.pick(&[0, 50, 100]);
     }
 }
 
 /// Makes clients abort requests midway.
-fn breaks(plan: &mut Plan, dice: &mut Draw) {
-    plan.publishers.iter_mut().for_each(|one| one.breaks_percent = dice.pick(&[0, 5, 30]));
-    plan.subscribers.iter_mut().for_each(|one| one.breaks_percent = dice.pick(&[0, 5, 30]));
+fn aborts(plan: &mut NodePlan, rng: &mut SimRng) {
+    plan.publishers.iter_mut().for_each(|one| one.breaks_percent = rng.pick(&[0, 5, 30]));
+    plan.subscribers.iter_mut().for_each(|one| one.breaks_percent = rng.pick(&[0, 5, 30]));
 }
 
 /// Delays the creation of one topic until the workload is running.
-fn late(plan: &mut Plan, dice: &mut Draw) {
-    let topic = dice.range(0, u64::from(plan.topics) - 1) as u32;
-    let at_ms = dice.log_range(1_000, 30_000);
+fn late_topic(plan: &mut NodePlan, rng: &mut SimRng) {
+    let topic = rng.range(0, u64::from(plan.topics) - 1) as u32;
+    let at_ms = rng.log_range(1_000, 30_000);
     for one in plan.publishers.iter_mut().filter(|one| one.topic == topic) {
         one.at_ms = at_ms;
     }
 }
 
 /// Adds large messages, and a late subscriber that never settles its deliveries.
-fn bulk(plan: &mut Plan, dice: &mut Draw) {
-    if !dice.percent(20) {
+fn bulk(plan: &mut NodePlan, rng: &mut SimRng) {
+    if !rng.percent(20) {
         return;
     }
     let (publisher, subscriber) = (&mut plan.publishers[0], &mut plan.subscribers[0]);
     publisher.payload_bytes_min = 512 << 10;
     publisher.payload_bytes_max = 1 << 20;
-    publisher.pause_ms = dice.range(800, 1_500);
+    publisher.pause_ms = rng.range(800, 1_500);
     (publisher.batch_max, publisher.twice_percent) = (1, 0);
-    publisher.patience_ms = dice.range(2_000, 12_000);
+    publisher.patience_ms = rng.range(2_000, 12_000);
     subscriber.topics = vec![publisher.topic];
     subscriber.latest = false;
-    subscriber.at_ms = dice.range(35_000, 45_000);
-    subscriber.ack_wait_ms = dice.range(10_000, 20_000);
+    subscriber.at_ms = rng.range(35_000, 45_000);
+    subscriber.ack_wait_ms = rng.range(10_000, 20_000);
     subscriber.forgets_percent = 100;
     subscriber.work_ms = 1;
     subscriber.max = 200;
@@ -98,24 +98,25 @@ fn bulk(plan: &mut Plan, dice: &mut Draw) {
 
 /// Adds a client that overloads a slow disk and overflows the admission queue. The other clients
 /// send so little that they all fit in the half of the queue that it cannot use.
-fn greedy(plan: &mut Plan, dice: &mut Draw) {
-    if !dice.percent(60) {
+fn greedy(plan: &mut NodePlan, rng: &mut SimRng) {
+    if !rng.percent(60) {
         return;
     }
-    let room = dice.log_range(48 << 10, 128 << 10) as usize;
-    plan.knobs.waiting_bytes = room;
-    plan.knobs.in_flight_bytes = dice.log_range(4 << 10, room as u64 / 4) as usize;
-    plan.disk.sync_us_min = dice.log_range(5_000, 40_000);
-    plan.disk.sync_us_max = dice.log_range(plan.disk.sync_us_min, 60_000);
+    let queue_bytes = rng.log_range(48 << 10, 128 << 10) as usize;
+    plan.knobs.waiting_bytes = queue_bytes;
+    plan.knobs.in_flight_bytes = rng.log_range(4 << 10, queue_bytes as u64 / 4) as usize;
+    plan.disk.sync_us_min = rng.log_range(5_000, 40_000);
+    plan.disk.sync_us_max = rng.log_range(plan.disk.sync_us_min, 60_000);
     let mut publisher = plan.publishers[0].clone();
-    (publisher.at_ms, publisher.mix) = (0, Mix::default());
+    (publisher.at_ms, publisher.mix) = (0, FeatureMix::default());
     (publisher.batch_max, publisher.twice_percent, publisher.breaks_percent) = (1, 0, 0);
-    (publisher.payload_bytes_min, publisher.payload_bytes_max) = (room / 16, room / 10);
-    plan.greedy = Some(Greedy {
+    (publisher.payload_bytes_min, publisher.payload_bytes_max) =
+        (queue_bytes / 16, queue_bytes / 10);
+    plan.greedy = Some(GreedyPlan {
         publisher,
-        connections: dice.range(32, 64),
-        every_ms: dice.range(8_000, 20_000),
-        messages: dice.range(1, 3),
+        connections: rng.range(32, 64),
+        every_ms: rng.range(8_000, 20_000),
+        messages: rng.range(1, 3),
     });
     for one in &mut plan.publishers {
         one.light = true;
@@ -126,42 +127,42 @@ fn greedy(plan: &mut Plan, dice: &mut Draw) {
 }
 
 /// Gives publishers sequence numbers, and makes them rely on those alone for deduplication.
-fn numbers(plan: &mut Plan, dice: &mut Draw) {
+fn sequence_numbers(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.publishers {
-        one.numbered = dice.percent(70);
+        one.numbered = rng.percent(70);
         if one.numbered {
-            one.renames_percent = dice.pick(&[0, 30, 100]);
-            one.again_percent = dice.pick(&[0, 2, 10]);
+            one.renames_percent = rng.pick(&[0, 30, 100]);
+            one.again_percent = rng.pick(&[0, 2, 10]);
         }
     }
 }
 
 /// Extends the last crash beyond the dedup window while clients keep retrying. Later faults are
 /// postponed accordingly.
-fn outage(plan: &mut Plan, dice: &mut Draw) {
-    let longer_ms = dice.log_range(120_000, 900_000);
-    let away = plan.faults.iter().rposition(|fault| matches!(fault.what, What::Crash { .. }));
-    let Some(away) = away.filter(|_| dice.percent(50)) else { return };
-    if let What::Crash { down_ms } = &mut plan.faults[away].what {
+fn outage(plan: &mut NodePlan, rng: &mut SimRng) {
+    let longer_ms = rng.log_range(120_000, 900_000);
+    let crash = plan.faults.iter().rposition(|fault| matches!(fault.what, FaultKind::Crash { .. }));
+    let Some(crash) = crash.filter(|_| rng.percent(50)) else { return };
+    if let FaultKind::Crash { down_ms } = &mut plan.faults[crash].what {
         *down_ms += longer_ms;
     }
-    plan.faults[away + 1..].iter_mut().for_each(|fault| fault.at_ms += longer_ms);
+    plan.faults[crash + 1..].iter_mut().for_each(|fault| fault.at_ms += longer_ms);
     plan.chaos_ms += longer_ms;
 }
 
-fn poison(plan: &mut Plan, dice: &mut Draw) {
+fn poison(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.publishers {
-        one.mix.poison = dice.pick(&[0, 1, 5]);
+        one.mix.poison = rng.pick(&[0, 1, 5]);
     }
 }
 
-fn filter(plan: &mut Plan, dice: &mut Draw) {
+fn filter(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.publishers {
-        one.mix.kind = dice.pick(&[50, 90]);
+        one.mix.kind = rng.pick(&[50, 90]);
     }
     for one in &mut plan.subscribers {
-        let digit = dice.range(0, 9);
-        one.filter = match dice.range(0, 4) {
+        let digit = rng.range(0, 9);
+        one.filter = match rng.range(0, 4) {
             0 => None,
             1 => Some(Filter::Kinds(vec!["a".to_owned(), "b".to_owned()])),
             2 => Some(Filter::NoKind),
@@ -171,57 +172,57 @@ fn filter(plan: &mut Plan, dice: &mut Draw) {
     }
 }
 
-fn pattern(plan: &mut Plan, dice: &mut Draw) {
+fn pattern(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.subscribers {
-        if dice.percent(60) {
-            let pattern = dice.pick(&["topic.*", "topic.>"]);
+        if rng.percent(60) {
+            let pattern = rng.pick(&["topic.*", "topic.>"]);
             one.pattern = Some(pattern.to_owned());
             one.topics = (0..plan.topics).collect();
         }
     }
 }
 
-fn backoff(plan: &mut Plan, dice: &mut Draw) {
+fn backoff(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.subscribers {
-        one.backoff_ms = (0..dice.range(0, 3)).map(|_| dice.log_range(1, 2_000)).collect();
+        one.backoff_ms = (0..rng.range(0, 3)).map(|_| rng.log_range(1, 2_000)).collect();
     }
 }
 
-fn give_back(plan: &mut Plan, dice: &mut Draw) {
+fn nacks(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.subscribers {
-        one.nacks_percent = dice.pick(&[0, 2, 20]);
-        one.nack_delay_ms = dice.pick(&[0, 100, 3_000]);
-        one.rejects_percent = dice.pick(&[0, 1, 10]);
+        one.nacks_percent = rng.pick(&[0, 2, 20]);
+        one.nack_delay_ms = rng.pick(&[0, 100, 3_000]);
+        one.rejects_percent = rng.pick(&[0, 1, 10]);
     }
 }
 
-fn extend(plan: &mut Plan, dice: &mut Draw) {
+fn extend(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.subscribers {
-        one.extends_percent = dice.pick(&[10, 60]);
-        one.idle_ms = dice.pick(&[0, 500, 3_000]);
+        one.extends_percent = rng.pick(&[10, 60]);
+        one.idle_ms = rng.pick(&[0, 500, 3_000]);
     }
 }
 
-fn keeping(plan: &mut Plan, dice: &mut Draw) {
+fn retention(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.keeping {
-        one.retention_ms = dice.percent(60).then(|| dice.log_range(1_000, 40_000));
-        one.retention_bytes = dice.percent(30).then_some(1 << 20);
+        one.retention_ms = rng.percent(60).then(|| rng.log_range(1_000, 40_000));
+        one.retention_bytes = rng.percent(30).then_some(1 << 20);
     }
 }
 
 /// Enables compaction on most topics, if the run has an object store.
-fn compaction(plan: &mut Plan, dice: &mut Draw) {
+fn compaction(plan: &mut NodePlan, rng: &mut SimRng) {
     if plan.bucket.is_some() {
-        plan.keeping.iter_mut().for_each(|one| one.compacts = dice.percent(80));
+        plan.keeping.iter_mut().for_each(|one| one.compacts = rng.percent(80));
     }
 }
 
-fn administrator(plan: &mut Plan, dice: &mut Draw) {
-    plan.administrator = Some(Administrator {
-        pause_ms: dice.log_range(100, 5_000),
-        purges: dice.percent(60),
-        redrives: dice.percent(60),
-        deletes: dice.percent(80),
+fn administrator(plan: &mut NodePlan, rng: &mut SimRng) {
+    plan.administrator = Some(AdminPlan {
+        pause_ms: rng.log_range(100, 5_000),
+        purges: rng.percent(60),
+        redrives: rng.percent(60),
+        deletes: rng.percent(80),
     });
 }
 
@@ -230,11 +231,11 @@ mod tests {
     use super::*;
 
     /// Whether a plan uses a feature.
-    type Use = fn(&Plan) -> bool;
+    type Use = fn(&NodePlan) -> bool;
 
     #[test]
-    fn every_feature_is_on_in_some_seeds_and_off_in_others() {
-        let plan = |seed| Plan::of_seed(seed, true);
+    fn every_feature_is_enabled_in_some_seeds_only() {
+        let plan = |seed| NodePlan::of_seed(seed, true);
         let uses: [(&str, Use); 8] = [
             ("a ttl", |plan| plan.publishers.iter().any(|one| one.mix.ttl > 0)),
             ("a delay", |plan| plan.publishers.iter().any(|one| one.mix.delay > 0)),

@@ -2,24 +2,24 @@
 //! a plan, and a plan can be saved, edited and replayed.
 
 mod classes;
-mod draw;
 mod expand;
 mod features;
 mod object_store;
 mod parts;
+mod rng;
 mod short;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use classes::{Class, schedule};
-pub(crate) use draw::Draw;
+pub(crate) use classes::{FaultClass, schedule};
 #[cfg(zoo)]
 pub(crate) use expand::CLASSES;
 pub(crate) use expand::classes;
-pub(crate) use object_store::BucketPlan;
-pub(crate) use parts::Parts;
+pub(crate) use object_store::ObjectStorePlan;
+pub(crate) use parts::ShrinkableParts;
+pub(crate) use rng::SimRng;
 
 /// The version of the plan format. Plans of other versions are rejected.
 const VERSION: u32 = 5;
@@ -30,31 +30,31 @@ const TOLERANCE_MS: u64 = 50;
 const TOLERANCE_JUMPS_MS: u64 = 1_000;
 
 /// Minimum time for which a node retains a delayed message after it becomes due.
-pub(crate) const DUE_KEPT: Duration = Duration::from_secs(2);
+pub(crate) const RETENTION_AFTER_DUE: Duration = Duration::from_secs(2);
 
 /// A complete single-node run: the node's configuration, the workload and the faults.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Plan {
+pub(crate) struct NodePlan {
     pub(crate) version: u32,
     /// Drives all randomness that the plan does not fix: latencies, the network and the clients'
     /// choices.
     pub(crate) seed: u64,
-    pub(crate) knobs: Knobs,
+    pub(crate) knobs: NodeConfig,
     pub(crate) topics: u32,
     /// Retention settings, by topic number.
-    pub(crate) keeping: Vec<Keeping>,
-    pub(crate) publishers: Vec<Publisher>,
+    pub(crate) keeping: Vec<TopicPlan>,
+    pub(crate) publishers: Vec<PublisherPlan>,
     /// An optional client that overloads the node.
-    pub(crate) greedy: Option<Greedy>,
-    pub(crate) subscribers: Vec<Subscriber>,
+    pub(crate) greedy: Option<GreedyPlan>,
+    pub(crate) subscribers: Vec<SubscriberPlan>,
     pub(crate) readers: u32,
     /// An optional client that purges, redrives and deletes.
-    pub(crate) administrator: Option<Administrator>,
-    pub(crate) disk: DiskPace,
+    pub(crate) administrator: Option<AdminPlan>,
+    pub(crate) disk: DiskLatency,
     /// The object store, if the run has one.
     #[serde(default)]
-    pub(crate) bucket: Option<BucketPlan>,
+    pub(crate) bucket: Option<ObjectStorePlan>,
     /// Duration of the fault phase, in which the workload runs. All faults are healed afterwards.
     pub(crate) chaos_ms: u64,
     /// The faults, sorted by time.
@@ -64,7 +64,7 @@ pub(crate) struct Plan {
 /// The configuration of the node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Knobs {
+pub(crate) struct NodeConfig {
     pub(crate) shards: u16,
     pub(crate) cache_bytes: usize,
     pub(crate) in_flight_bytes: usize,
@@ -75,7 +75,7 @@ pub(crate) struct Knobs {
 /// A client that publishes sequentially.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Publisher {
+pub(crate) struct PublisherPlan {
     pub(crate) topic: u32,
     /// Start time.
     pub(crate) at_ms: u64,
@@ -104,15 +104,15 @@ pub(crate) struct Publisher {
     pub(crate) renames_percent: u64,
     /// Percentage of messages that are resent later with a new id.
     pub(crate) again_percent: u64,
-    pub(crate) mix: Mix,
+    pub(crate) mix: FeatureMix,
 }
 
 /// A client that publishes periodic bursts on many connections.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Greedy {
+pub(crate) struct GreedyPlan {
     /// The settings of each connection.
-    pub(crate) publisher: Publisher,
+    pub(crate) publisher: PublisherPlan,
     /// Number of connections.
     pub(crate) connections: u64,
     /// Interval between bursts.
@@ -124,7 +124,7 @@ pub(crate) struct Greedy {
 /// Percentages of a publisher's messages that use each optional feature.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Mix {
+pub(crate) struct FeatureMix {
     pub(crate) ttl: u64,
     pub(crate) delay: u64,
     pub(crate) priority: u64,
@@ -141,7 +141,7 @@ pub(crate) struct Mix {
 /// A topic's retention and compaction settings. `None` means the default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Keeping {
+pub(crate) struct TopicPlan {
     pub(crate) retention_ms: Option<u64>,
     pub(crate) retention_bytes: Option<u64>,
     /// Whether the topic is compacted, keeping only the newest message of each key.
@@ -152,7 +152,7 @@ pub(crate) struct Keeping {
 /// subscription.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Administrator {
+pub(crate) struct AdminPlan {
     /// The mean pause between operations.
     pub(crate) pause_ms: u64,
     /// Whether it purges the oldest messages of the workload's topics.
@@ -166,7 +166,7 @@ pub(crate) struct Administrator {
 /// A client that pulls and acknowledges.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Subscriber {
+pub(crate) struct SubscriberPlan {
     pub(crate) topics: Vec<u32>,
     /// Whether the subscription starts at `latest` instead of `earliest`.
     pub(crate) latest: bool,
@@ -214,7 +214,7 @@ pub(crate) enum Filter {
 /// The latencies of a disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct DiskPace {
+pub(crate) struct DiskLatency {
     pub(crate) sync_us_min: u64,
     pub(crate) sync_us_max: u64,
     pub(crate) read_us_max: u64,
@@ -225,13 +225,13 @@ pub(crate) struct DiskPace {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Fault {
     pub(crate) at_ms: u64,
-    pub(crate) what: What,
+    pub(crate) what: FaultKind,
 }
 
 /// A fault of a single node. The variants' doc comments are copied into the documentation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum What {
+pub(crate) enum FaultKind {
     /// The process is killed. Its unsynced writes usually survive in the operating system.
     Crash { down_ms: u64 },
     /// The machine loses power. Only a prefix of the unsynced writes survives.
@@ -261,30 +261,30 @@ pub(crate) enum What {
     Cut { for_ms: u64 },
 }
 
-impl What {
+impl FaultKind {
     /// Whether the fault corrupts stored data. Most guarantees are waived for the affected
     /// partition.
-    pub(crate) fn is_damage(&self) -> bool {
-        use What::{BadSector, BitFlip, LostWrite, Misdirect};
+    pub(crate) fn is_corruption(&self) -> bool {
+        use FaultKind::{BadSector, BitFlip, LostWrite, Misdirect};
         matches!(self, BitFlip { .. } | Misdirect { .. } | LostWrite { .. } | BadSector { .. })
     }
 
     /// Returns the fault class, which a seed enables or disables as a whole and the summary counts.
     pub(crate) fn class(&self) -> &'static str {
         match self {
-            What::Crash { .. } => "crash",
-            What::PowerFailure { .. } => "power failure",
-            What::PowerAnswered { .. } => "power failure at an answer",
-            What::Pause { .. } => "pause",
-            What::ClockJump { .. } => "clock jump",
-            What::SyncError => "sync error",
-            What::NoSpace { .. } => "no space",
-            What::Stall { .. } => "stall",
-            What::BitFlip { .. } => "bit flip",
-            What::Misdirect { .. } => "misdirected write",
-            What::LostWrite { .. } => "lost write",
-            What::BadSector { .. } => "unreadable sector",
-            What::Cut { .. } => "cut",
+            FaultKind::Crash { .. } => "crash",
+            FaultKind::PowerFailure { .. } => "power failure",
+            FaultKind::PowerAnswered { .. } => "power failure at an answer",
+            FaultKind::Pause { .. } => "pause",
+            FaultKind::ClockJump { .. } => "clock jump",
+            FaultKind::SyncError => "sync error",
+            FaultKind::NoSpace { .. } => "no space",
+            FaultKind::Stall { .. } => "stall",
+            FaultKind::BitFlip { .. } => "bit flip",
+            FaultKind::Misdirect { .. } => "misdirected write",
+            FaultKind::LostWrite { .. } => "lost write",
+            FaultKind::BadSector { .. } => "unreadable sector",
+            FaultKind::Cut { .. } => "cut",
         }
     }
 }
@@ -292,21 +292,21 @@ impl What {
 /// The node's default for a subscription's `max_deliver`.
 const MAX_DELIVER_DEFAULT: u64 = 5;
 
-impl Subscriber {
+impl SubscriberPlan {
     /// Returns the maximum number of deliveries per message.
     pub(crate) fn max_deliver(&self) -> u64 {
         self.max_deliver.unwrap_or(MAX_DELIVER_DEFAULT)
     }
 }
 
-impl Plan {
+impl NodePlan {
     /// Returns the plan of a seed; `calm` leaves all faults out.
     pub(crate) fn of_seed(seed: u64, calm: bool) -> Self {
         expand::plan(seed, calm)
     }
 
     /// The parts that may be shrunk.
-    pub(crate) const PARTS: Parts = Parts {
+    pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[("/faults", 0), ("/subscribers", 0), ("/publishers", 1)],
         options: &["/greedy", "/administrator", "/bucket"],
         numbers: &[("/readers", 0)],
@@ -315,16 +315,19 @@ impl Plan {
     };
 
     /// Checks that this build supports the plan's version.
-    pub(crate) fn is_run(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), String> {
         match self.version {
             VERSION => Ok(()),
-            other => Err(format!("unsupported plan version {other}; this build supports version {VERSION}")),
+            other => Err(format!(
+                "unsupported plan version {other}; this build supports version {VERSION}"
+            )),
         }
     }
 
     /// Returns the tolerance between a time that clients observed and the expected time.
     pub(crate) fn tolerance_ms(&self) -> u64 {
-        let jumps = self.faults.iter().any(|fault| matches!(fault.what, What::ClockJump { .. }));
+        let jumps =
+            self.faults.iter().any(|fault| matches!(fault.what, FaultKind::ClockJump { .. }));
         if jumps { TOLERANCE_JUMPS_MS } else { TOLERANCE_MS }
     }
 

@@ -3,18 +3,18 @@
 use serde::Deserialize;
 use serde::Serialize;
 
-use crate::plan::Draw;
+use super::SimRng;
 
 /// Percentage of runs that have an object store.
-const PERCENT: u64 = 40;
+const OBJECT_STORE_PERCENT: u64 = 40;
 
 /// With a local retention up to this, reads soon go to the object store.
-const KEEP_MS_SHORT: u64 = 1_000;
+const SHORT_LOCAL_RETENTION_MS: u64 = 1_000;
 
 /// The archive settings of a run, and the faults of its object store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BucketPlan {
+pub(crate) struct ObjectStorePlan {
     /// Size of a full segment, and the age at which a partly filled segment is uploaded.
     pub(crate) segment_bytes: u64,
     pub(crate) segment_age_ms: u64,
@@ -36,40 +36,40 @@ pub(crate) struct BucketPlan {
     pub(crate) astray_percent: u64,
 }
 
-impl BucketPlan {
+impl ObjectStorePlan {
     /// Samples the object store of a run, or returns `None` if the run has none. `calm` leaves all
     /// faults out. The local retention is at most `keep_ms_max`.
-    pub(crate) fn draw(
-        dice: &mut Draw,
+    pub(crate) fn sample(
+        rng: &mut SimRng,
         calm: bool,
         chaos_ms: u64,
         keep_ms_max: u64,
     ) -> Option<Self> {
-        dice.percent(PERCENT).then_some(())?;
+        rng.percent(OBJECT_STORE_PERCENT).then_some(())?;
         let mut plan = Self {
-            segment_bytes: dice.log_range(500, 20_000),
-            segment_age_ms: dice.log_range(500, 20_000),
-            keep_ms: dice.pick(&[0, 0, 0, 0, 1_000, 1_000, 1_000, keep_ms_max]),
-            linger_ms: dice.log_range(1_000, 20_000),
-            answer_us_max: dice.log_range(1_000, 500_000),
-            fail_permille: dice.pick(&[0, 20, 300]),
+            segment_bytes: rng.log_range(500, 20_000),
+            segment_age_ms: rng.log_range(500, 20_000),
+            keep_ms: rng.pick(&[0, 0, 0, 0, 1_000, 1_000, 1_000, keep_ms_max]),
+            linger_ms: rng.log_range(1_000, 20_000),
+            answer_us_max: rng.log_range(1_000, 500_000),
+            fail_permille: rng.pick(&[0, 20, 300]),
             away_ms: Vec::new(),
             lost_permille: 0,
             astray_percent: 0,
         };
         if calm {
             plan.fail_permille = 0;
-        } else if dice.percent(50) {
-            let times = dice.range(1, 3);
-            let away = |dice: &mut Draw| (dice.range(0, chaos_ms), dice.log_range(500, 20_000));
-            plan.away_ms = (0..times).map(|_| away(dice)).collect();
+        } else if rng.percent(50) {
+            let times = rng.range(1, 3);
+            let outage = |rng: &mut SimRng| (rng.range(0, chaos_ms), rng.log_range(500, 20_000));
+            plan.away_ms = (0..times).map(|_| outage(rng)).collect();
         }
         // With a long local retention, no node would notice a lost object before the run ends.
-        if !calm && plan.keep_ms <= KEEP_MS_SHORT {
-            plan.lost_permille = dice.pick(&[0, 0, 100]);
+        if !calm && plan.keep_ms <= SHORT_LOCAL_RETENTION_MS {
+            plan.lost_permille = rng.pick(&[0, 0, 100]);
         }
         if !calm {
-            plan.astray_percent = dice.pick(&[0, 0, 30]);
+            plan.astray_percent = rng.pick(&[0, 0, 30]);
         }
         Some(plan)
     }

@@ -1,7 +1,7 @@
 //! The parts of a plan that shrinking and mutation may remove or change.
 
 /// The parts of a plan that may be shrunk, as JSON pointers.
-pub(crate) struct Parts {
+pub(crate) struct ShrinkableParts {
     /// Lists, each with its minimum length.
     pub(crate) lists: &'static [(&'static str, usize)],
     /// Values that may be set to null.

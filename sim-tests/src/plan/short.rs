@@ -1,6 +1,6 @@
 //! Short plans for a single node: the seed's full plan, compressed to a few simulated seconds.
 
-use super::{Draw, Plan, What, expand};
+use super::{FaultKind, NodePlan, SimRng, expand};
 
 /// Duration of the fault phase of a short plan.
 pub(super) const CHAOS_MS: u64 = 10_000;
@@ -13,7 +13,7 @@ const FAULTS_PERCENT: u64 = 50;
 /// RNG stream that selects those faults.
 const STREAM: u64 = 5;
 
-impl Plan {
+impl NodePlan {
     /// Returns the short plan of a seed; `calm` leaves all faults out.
     pub(crate) fn short_of_seed(seed: u64, calm: bool) -> Self {
         let mut plan = Self::of_seed(seed, calm);
@@ -22,14 +22,14 @@ impl Plan {
             // Sampled again to drop the full plan's outage of several minutes, if it has one.
             plan.faults = expand::faults(seed);
         }
-        let mut rng = Draw::new(seed, STREAM);
+        let mut rng = SimRng::new(seed, STREAM);
         plan.faults.retain(|_| rng.percent(FAULTS_PERCENT));
         for fault in &mut plan.faults {
             fault.at_ms = WARM_UP_MS + fault.at_ms * (CHAOS_MS - WARM_UP_MS) / expand::CHAOS_MS;
             fault.what.shorten();
         }
         plan.compress_workload();
-        plan.bucket.iter_mut().for_each(|bucket| bucket.compress(SPEEDUP));
+        plan.bucket.iter_mut().for_each(|object_store| object_store.compress(SPEEDUP));
         plan
     }
 
@@ -61,23 +61,25 @@ impl Plan {
     }
 }
 
-impl What {
+impl FaultKind {
     /// Shortens the fault so that the node is up for as large a share of the run as in a full plan.
     fn shorten(&mut self) {
         match self {
-            What::Crash { down_ms: ms }
-            | What::PowerFailure { down_ms: ms }
-            | What::PowerAnswered { down_ms: ms, .. }
-            | What::Pause { for_ms: ms }
-            | What::NoSpace { for_ms: ms }
-            | What::Stall { for_ms: ms }
-            | What::Cut { for_ms: ms } => *ms = (*ms * 100 / (SPEEDUP * FAULTS_PERCENT)).max(10),
-            What::ClockJump { .. }
-            | What::SyncError
-            | What::BitFlip { .. }
-            | What::Misdirect { .. }
-            | What::LostWrite { .. }
-            | What::BadSector { .. } => {}
+            FaultKind::Crash { down_ms: ms }
+            | FaultKind::PowerFailure { down_ms: ms }
+            | FaultKind::PowerAnswered { down_ms: ms, .. }
+            | FaultKind::Pause { for_ms: ms }
+            | FaultKind::NoSpace { for_ms: ms }
+            | FaultKind::Stall { for_ms: ms }
+            | FaultKind::Cut { for_ms: ms } => {
+                *ms = (*ms * 100 / (SPEEDUP * FAULTS_PERCENT)).max(10)
+            }
+            FaultKind::ClockJump { .. }
+            | FaultKind::SyncError
+            | FaultKind::BitFlip { .. }
+            | FaultKind::Misdirect { .. }
+            | FaultKind::LostWrite { .. }
+            | FaultKind::BadSector { .. } => {}
         }
     }
 }
@@ -92,12 +94,12 @@ mod tests {
     fn short_plans_have_every_fault_class_inside_the_fault_phase() {
         let mut classes = BTreeSet::new();
         for seed in 0..200 {
-            let plan = Plan::short_of_seed(seed, false);
-            assert!(plan.is_short() && !Plan::of_seed(seed, false).is_short());
+            let plan = NodePlan::short_of_seed(seed, false);
+            assert!(plan.is_short() && !NodePlan::of_seed(seed, false).is_short());
             assert!(plan.faults.is_sorted_by_key(|fault| fault.at_ms));
             assert!(plan.faults.iter().all(|fault| (WARM_UP_MS..=CHAOS_MS).contains(&fault.at_ms)));
             assert!(plan.subscribers.iter().all(|subscriber| subscriber.at_ms < CHAOS_MS));
-            assert_eq!(Plan::short_of_seed(seed, true).faults, []);
+            assert_eq!(NodePlan::short_of_seed(seed, true).faults, []);
             classes.extend(plan.faults.iter().map(|fault| fault.what.class()));
         }
         assert_eq!(classes, expand::classes().into_iter().collect());

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::coverage::Reached;
-use crate::plan::{Parts, Plan};
-use crate::trace::Watch;
-use crate::until::Until;
-use crate::worlds::cluster::{ClusterPlan, Scenario, Third, ThirdPlan};
-use crate::worlds::{apart, cluster, single_node};
+use crate::coverage::CoverageCounts;
+use crate::plan::{NodePlan, ShrinkableParts};
+use crate::trace::RunOptions;
+use crate::until::StopCondition;
+use crate::worlds::cluster::{ClusterPlan, MassFailurePlan, MassFailureStats, Scenario};
+use crate::worlds::{cluster, on_new_thread, single_node};
 
 /// The world in which a seed runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum WorldKind {
     /// A single node with all kinds of clients.
     Node,
     /// A cluster with clients that change its metadata, publish and subscribe.
@@ -28,9 +28,9 @@ pub(crate) enum Kind {
 /// A seed and the options with which it expands to a plan. It displays as the arguments of
 /// `replay`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Origin {
+pub(crate) struct SeedSpec {
     pub(crate) seed: u64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: WorldKind,
     /// Whether to leave all faults out.
     pub(crate) calm: bool,
     /// Initial number of nodes, overriding the number sampled from the seed.
@@ -42,77 +42,83 @@ pub(crate) struct Origin {
 }
 
 /// Default number of nodes in a mass-failure run.
-const NODES: u16 = 9;
+const MASS_FAILURE_NODES: u16 = 9;
 /// Maximum duration of a cluster's fault phase.
 const CHAOS_MAX: Duration = Duration::from_millis(cluster::CHAOS_MS);
 
-impl Origin {
+impl SeedSpec {
     /// Selects a seed's full plan, with faults and default options.
-    pub(crate) fn new(seed: u64, kind: Kind) -> Self {
+    pub(crate) fn new(seed: u64, kind: WorldKind) -> Self {
         Self { seed, kind, calm: false, nodes: None, chaos: None, short: false }
     }
 
     /// Checks that the options can be combined.
-    pub(crate) fn checked(self) -> Result<Self, String> {
+    pub(crate) fn validated(self) -> Result<Self, String> {
         match (self.kind, self.nodes) {
-            (Kind::Third(_), Some(nodes)) if nodes < 3 => {
+            (WorldKind::Third(_), Some(nodes)) if nodes < 3 => {
                 Err(format!("--world third needs at least 3 nodes, but --nodes is {nodes}"))
             }
-            (Kind::Third(_), _) if self.short => {
+            (WorldKind::Third(_), _) if self.short => {
                 Err("--short requires --world node or cluster".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
             }
-            (Kind::Third(_) | Kind::Node, _) if self.chaos.is_some() => {
+            (WorldKind::Third(_) | WorldKind::Node, _) if self.chaos.is_some() => {
                 Err("--chaos requires --world cluster".to_owned())
             }
-            (Kind::Cluster, _) if self.chaos.is_some_and(|span| span > CHAOS_MAX) => {
+            (WorldKind::Cluster, _) if self.chaos.is_some_and(|duration| duration > CHAOS_MAX) => {
                 Err(format!("--chaos must be at most {CHAOS_MAX:?}"))
             }
-            (Kind::Third(_), _) if self.calm => Err("--world third cannot be combined with --profile calm".to_owned()),
-            (Kind::Node, Some(_)) => Err("--nodes requires --world cluster or third".to_owned()),
-            (Kind::Third(_) | Kind::Cluster | Kind::Node, _) => Ok(self),
+            (WorldKind::Third(_), _) if self.calm => {
+                Err("--world third cannot be combined with --profile calm".to_owned())
+            }
+            (WorldKind::Node, Some(_)) => {
+                Err("--nodes requires --world cluster or third".to_owned())
+            }
+            (WorldKind::Third(_) | WorldKind::Cluster | WorldKind::Node, _) => Ok(self),
         }
     }
 
     /// Expands the seed to its plan.
-    pub(crate) fn case(self) -> Case {
+    pub(crate) fn case(self) -> TestCase {
         let Self { seed, kind, calm, nodes, chaos, short } = self;
         match kind {
-            Kind::Node if short => Case::Node(Plan::short_of_seed(seed, calm)),
-            Kind::Cluster if short => {
-                Case::Cluster(ClusterPlan::short_of_seed(seed, nodes.map(u32::from), calm))
+            WorldKind::Node if short => TestCase::Node(NodePlan::short_of_seed(seed, calm)),
+            WorldKind::Cluster if short => {
+                TestCase::Cluster(ClusterPlan::short_of_seed(seed, nodes.map(u32::from), calm))
             }
-            Kind::Node => Case::Node(Plan::of_seed(seed, calm)),
-            Kind::Cluster => {
+            WorldKind::Node => TestCase::Node(NodePlan::of_seed(seed, calm)),
+            WorldKind::Cluster => {
                 let plan = ClusterPlan::of_seed(seed, nodes.map(u32::from), calm);
-                Case::Cluster(match chaos {
-                    Some(span) => plan.healed_after(span),
+                TestCase::Cluster(match chaos {
+                    Some(duration) => plan.healed_after(duration),
                     None => plan,
                 })
             }
-            Kind::Third(scenario) => {
-                let nodes = usize::from(nodes.unwrap_or(NODES));
-                Case::Third(ThirdPlan::of_seed(seed, scenario, nodes))
+            WorldKind::Third(scenario) => {
+                let nodes = usize::from(nodes.unwrap_or(MASS_FAILURE_NODES));
+                TestCase::Third(MassFailurePlan::of_seed(seed, scenario, nodes))
             }
         }
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for SeedSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.seed)?;
         match self.kind {
-            Kind::Node => {}
-            Kind::Cluster => f.write_str(" --world cluster")?,
-            Kind::Third(scenario) => write!(f, " --world third --scenario {}", scenario.name())?,
+            WorldKind::Node => {}
+            WorldKind::Cluster => f.write_str(" --world cluster")?,
+            WorldKind::Third(scenario) => {
+                write!(f, " --world third --scenario {}", scenario.name())?
+            }
         }
         if let Some(nodes) = self.nodes {
             write!(f, " --nodes {nodes}")?;
         }
-        if let Some(span) = self.chaos {
-            write!(f, " --chaos {}s", span.as_secs())?;
+        if let Some(duration) = self.chaos {
+            write!(f, " --chaos {}s", duration.as_secs())?;
         }
         if self.short {
             f.write_str(" --short")?;
@@ -127,61 +133,63 @@ impl fmt::Display for Origin {
 /// The plan of a run in any world.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "world", rename_all = "snake_case")]
-pub(crate) enum Case {
-    Node(Plan),
+pub(crate) enum TestCase {
+    Node(NodePlan),
     Cluster(ClusterPlan),
-    Third(ThirdPlan),
+    Third(MassFailurePlan),
 }
 
 /// The result of running a `TestCase`.
-pub(crate) enum Ran {
+pub(crate) enum RunResult {
     Node(single_node::Outcome),
     Cluster(cluster::Outcome),
-    Third(cluster::Outcome, Third),
+    Third(cluster::Outcome, MassFailureStats),
 }
 
-impl Case {
+impl TestCase {
     /// Runs the case on a new thread, after calling `plant` on that thread.
-    pub(crate) fn run(&self, watch: Watch, plant: impl Fn() + Sync) -> Ran {
-        apart(|| {
+    pub(crate) fn run(&self, options: RunOptions, plant: impl Fn() + Sync) -> RunResult {
+        on_new_thread(|| {
             plant();
             match self {
-                Self::Node(plan) => Ran::Node(single_node::run(plan, watch)),
-                Self::Cluster(plan) => Ran::Cluster(cluster::run(plan, watch)),
+                Self::Node(plan) => RunResult::Node(single_node::run(plan, options)),
+                Self::Cluster(plan) => RunResult::Cluster(cluster::run(plan, options)),
                 Self::Third(plan) => {
-                    let (outcome, seen) = cluster::run_third(plan, watch);
-                    Ran::Third(outcome, seen)
+                    let (outcome, stats) = cluster::run_mass_failure(plan, options);
+                    RunResult::Third(outcome, stats)
                 }
             }
         })
     }
 
     /// Whether a run violates `invariant`. The run stops at the first such violation.
-    pub(crate) fn breaks(&self, invariant: &'static str, plant: impl Fn() + Sync) -> bool {
-        let until = Until { time: None, violated: Some(invariant) };
-        self.run(Watch { until, ..Watch::none() }, plant).violations().contains_key(invariant)
+    pub(crate) fn violates(&self, invariant: &'static str, plant: impl Fn() + Sync) -> bool {
+        let until = StopCondition { time: None, violated: Some(invariant) };
+        self.run(RunOptions { until, ..RunOptions::quiet() }, plant)
+            .violations()
+            .contains_key(invariant)
     }
 
     /// Checks that this build supports the plan.
-    pub(crate) fn is_run(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), String> {
         match self {
-            Self::Node(plan) => plan.is_run(),
-            Self::Cluster(plan) => plan.is_run(),
-            Self::Third(plan) => plan.cluster.is_run(),
+            Self::Node(plan) => plan.validate(),
+            Self::Cluster(plan) => plan.validate(),
+            Self::Third(plan) => plan.cluster.validate(),
         }
     }
 
     /// Returns the parts of the plan that may be shrunk.
-    pub(crate) fn parts(&self) -> &'static Parts {
+    pub(crate) fn parts(&self) -> &'static ShrinkableParts {
         match self {
-            Self::Node(_) => &Plan::PARTS,
+            Self::Node(_) => &NodePlan::PARTS,
             Self::Cluster(_) => &ClusterPlan::PARTS,
-            Self::Third(_) => &ThirdPlan::PARTS,
+            Self::Third(_) => &MassFailurePlan::PARTS,
         }
     }
 
     /// Removes faults that come after the fault phase, and victims that are not in the cluster.
-    pub(crate) fn tidy(&mut self) {
+    pub(crate) fn prune_faults(&mut self) {
         match self {
             Self::Node(plan) => plan.faults.retain(|fault| fault.at_ms <= plan.chaos_ms),
             Self::Cluster(plan) => plan.faults.retain(|fault| fault.at_ms <= plan.chaos_ms),
@@ -223,7 +231,7 @@ impl Case {
     }
 }
 
-impl Ran {
+impl RunResult {
     /// Returns the violated invariants, each with its first violation.
     pub(crate) fn violations(&self) -> &BTreeMap<&'static str, String> {
         match self {
@@ -237,7 +245,7 @@ impl Ran {
         match self {
             Self::Node(outcome) => outcome.operations,
             Self::Cluster(outcome) => outcome.operations,
-            Self::Third(_, seen) => seen.acknowledged,
+            Self::Third(_, stats) => stats.acknowledged,
         }
     }
 
@@ -245,13 +253,17 @@ impl Ran {
     pub(crate) fn vacuous(&self) -> Option<&str> {
         match self {
             Self::Node(outcome) => outcome.vacuous.as_deref(),
-            Self::Cluster(outcome) => outcome.is_vacuous().then_some("too few messages were read back"),
-            Self::Third(_, seen) => seen.is_vacuous().then_some("too few messages were acknowledged"),
+            Self::Cluster(outcome) => {
+                outcome.is_vacuous().then_some("too few messages were read back")
+            }
+            Self::Third(_, stats) => {
+                stats.is_vacuous().then_some("too few messages were acknowledged")
+            }
         }
     }
 
     /// Returns the protocol phases that the faults coincided with.
-    pub(crate) fn reached(&self) -> &Reached {
+    pub(crate) fn coverage(&self) -> &CoverageCounts {
         match self {
             Self::Node(outcome) => &outcome.reached,
             Self::Cluster(outcome) | Self::Third(outcome, _) => &outcome.reached,

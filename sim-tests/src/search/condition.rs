@@ -1,16 +1,16 @@
 //! Named conditions on plans. They select the seeds that exercise a feature or fault without
 //! running the other seeds.
 
-use super::case::Case;
+use super::case::TestCase;
 use crate::plan;
-use crate::plan::{BucketPlan, Plan};
+use crate::plan::{NodePlan, ObjectStorePlan};
 use crate::worlds::cluster;
 use crate::worlds::cluster::ClusterPlan;
 
 /// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
 
-const OF_A_BUCKET: Conditions<BucketPlan> = &[
+const OBJECT_STORE_CONDITIONS: Conditions<ObjectStorePlan> = &[
     ("object-store", |_| true),
     ("objects-lost", |plan| plan.lost_permille > 0),
     ("another-store", |plan| plan.astray_percent > 0),
@@ -19,7 +19,7 @@ const OF_A_BUCKET: Conditions<BucketPlan> = &[
     ("slow-store", |plan| plan.answer_us_max > 100_000),
 ];
 
-const OF_A_NODE: Conditions<Plan> = &[
+const NODE_CONDITIONS: Conditions<NodePlan> = &[
     ("ttl", |plan| plan.publishers.iter().any(|one| one.mix.ttl > 0)),
     ("delays", |plan| plan.publishers.iter().any(|one| one.mix.delay > 0)),
     ("priorities", |plan| plan.publishers.iter().any(|one| one.mix.priority > 0)),
@@ -35,10 +35,10 @@ const OF_A_NODE: Conditions<Plan> = &[
     ("purges", |plan| plan.administrator.as_ref().is_some_and(|one| one.purges)),
     ("deletions", |plan| plan.administrator.as_ref().is_some_and(|one| one.deletes)),
     ("long-outage", |plan| plan.chaos_ms > 120_000),
-    ("no-damage", |plan| !plan.faults.iter().any(|fault| fault.what.is_damage())),
+    ("no-damage", |plan| !plan.faults.iter().any(|fault| fault.what.is_corruption())),
 ];
 
-const OF_A_CLUSTER: Conditions<ClusterPlan> = &[
+const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("few-nodes", |plan| (3..=5).contains(&plan.starts_ms.len())),
     ("spare-nodes", |plan| (4..=7).contains(&plan.starts_ms.len())),
     ("zones", |plan| plan.zones > 1),
@@ -61,43 +61,45 @@ const OF_A_CLUSTER: Conditions<ClusterPlan> = &[
 ];
 
 /// Returns the condition name of a fault class, such as `clock-jump`.
-fn of_class(class: &str) -> String {
+fn class_condition(class: &str) -> String {
     class.replace(',', "").replace(' ', "-")
 }
 
 /// Parses a condition name. The error lists the valid names.
-pub(crate) fn named(name: &str) -> Result<String, String> {
+pub(crate) fn parse(name: &str) -> Result<String, String> {
     fn names<T>(all: Conditions<T>) -> Vec<&'static str> {
         all.iter().map(|(name, _)| *name).collect()
     }
-    let features = [names(OF_A_BUCKET), names(OF_A_NODE), names(OF_A_CLUSTER)].concat();
+    let features =
+        [names(OBJECT_STORE_CONDITIONS), names(NODE_CONDITIONS), names(CLUSTER_CONDITIONS)]
+            .concat();
     let all = [features, plan::classes(), cluster::classes()].concat();
-    let mut all: Vec<String> = all.into_iter().map(of_class).collect();
+    let mut all: Vec<String> = all.into_iter().map(class_condition).collect();
     all.sort();
     all.dedup();
     let unknown = || format!("unknown condition; valid conditions are: {}", all.join(", "));
     all.iter().find(|known| *known == name).cloned().ok_or_else(unknown)
 }
 
-impl Case {
+impl TestCase {
     /// Whether the plan meets the named condition.
     pub(crate) fn has(&self, name: &str) -> bool {
         fn meets<T>(all: Conditions<T>, name: &str, plan: &T) -> bool {
             all.iter().any(|(known, has)| *known == name && has(plan))
         }
-        let (is_met, bucket, classes): (_, _, Vec<_>) = match self {
+        let (is_met, object_store, classes): (_, _, Vec<_>) = match self {
             Self::Node(plan) => {
                 let classes = plan.faults.iter().map(|fault| fault.what.class());
-                (meets(OF_A_NODE, name, plan), &plan.bucket, classes.collect())
+                (meets(NODE_CONDITIONS, name, plan), &plan.bucket, classes.collect())
             }
-            Self::Cluster(plan) | Self::Third(cluster::ThirdPlan { cluster: plan, .. }) => {
+            Self::Cluster(plan) | Self::Third(cluster::MassFailurePlan { cluster: plan, .. }) => {
                 let classes = plan.faults.iter().map(|fault| fault.what.class());
-                (meets(OF_A_CLUSTER, name, plan), &plan.bucket, classes.collect())
+                (meets(CLUSTER_CONDITIONS, name, plan), &plan.bucket, classes.collect())
             }
         };
         is_met
-            || bucket.as_ref().is_some_and(|plan| meets(OF_A_BUCKET, name, plan))
-            || classes.into_iter().any(|class| of_class(class) == name)
+            || object_store.as_ref().is_some_and(|plan| meets(OBJECT_STORE_CONDITIONS, name, plan))
+            || classes.into_iter().any(|class| class_condition(class) == name)
     }
 }
 
@@ -106,14 +108,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_seeds_have_a_condition_and_others_do_not() {
-        let node = |seed| Case::Node(Plan::of_seed(seed, false));
-        let cluster = |seed| Case::Cluster(ClusterPlan::of_seed(seed, None, false));
-        let cases: Vec<Case> = (0..50).flat_map(|seed| [node(seed), cluster(seed)]).collect();
+    fn conditions_hold_for_some_seeds_only() {
+        let node = |seed| TestCase::Node(NodePlan::of_seed(seed, false));
+        let cluster = |seed| TestCase::Cluster(ClusterPlan::of_seed(seed, None, false));
+        let cases: Vec<TestCase> = (0..50).flat_map(|seed| [node(seed), cluster(seed)]).collect();
         for name in ["object-store", "ttl", "zones", "power-failure-of-all-again-and-again"] {
             let count = cases.iter().filter(|case| case.has(name)).count();
-            assert!(named(name).is_ok() && (5..60).contains(&count), "{name}: {count}");
+            assert!(parse(name).is_ok() && (5..60).contains(&count), "{name}: {count}");
         }
-        assert!(named("bucket").is_err());
+        assert!(parse("bucket").is_err());
     }
 }

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::case::Case;
-use super::shrink::CHOICES;
-use crate::coverage::Reached;
-use crate::plan::Draw;
+use super::case::TestCase;
+use super::shrink::SELECTOR_FIELDS;
+use crate::coverage::CoverageCounts;
+use crate::plan::SimRng;
 
 /// Maximum number of faults in a mutated plan.
 const FAULTS_MAX: usize = 64;
@@ -20,16 +20,16 @@ const CLOSE_MS: u64 = 500;
 
 /// The plans of one world that each reached new coverage.
 #[derive(Debug, Default)]
-pub(crate) struct Pool {
+pub(crate) struct PlanPool {
     plans: Vec<Value>,
     seen: BTreeSet<(&'static str, &'static str, u32)>,
 }
 
-impl Pool {
+impl PlanPool {
     /// Adds a plan to the pool if its run reached new coverage. Returns whether it did.
-    pub(crate) fn keep(&mut self, case: &Case, reached: &Reached) -> bool {
+    pub(crate) fn add_if_new(&mut self, case: &TestCase, coverage_counts: &CoverageCounts) -> bool {
         let before = self.seen.len();
-        self.seen.extend(reached.marks());
+        self.seen.extend(coverage_counts.signature());
         let is_new = self.seen.len() > before;
         if is_new {
             self.plans.push(serde_json::to_value(case).expect("a plan serializes to JSON"));
@@ -39,72 +39,72 @@ impl Pool {
 
     /// Returns a mutation of the pooled plans that runs with `seed`, or `None` if the pool is empty
     /// or the result is not a valid plan.
-    pub(crate) fn bred(&self, seed: u64) -> Option<Case> {
-        let mut dice = Draw::new(seed, 30_000);
-        let mut plan = self.pick(&mut dice)?.clone();
-        let other = self.pick(&mut dice)?;
+    pub(crate) fn mutate(&self, seed: u64) -> Option<TestCase> {
+        let mut rng = SimRng::new(seed, 30_000);
+        let mut plan = self.pick(&mut rng)?.clone();
+        let other = self.pick(&mut rng)?;
         let length = plan.get("chaos_ms")?.as_u64()?;
         let faults = plan.get_mut("faults")?.as_array_mut()?;
-        for _ in 0..dice.range(1, 4) {
-            change(faults, other.get("faults")?.as_array()?, length, &mut dice);
+        for _ in 0..rng.range(1, 4) {
+            mutate_faults(faults, other.get("faults")?.as_array()?, length, &mut rng);
         }
         faults.truncate(FAULTS_MAX);
-        faults.sort_by_key(at);
-        let mut case: Case = serde_json::from_value(plan).ok()?;
-        case.tidy();
+        faults.sort_by_key(fault_time);
+        let mut case: TestCase = serde_json::from_value(plan).ok()?;
+        case.prune_faults();
         *case.seed_mut() = seed;
         Some(case)
     }
 
-    fn pick(&self, dice: &mut Draw) -> Option<&Value> {
+    fn pick(&self, rng: &mut SimRng) -> Option<&Value> {
         let last = self.plans.len().checked_sub(1)?;
-        self.plans.get(dice.range(0, last as u64) as usize)
+        self.plans.get(rng.range(0, last as u64) as usize)
     }
 }
 
 /// Applies one random mutation to `faults`, in a fault phase of `length` milliseconds.
-fn change(faults: &mut Vec<Value>, others: &[Value], length: u64, dice: &mut Draw) {
-    let way = if faults.is_empty() { 0 } else { dice.range(0, 4) };
-    let number = |some: &[Value], dice: &mut Draw| {
+fn mutate_faults(faults: &mut Vec<Value>, others: &[Value], length: u64, rng: &mut SimRng) {
+    let mutation = if faults.is_empty() { 0 } else { rng.range(0, 4) };
+    let number = |some: &[Value], rng: &mut SimRng| {
         let last = some.len().saturating_sub(1);
-        dice.range(0, last as u64) as usize
+        rng.range(0, last as u64) as usize
     };
-    match way {
+    match mutation {
         // Crossover: keep this plan's faults before a random time, and take the other plan's after
         // it.
         0 => {
-            let from = dice.range(0, length);
-            faults.retain(|fault| at(fault) < from);
-            faults.extend(others.iter().filter(|fault| at(fault) >= from).cloned());
+            let from = rng.range(0, length);
+            faults.retain(|fault| fault_time(fault) < from);
+            faults.extend(others.iter().filter(|fault| fault_time(fault) >= from).cloned());
         }
         1 => {
-            faults.remove(number(faults, dice));
+            faults.remove(number(faults, rng));
         }
         2 => {
-            let mut again = faults[number(faults, dice)].clone();
-            again["at_ms"] = dice.range(0, length).into();
-            faults.push(again);
+            let mut duplicate = faults[number(faults, rng)].clone();
+            duplicate["at_ms"] = rng.range(0, length).into();
+            faults.push(duplicate);
         }
         3 => {
-            let near = at(&faults[number(faults, dice)]);
-            let moved = number(faults, dice);
-            faults[moved]["at_ms"] = dice.range(near.saturating_sub(CLOSE_MS), near).into();
+            let near = fault_time(&faults[number(faults, rng)]);
+            let moved = number(faults, rng);
+            faults[moved]["at_ms"] = rng.range(near.saturating_sub(CLOSE_MS), near).into();
         }
         // Pick another target, such as another node or entry.
         _ => {
-            let chosen = number(faults, dice);
+            let chosen = number(faults, rng);
             let what = faults[chosen].get_mut("what").and_then(Value::as_object_mut);
             let fields = what.and_then(|what| what.values_mut().next()?.as_object_mut());
             for (name, value) in fields.into_iter().flatten() {
-                if CHOICES.contains(&name.as_str()) && value.is_u64() {
-                    *value = dice.range(0, 1 << 32).into();
+                if SELECTOR_FIELDS.contains(&name.as_str()) && value.is_u64() {
+                    *value = rng.range(0, 1 << 32).into();
                 }
             }
         }
     }
 }
 
-fn at(fault: &Value) -> u64 {
+fn fault_time(fault: &Value) -> u64 {
     fault.get("at_ms").and_then(Value::as_u64).unwrap_or(0)
 }
 
@@ -114,51 +114,54 @@ mod tests {
 
     use super::*;
     use crate::coverage::{Coverage, Phase};
-    use crate::search::case::{Kind, Origin};
+    use crate::search::case::{SeedSpec, WorldKind};
 
-    fn case(seed: u64, kind: Kind) -> Case {
-        Origin::new(seed, kind).case()
+    fn case(seed: u64, kind: WorldKind) -> TestCase {
+        SeedSpec::new(seed, kind).case()
     }
 
-    fn reached(times: u64) -> Reached {
+    fn coverage_with(times: u64) -> CoverageCounts {
         let mut coverage = Coverage::default();
-        coverage.strikes("pause", Duration::ZERO);
-        (0..times).for_each(|_| coverage.passes(Phase::Trim, Duration::ZERO));
-        coverage.reached()
+        coverage.on_fault("pause", Duration::ZERO);
+        (0..times).for_each(|_| coverage.on_phase(Phase::Trim, Duration::ZERO));
+        coverage.counts()
     }
 
     #[test]
-    fn a_plan_is_kept_for_what_none_before_it_reached() {
-        let (mut pool, one) = (Pool::default(), case(1, Kind::Cluster));
-        assert!(pool.keep(&one, &reached(1)));
-        assert!(!pool.keep(&one, &reached(1)), "the coverage is not new");
-        assert!(pool.keep(&one, &reached(8)), "8 hits are in a different bucket than 1");
-        assert!(!pool.keep(&one, &reached(9)), "9 hits are in the same bucket as 8");
+    fn plan_is_kept_only_for_new_coverage() {
+        let (mut pool, one) = (PlanPool::default(), case(1, WorldKind::Cluster));
+        assert!(pool.add_if_new(&one, &coverage_with(1)));
+        assert!(!pool.add_if_new(&one, &coverage_with(1)), "the coverage is not new");
+        assert!(
+            pool.add_if_new(&one, &coverage_with(8)),
+            "8 hits are in a different bucket than 1"
+        );
+        assert!(!pool.add_if_new(&one, &coverage_with(9)), "9 hits are in the same bucket as 8");
         assert_eq!(pool.plans.len(), 2);
     }
 
     #[test]
-    fn what_is_bred_is_run_and_is_another_plan() {
-        for kind in [Kind::Node, Kind::Cluster] {
-            let mut pool = Pool::default();
-            assert!(pool.bred(0).is_none());
+    fn mutated_plans_are_valid_and_depend_on_the_seed() {
+        for kind in [WorldKind::Node, WorldKind::Cluster] {
+            let mut pool = PlanPool::default();
+            assert!(pool.mutate(0).is_none());
             for seed in 0..20 {
-                pool.keep(&case(seed, kind), &reached(1 << seed));
+                pool.add_if_new(&case(seed, kind), &coverage_with(1 << seed));
             }
-            let bred: Vec<Case> = (0..200).filter_map(|seed| pool.bred(seed)).collect();
-            assert_eq!(bred.len(), 200, "every mutation is a valid plan");
-            for case in &bred {
-                case.is_run().expect("the plan is valid");
+            let mutated: Vec<TestCase> = (0..200).filter_map(|seed| pool.mutate(seed)).collect();
+            assert_eq!(mutated.len(), 200, "every mutation is a valid plan");
+            for case in &mutated {
+                case.validate().expect("the plan is valid");
                 assert!(case.size().0 <= FAULTS_MAX);
                 let plan = serde_json::to_value(case).expect("a plan serializes to JSON");
                 let times: Vec<u64> =
-                    plan["faults"].as_array().expect("a list").iter().map(at).collect();
+                    plan["faults"].as_array().expect("a list").iter().map(fault_time).collect();
                 assert!(times.is_sorted(), "faults are sorted by time");
                 let ends = plan["chaos_ms"].as_u64().expect("a number");
                 assert!(times.iter().all(|at| *at <= ends), "no fault comes after healing");
             }
-            assert_eq!(pool.bred(7), pool.bred(7), "the same seed gives the same plan");
-            assert_ne!(bred[7], bred[8]);
+            assert_eq!(pool.mutate(7), pool.mutate(7), "the same seed gives the same plan");
+            assert_ne!(mutated[7], mutated[8]);
         }
     }
 }

@@ -7,82 +7,82 @@
 
 use serde_json::Value;
 
-use crate::plan::Parts;
+use crate::plan::ShrinkableParts;
 
 /// Maximum length to which a pause is extended, in milliseconds.
 const PAUSE_MAX: u64 = 20_000;
 /// Fault fields that select a target. They are not magnitudes, and are not shrunk.
-pub(crate) const CHOICES: [&str; 5] = ["node", "pick", "draw", "repeat", "point"];
+pub(crate) const SELECTOR_FIELDS: [&str; 5] = ["node", "pick", "draw", "repeat", "point"];
 
 /// Runs candidate plans, and returns the first that still reproduces the failure, exactly as it was
 /// run.
 pub(crate) trait Oracle {
-    fn first_of(&mut self, plans: Vec<Value>) -> Option<Value>;
+    fn first_failing(&mut self, plans: Vec<Value>) -> Option<Value>;
 
     /// Whether the search budget is used up.
-    fn is_over(&self) -> bool;
+    fn is_exhausted(&self) -> bool;
 }
 
 /// Returns the smallest failing plan found.
-pub(crate) fn shrink(plan: Value, parts: &Parts, oracle: &mut impl Oracle) -> Value {
-    let mut search = Search { plan, oracle };
+pub(crate) fn shrink(plan: Value, parts: &ShrinkableParts, oracle: &mut impl Oracle) -> Value {
+    let mut search = Shrinker { plan, oracle };
     loop {
         let before = search.plan.clone();
         // Shrink the duration first: shorter runs are faster, and drop all later faults.
-        search.number("/chaos_ms", 0);
-        for (list, least) in parts.lists {
-            search.list(list, *least);
+        search.shrink_number("/chaos_ms", 0);
+        for (list, min) in parts.lists {
+            search.shrink_list(list, *min);
         }
         for option in parts.options {
             search.set(option, Value::Null);
         }
-        for (number, least) in parts.numbers {
-            search.number(number, *least);
+        for (number, min) in parts.numbers {
+            search.shrink_number(number, *min);
         }
         for list in parts.magnitudes {
-            search.magnitudes(list);
+            search.shrink_magnitudes(list);
         }
         for pause in parts.pauses {
-            for place in search.places(pause) {
-                search.pause(&place);
+            for target in search.expand_pattern(pause) {
+                search.lengthen_pause(&target);
             }
         }
-        if search.plan == before || search.oracle.is_over() {
+        if search.plan == before || search.oracle.is_exhausted() {
             return search.plan;
         }
     }
 }
 
-struct Search<'a, O> {
+struct Shrinker<'a, O> {
     plan: Value,
     oracle: &'a mut O,
 }
 
-impl<O: Oracle> Search<'_, O> {
+impl<O: Oracle> Shrinker<'_, O> {
     /// Returns the plan with `value` at `pointer`, or `None` if that changes nothing.
     fn with(&self, pointer: &str, value: Value) -> Option<Value> {
         let mut plan = self.plan.clone();
-        let place = plan.pointer_mut(pointer)?;
-        (*place != value).then(|| *place = value)?;
+        let target = plan.pointer_mut(pointer)?;
+        (*target != value).then(|| *target = value)?;
         Some(plan)
     }
 
     /// Adopts the first candidate that still fails. Returns whether there was one.
-    fn take(&mut self, plans: Vec<Value>) -> bool {
-        if plans.is_empty() || self.oracle.is_over() {
+    fn try_candidates(&mut self, plans: Vec<Value>) -> bool {
+        if plans.is_empty() || self.oracle.is_exhausted() {
             return false;
         }
-        let found = self.oracle.first_of(plans);
+        let found = self.oracle.first_failing(plans);
         found.map(|plan| self.plan = plan).is_some()
     }
 
     fn set(&mut self, pointer: &str, value: Value) -> bool {
         let plans = self.with(pointer, value).into_iter().collect();
-        self.take(plans)
+        self.try_candidates(plans)
     }
 
     /// Expands a pattern with `*` to JSON pointers.
-    fn places(&self, pattern: &str) -> Vec<String> {
+    fn expand_pattern(&self, pattern: &str) -> Vec<String> {
         match pattern.split_once("/*") {
             None => vec![pattern.to_owned()],
             Some((list, rest)) => {
@@ -96,18 +96,18 @@ impl<O: Oracle> Search<'_, O> {
     }
 
     /// Removes chunks of a list: first halves, then smaller chunks, down to single elements.
-    fn list(&mut self, pointer: &str, least: usize) {
+    fn shrink_list(&mut self, pointer: &str, min: usize) {
         let mut size = self.elements(pointer).len().div_ceil(2);
         while size > 0 {
             let all = self.elements(pointer);
             let without = |at: usize| {
                 let left = all.iter().take(at).chain(all.iter().skip(at + size));
                 let left: Vec<Value> = left.cloned().collect();
-                (left.len() >= least).then(|| self.with(pointer, left.into())).flatten()
+                (left.len() >= min).then(|| self.with(pointer, left.into())).flatten()
             };
             let plans: Vec<Value> = (0..all.len()).step_by(size).filter_map(without).collect();
-            if !self.take(plans) {
-                if self.oracle.is_over() {
+            if !self.try_candidates(plans) {
+                if self.oracle.is_exhausted() {
                     return;
                 }
                 size /= 2;
@@ -117,17 +117,17 @@ impl<O: Oracle> Search<'_, O> {
     }
 
     /// Reduces a number: tries the minimum first, then bisects between it and the current value.
-    fn number(&mut self, pointer: &str, least: u64) {
-        let now = |plan: &Value| plan.pointer(pointer).and_then(Value::as_u64);
-        let Some(mut high) = now(&self.plan).filter(|&high| high > least) else { return };
-        if self.set(pointer, least.into()) {
+    fn shrink_number(&mut self, pointer: &str, min: u64) {
+        let current = |plan: &Value| plan.pointer(pointer).and_then(Value::as_u64);
+        let Some(mut high) = current(&self.plan).filter(|&high| high > min) else { return };
+        if self.set(pointer, min.into()) {
             return;
         }
-        let mut low = least;
-        while high - low > (high / 8).max(1) && !self.oracle.is_over() {
+        let mut low = min;
+        while high - low > (high / 8).max(1) && !self.oracle.is_exhausted() {
             let middle = low + (high - low) / 2;
             if self.set(pointer, middle.into()) {
-                high = now(&self.plan).unwrap_or(middle);
+                high = current(&self.plan).unwrap_or(middle);
             } else {
                 low = middle;
             }
@@ -135,21 +135,21 @@ impl<O: Oracle> Search<'_, O> {
     }
 
     /// Reduces every number inside the elements of a list.
-    fn magnitudes(&mut self, pointer: &str) {
+    fn shrink_magnitudes(&mut self, pointer: &str) {
         let mut numbers = Vec::new();
         for (at, element) in self.elements(pointer).iter().enumerate() {
-            within(element, &format!("{pointer}/{at}"), &mut numbers);
+            collect_numbers(element, &format!("{pointer}/{at}"), &mut numbers);
         }
         for number in numbers {
-            self.number(&number, 0);
+            self.shrink_number(&number, 0);
         }
     }
 
-    fn pause(&mut self, pointer: &str) {
-        let Some(now) = self.plan.pointer(pointer).and_then(Value::as_u64) else { return };
+    fn lengthen_pause(&mut self, pointer: &str) {
+        let Some(current) = self.plan.pointer(pointer).and_then(Value::as_u64) else { return };
         for times in [64, 8, 2] {
-            let longer = (now * times).min(PAUSE_MAX);
-            if longer > now && self.set(pointer, longer.into()) {
+            let longer = (current * times).min(PAUSE_MAX);
+            if longer > current && self.set(pointer, longer.into()) {
                 return;
             }
         }
@@ -157,17 +157,19 @@ impl<O: Oracle> Search<'_, O> {
 }
 
 /// Collects the pointers of all numbers inside `value`, except selector fields.
-fn within(value: &Value, pointer: &str, places: &mut Vec<String>) {
+fn collect_numbers(value: &Value, pointer: &str, pointers: &mut Vec<String>) {
     match value {
-        Value::Number(_) => places.push(pointer.to_owned()),
+        Value::Number(_) => pointers.push(pointer.to_owned()),
         Value::Array(all) => {
             for (at, one) in all.iter().enumerate() {
-                within(one, &format!("{pointer}/{at}"), places);
+                collect_numbers(one, &format!("{pointer}/{at}"), pointers);
             }
         }
         Value::Object(all) => {
-            for (name, one) in all.iter().filter(|(name, _)| !CHOICES.contains(&name.as_str())) {
-                within(one, &format!("{pointer}/{name}"), places);
+            for (name, one) in
+                all.iter().filter(|(name, _)| !SELECTOR_FIELDS.contains(&name.as_str()))
+            {
+                collect_numbers(one, &format!("{pointer}/{name}"), pointers);
             }
         }
         Value::Null | Value::Bool(_) | Value::String(_) => {}
@@ -180,7 +182,7 @@ mod tests {
 
     use super::*;
 
-    const PARTS: Parts = Parts {
+    const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[("/faults", 0), ("/starts_ms", 1)],
         options: &["/greedy"],
         numbers: &[("/clients", 1)],
@@ -188,20 +190,20 @@ mod tests {
         pauses: &["/pause_ms", "/publishers/*/pause_ms"],
     };
 
-    struct Asked<F> {
-        shows: F,
+    struct PredicateOracle<F> {
+        fails: F,
         runs: u64,
-        most: u64,
+        runs_max: u64,
     }
 
-    impl<F: Fn(&Value) -> bool> Oracle for Asked<F> {
-        fn first_of(&mut self, plans: Vec<Value>) -> Option<Value> {
+    impl<F: Fn(&Value) -> bool> Oracle for PredicateOracle<F> {
+        fn first_failing(&mut self, plans: Vec<Value>) -> Option<Value> {
             self.runs += plans.len() as u64;
-            plans.into_iter().find(|plan| (self.shows)(plan))
+            plans.into_iter().find(|plan| (self.fails)(plan))
         }
 
-        fn is_over(&self) -> bool {
-            self.runs >= self.most
+        fn is_exhausted(&self) -> bool {
+            self.runs >= self.runs_max
         }
     }
 
@@ -215,8 +217,8 @@ mod tests {
         })
     }
 
-    fn smallest(shows: impl Fn(&Value) -> bool) -> Value {
-        shrink(plan(), &PARTS, &mut Asked { shows, runs: 0, most: u64::MAX })
+    fn smallest(fails: impl Fn(&Value) -> bool) -> Value {
+        shrink(plan(), &PARTS, &mut PredicateOracle { fails, runs: 0, runs_max: u64::MAX })
     }
 
     fn pauses(plan: &Value) -> Vec<u64> {
@@ -225,13 +227,13 @@ mod tests {
     }
 
     #[test]
-    fn two_faults_of_sixty_and_two_nodes_of_five_are_left() {
-        let shows = |plan: &Value| {
+    fn shrinks_to_the_two_faults_and_two_nodes_needed() {
+        let fails = |plan: &Value| {
             let long = pauses(plan).into_iter().filter(|&ms| ms >= 7_000).count();
             long >= 2 && plan["starts_ms"].as_array().expect("a list").len() >= 2
         };
-        let small = smallest(shows);
-        assert!(shows(&small));
+        let small = smallest(fails);
+        assert!(fails(&small));
         let left = pauses(&small);
         assert_eq!(left.len(), 2);
         assert!(left.iter().all(|ms| (7_000..8_000).contains(ms)), "{left:?}");
@@ -244,23 +246,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_size_stays() {
+    fn selectors_version_and_seed_are_not_shrunk() {
         let small = smallest(|plan| !pauses(plan).is_empty());
         assert_eq!(small["faults"][0]["what"]["pause"], json!({"node": 99, "for_ms": 0}));
         assert_eq!((&small["version"], &small["seed"]), (&json!(7), &json!(42)));
     }
 
     #[test]
-    fn what_nothing_can_be_taken_from_is_as_it_was() {
+    fn minimal_plan_is_unchanged() {
         assert_eq!(smallest(|tried| *tried == plan()), plan());
     }
 
     #[test]
-    fn who_is_out_of_time_has_the_smallest_so_far() {
-        let mut asked = Asked { shows: |_: &Value| true, runs: 0, most: 1 };
-        let small = shrink(plan(), &PARTS, &mut asked);
+    fn exhausted_budget_returns_the_smallest_plan_so_far() {
+        let mut oracle = PredicateOracle { fails: |_: &Value| true, runs: 0, runs_max: 1 };
+        let small = shrink(plan(), &PARTS, &mut oracle);
         assert_eq!(small["chaos_ms"], 0);
         assert_eq!(small["faults"], plan()["faults"]);
-        assert_eq!(asked.runs, 1);
+        assert_eq!(oracle.runs, 1);
     }
 }

@@ -6,7 +6,7 @@ pub(crate) mod single_node;
 
 /// Calls `run` on a new thread. Hash maps take their keys from the first simulation on their
 /// thread, so each run needs its own thread to be independent of earlier runs.
-pub(crate) fn apart<T: Send>(run: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn on_new_thread<T: Send>(run: impl FnOnce() -> T + Send) -> T {
     let ran = std::thread::scope(|scope| scope.spawn(run).join());
     ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -4,44 +4,48 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::broker::log::{Draft, Envelope, Submission, Terms};
+use crate::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
 use crate::broker::status::{AdmissionStatus, LoadLevel};
 use crate::ids::Source;
 use crate::time::{Now, Time};
 
 const TOPIC: &str = "_events";
 /// The minimum time between events. Changes within it are merged into one event.
-const PAUSE: Duration = Duration::from_secs(1);
-const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const EVENT_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Creates an event when the load becomes high or severe, and when it is calm again.
 #[derive(Debug)]
-pub(super) struct Announcer {
+pub(super) struct LoadAnnouncer {
     /// The name of the shard, which makes event ids unique.
     name: String,
-    told: LoadLevel,
+    announced: LoadLevel,
     /// The current level. An elevated load counts as the level that was last announced.
     level: LoadLevel,
     last: Option<Time>,
     count: u64,
 }
 
-impl Announcer {
+impl LoadAnnouncer {
     pub(super) fn new(name: String) -> Self {
-        Self { name, told: LoadLevel::Calm, level: LoadLevel::Calm, last: None, count: 0 }
+        Self { name, announced: LoadLevel::Calm, level: LoadLevel::Calm, last: None, count: 0 }
     }
 
     /// Returns an event if the level has changed and `INTERVAL_MIN` has passed since the last one.
     /// A change to elevated creates no event; the return to calm does.
-    pub(super) fn announce(&mut self, now: Now, status: &AdmissionStatus) -> Option<Submission> {
+    pub(super) fn announce(
+        &mut self,
+        now: Now,
+        status: &AdmissionStatus,
+    ) -> Option<PublishRequest> {
         self.level = match status.level {
-            LoadLevel::Elevated => self.told,
+            LoadLevel::Elevated => self.announced,
             level @ (LoadLevel::Calm | LoadLevel::High | LoadLevel::Severe) => level,
         };
-        if self.level == self.told || self.wakeup().is_some_and(|at| at > now.since_start) {
+        if self.level == self.announced || self.wakeup().is_some_and(|at| at > now.since_start) {
             return None;
         }
-        (self.told, self.last) = (self.level, Some(now.since_start));
+        (self.announced, self.last) = (self.level, Some(now.since_start));
         self.count += 1;
         let payload = format!(
             "{{\"event\":\"load\",\"level\":\"{}\",\"waiting_bytes\":{},\"waiting_clients\":{},\
@@ -60,13 +64,13 @@ impl Announcer {
         let draft = Draft { envelope, payload: Bytes::from(payload) };
         let source = Source::NODE;
         let topic = TOPIC.parse().expect("the events topic has a valid name");
-        let terms = Terms { ttl: Some(KEPT), ..Terms::default() };
-        Some(Submission { source, topic, draft, terms })
+        let options = PublishOptions { ttl: Some(EVENT_TTL), ..PublishOptions::default() };
+        Some(PublishRequest { source, topic, draft, terms: options })
     }
 
     /// The time at which a deferred event is due.
     pub(super) fn wakeup(&self) -> Option<Time> {
-        let last = self.last.filter(|_| self.level != self.told)?;
-        Some(last + PAUSE)
+        let last = self.last.filter(|_| self.level != self.announced)?;
+        Some(last + INTERVAL_MIN)
     }
 }

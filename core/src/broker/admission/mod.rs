@@ -10,31 +10,34 @@
 //! one greedy client fills half of the queue and leaves the other half to the rest.
 
 mod events;
-mod lobby;
-mod turns;
+mod fair_queue;
+mod queue;
 mod window;
 
 use std::time::Duration;
 
-pub(crate) use lobby::Waiting;
-pub use turns::Turns;
-pub use window::Window;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::broker::admission::*;
+pub use fair_queue::FairQueue;
+pub(crate) use queue::QueuedPublishes;
+pub use window::AdmissionWindow;
 
-use self::events::Announcer;
-use self::lobby::{Full, Lobby};
-use self::window::RATE_MIN;
-use super::log::Submission;
+use super::log::PublishRequest;
 use super::options::ShardOptions;
 use super::request::ReplyTo;
 use super::status::{AdmissionStatus, LoadLevel};
 use crate::error::Refused;
 use crate::ids::Source;
 use crate::time::{Now, Time};
+use events::LoadAnnouncer;
+use queue::{AdmissionQueue, QueueLimit};
+use window::RATE_MIN;
 
 /// The minimum size of the window, in bytes.
 const WINDOW_MIN: usize = 64 << 10;
 /// The longest time that a publish waits in the admission queue before it is rejected.
-pub(crate) const LOBBY_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const ADMISSION_WAIT: Duration = Duration::from_secs(5);
 /// The queue fill levels, in eighths, from which the load is high and severe. One greedy client
 /// fills four eighths, three fill six, and seven fill seven.
 const HIGH_EIGHTHS: usize = 4;
@@ -43,44 +46,54 @@ const SEVERE_EIGHTHS: usize = 7;
 /// The admission controller of a shard.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    window: Window,
-    lobby: Lobby,
-    announcer: Announcer,
+    window: AdmissionWindow,
+    queue: AdmissionQueue,
+    announcer: LoadAnnouncer,
 }
 
 impl Admission {
     /// Creates the controller. `name` must identify the shard among all boots of all nodes.
     pub(crate) fn new(options: &ShardOptions, name: String) -> Self {
-        let window = Window::new(WINDOW_MIN, options.in_flight_bytes);
-        Self { window, lobby: Lobby::new(options.waiting_bytes), announcer: Announcer::new(name) }
+        let window = AdmissionWindow::new(WINDOW_MIN, options.in_flight_bytes);
+        Self {
+            window,
+            queue: AdmissionQueue::new(options.waiting_bytes),
+            announcer: LoadAnnouncer::new(name),
+        }
     }
 
     /// Whether a publish may bypass the queue while `in_flight` bytes are not yet durable.
     pub(crate) fn is_open(&self, in_flight: usize) -> bool {
-        self.lobby.is_empty() && self.window.is_open(in_flight)
+        self.queue.is_empty() && self.window.is_open(in_flight)
     }
 
     /// Queues publishes, or returns them with the reason for their rejection.
-    pub(crate) fn wait(&mut self, waiting: Waiting, now: Now) -> Result<(), (Waiting, Refused)> {
-        self.window.is_short();
-        let (clients, rate) = (self.lobby.clients().max(1), self.window.rate());
-        let lasts = |bytes: usize, sharers: usize| {
+    pub(crate) fn enqueue(
+        &mut self,
+        waiting: QueuedPublishes,
+        now: Now,
+    ) -> Result<(), (QueuedPublishes, Refused)> {
+        self.window.mark_saturated();
+        let (clients, rate) = (self.queue.clients().max(1), self.window.rate());
+        let drain_time = |bytes: usize, client_count: usize| {
             let rate = rate.unwrap_or(RATE_MIN);
-            Duration::from_millis((bytes * sharers) as u64 * 1_000 / rate)
+            Duration::from_millis((bytes * client_count) as u64 * 1_000 / rate)
         };
-        let own = self.lobby.held_by(source(&waiting.messages));
-        let result = if rate.is_some() && lasts(own, clients) > LOBBY_WAIT {
+        let own = self.queue.bytes_of(source(&waiting.messages));
+        let result = if rate.is_some() && drain_time(own, clients) > ADMISSION_WAIT {
             // The publish would time out in the queue, so reject it now. This needs a measured
             // rate: no publish is rejected on the default estimate.
-            Err((waiting, Full::Client(own)))
+            Err((waiting, QueueLimit::Client(own)))
         } else {
-            self.lobby.enter(waiting, now.since_start + LOBBY_WAIT)
+            self.queue.push(waiting, now.since_start + ADMISSION_WAIT)
         };
-        result.map_err(|(waiting, full)| {
-            let refused = match full {
-                Full::Client(held) => Refused::OverShare { retry_after: lasts(held, clients) },
-                Full::Topic(held) | Full::Node(held) => {
-                    Refused::Busy { retry_after: lasts(held, 1) }
+        result.map_err(|(waiting, limit)| {
+            let refused = match limit {
+                QueueLimit::Client(held) => {
+                    Refused::OverShare { retry_after: drain_time(held, clients) }
+                }
+                QueueLimit::Topic(held) | QueueLimit::Node(held) => {
+                    Refused::Busy { retry_after: drain_time(held, 1) }
                 }
             };
             (waiting, refused)
@@ -88,36 +101,36 @@ impl Admission {
     }
 
     /// Dequeues the next publishes, if the window is open.
-    pub(crate) fn next(&mut self, in_flight: usize) -> Option<Waiting> {
-        if self.window.is_open(in_flight) { self.lobby.next() } else { None }
+    pub(crate) fn next(&mut self, in_flight: usize) -> Option<QueuedPublishes> {
+        if self.window.is_open(in_flight) { self.queue.next() } else { None }
     }
 
     /// Removes queued publishes whose deadline has passed, and returns them with their error.
-    pub(crate) fn give_up(&mut self, now: Time) -> Option<(Waiting, Refused)> {
-        let waiting = self.lobby.give_up(now)?;
-        Some((waiting, Refused::Busy { retry_after: LOBBY_WAIT }))
+    pub(crate) fn pop_expired(&mut self, now: Time) -> Option<(QueuedPublishes, Refused)> {
+        let waiting = self.queue.pop_expired(now)?;
+        Some((waiting, Refused::Busy { retry_after: ADMISSION_WAIT }))
     }
 
     /// Updates the window. `submitted` is the total since the shard started, of which `in_flight`
     /// bytes are not yet durable.
-    pub(crate) fn observe(&mut self, now: Now, entered: u64, in_flight: usize) {
-        self.window.observe(now.since_start, entered, in_flight);
+    pub(crate) fn observe(&mut self, now: Now, submitted: u64, in_flight: usize) {
+        self.window.observe(now.since_start, submitted, in_flight);
     }
 
     /// Returns a load event to publish, if one is due.
-    pub(crate) fn announce(&mut self, now: Now) -> Option<Submission> {
+    pub(crate) fn announce(&mut self, now: Now) -> Option<PublishRequest> {
         let status = self.status();
         self.announcer.announce(now, &status)
     }
 
     /// The bytes in the queue.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        self.lobby.bytes()
+        self.queue.bytes()
     }
 
     pub(crate) fn status(&self) -> AdmissionStatus {
-        let (waiting, room) = (self.lobby.bytes(), self.lobby.room());
-        let level = match waiting * 8 / room.max(1) {
+        let (waiting, capacity) = (self.queue.bytes(), self.queue.capacity());
+        let level = match waiting * 8 / capacity.max(1) {
             0 if waiting == 0 => LoadLevel::Calm,
             eighths if eighths < HIGH_EIGHTHS => LoadLevel::Elevated,
             eighths if eighths < SEVERE_EIGHTHS => LoadLevel::High,
@@ -126,7 +139,7 @@ impl Admission {
         AdmissionStatus {
             level,
             waiting_bytes: waiting as u64,
-            waiting_clients: self.lobby.clients() as u64,
+            waiting_clients: self.queue.clients() as u64,
             window_bytes: self.window.limit() as u64,
             commit_latency: self.window.latency(),
         }
@@ -134,15 +147,15 @@ impl Admission {
 
     /// The next time at which a queued publish expires or a deferred load event is due.
     pub(crate) fn wakeup(&self) -> Option<Time> {
-        [self.lobby.wakeup(), self.announcer.wakeup()].into_iter().flatten().min()
+        [self.queue.wakeup(), self.announcer.wakeup()].into_iter().flatten().min()
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.lobby.check()
+        self.queue.check()
     }
 }
 
 /// The client that sent these publishes. They belong to one request, so they share a client.
-pub(crate) fn source(messages: &[(ReplyTo, Submission)]) -> Source {
+pub(crate) fn source(messages: &[(ReplyTo, PublishRequest)]) -> Source {
     messages.first().map_or(Source::NODE, |(_, submission)| submission.source)
 }

@@ -13,27 +13,27 @@ use crate::time::Time;
 /// The initial window in bytes, clamped to the window's bounds.
 const LIMIT_START: usize = 1 << 20;
 /// The smallest factor by which one probe multiplies the window.
-const SHRINK_MOST: f64 = 0.125;
+const SHRINK_FACTOR_MIN: f64 = 0.125;
 /// The bounds of the latency target, above which the window shrinks.
 const TARGET_MIN: Duration = Duration::from_millis(10);
 const TARGET_MAX: Duration = Duration::from_millis(250);
 /// The latency target as a multiple of the fastest commit.
-const TARGET_OF_QUICKEST: u32 = 4;
+const TARGET_FACTOR: u32 = 4;
 /// The fastest commit time ages by one part in this many with each unsaturated probe.
-const FORGETTING: u32 = 64;
+const DECAY_PROBES: u32 = 64;
 /// The lower bound of the estimated write rate, in bytes per second.
 pub(super) const RATE_MIN: u64 = 1 << 20;
 
 /// An adaptive limit on the bytes in flight to the disk.
 #[derive(Debug)]
-pub struct Window {
+pub struct AdmissionWindow {
     limit: usize,
     min: usize,
     max: usize,
     probe: Option<Probe>,
     /// Whether a publish has had to wait since the last probe ended.
-    short: bool,
-    quickest: Duration,
+    saturated: bool,
+    fastest: Duration,
     latency: Duration,
     /// The smoothed write rate in bytes per second, measured only while saturated.
     rate: Option<u64>,
@@ -49,13 +49,13 @@ struct Probe {
     durable: u64,
 }
 
-impl Window {
+impl AdmissionWindow {
     /// Creates a window that stays between `min` and `max` bytes.
     #[must_use]
     pub fn new(min: usize, max: usize) -> Self {
-        let (limit, quickest) = (LIMIT_START.max(min).min(max), TARGET_MIN);
+        let (limit, fastest) = (LIMIT_START.max(min).min(max), TARGET_MIN);
         let (latency, rate, min) = (Duration::ZERO, None, min.min(max));
-        Self { limit, min, max, probe: None, short: false, quickest, latency, rate }
+        Self { limit, min, max, probe: None, saturated: false, fastest, latency, rate }
     }
 
     /// Whether more bytes may be submitted. Writes are not split, so the last may exceed the
@@ -65,45 +65,45 @@ impl Window {
     }
 
     /// Records that a publish had to wait for the window.
-    pub fn is_short(&mut self) {
-        self.short = true;
+    pub fn mark_saturated(&mut self) {
+        self.saturated = true;
     }
 
     /// Advances the probe. `submitted` is the total since the start, of which `in_flight` bytes are
     /// not yet durable.
-    pub fn observe(&mut self, now: Time, entered: u64, in_flight: usize) {
-        let durable = entered - in_flight as u64;
+    pub fn observe(&mut self, now: Time, submitted: u64, in_flight: usize) {
+        let durable = submitted - in_flight as u64;
         if let Some(probe) = self.probe
             && durable >= probe.mark
         {
             self.probe = None;
-            let took = now.since(probe.began).max(Duration::from_micros(1));
-            self.adjust(took, durable - probe.durable);
-            self.short = false;
+            let elapsed = now.since(probe.began).max(Duration::from_micros(1));
+            self.adjust(elapsed, durable - probe.durable);
+            self.saturated = false;
         }
         if self.probe.is_none() && in_flight > 0 {
-            self.probe = Some(Probe { began: now, mark: entered, durable });
+            self.probe = Some(Probe { began: now, mark: submitted, durable });
         }
     }
 
-    fn adjust(&mut self, took: Duration, bytes: u64) {
-        self.latency = (self.latency * 7 + took) / 8;
+    fn adjust(&mut self, elapsed: Duration, bytes: u64) {
+        self.latency = (self.latency * 7 + elapsed) / 8;
         // The minimum window measures only the disk. A larger, saturated window also measures its
         // own queueing delay, which must not raise the target.
-        self.quickest = match self.short {
-            _ if self.limit <= self.min => took,
-            true => self.quickest.min(took),
-            false => (self.quickest + self.quickest / FORGETTING).min(took),
+        self.fastest = match self.saturated {
+            _ if self.limit <= self.min => elapsed,
+            true => self.fastest.min(elapsed),
+            false => (self.fastest + self.fastest / DECAY_PROBES).min(elapsed),
         };
-        if self.short {
-            let rate = bytes as f64 / took.as_secs_f64();
+        if self.saturated {
+            let rate = bytes as f64 / elapsed.as_secs_f64();
             self.rate = Some(self.rate.map_or(rate as u64, |old| (old * 7 + rate as u64) / 8));
         }
-        let target = (self.quickest * TARGET_OF_QUICKEST).clamp(TARGET_MIN, TARGET_MAX);
-        if took > target {
-            let share = (target.as_secs_f64() / took.as_secs_f64()).max(SHRINK_MOST);
+        let target = (self.fastest * TARGET_FACTOR).clamp(TARGET_MIN, TARGET_MAX);
+        if elapsed > target {
+            let share = (target.as_secs_f64() / elapsed.as_secs_f64()).max(SHRINK_FACTOR_MIN);
             self.limit = ((self.limit as f64 * share) as usize).max(self.min);
-        } else if self.short {
+        } else if self.saturated {
             self.limit = (self.limit + self.limit / 4).min(self.max);
         }
     }
@@ -132,23 +132,23 @@ mod tests {
     const MIN: usize = 64 << 10;
 
     /// Runs a window against a saturated disk with `delay` per commit and `rate` bytes per second.
-    fn settle(delay: Duration, rate: usize) -> Window {
-        let mut window = Window::new(MIN, 64 << 20);
-        let (mut now, mut entered) = (Time(1), 0);
+    fn converge(delay: Duration, rate: usize) -> AdmissionWindow {
+        let mut window = AdmissionWindow::new(MIN, 64 << 20);
+        let (mut now, mut submitted) = (Time(1), 0);
         for _ in 0..400 {
             let batch = window.limit();
-            entered += batch as u64;
-            window.observe(now, entered, batch);
-            window.is_short();
+            submitted += batch as u64;
+            window.observe(now, submitted, batch);
+            window.mark_saturated();
             now = now + delay + Duration::from_secs_f64(batch as f64 / rate as f64);
-            window.observe(now, entered, 0);
+            window.observe(now, submitted, 0);
         }
         window
     }
 
     #[test]
     fn a_fast_disk_gets_large_batches() {
-        let window = settle(Duration::from_micros(200), 400 << 20);
+        let window = converge(Duration::from_micros(200), 400 << 20);
         assert!(window.limit() > 2 << 20, "{}", window.limit());
         assert!(window.latency() < 5 * TARGET_MIN, "{:?}", window.latency());
         let rate = window.rate().expect("the window was saturated") >> 20;
@@ -157,28 +157,28 @@ mod tests {
 
     #[test]
     fn a_slow_disk_gets_no_long_queue() {
-        let window = settle(Duration::from_millis(5), 10 << 20);
+        let window = converge(Duration::from_millis(5), 10 << 20);
         assert!(window.limit() < 1 << 20, "{}", window.limit());
         assert!(window.latency() < 5 * TARGET_MIN, "{:?}", window.latency());
     }
 
     #[test]
     fn a_disk_with_slow_syncs_is_not_starved() {
-        let window = settle(Duration::from_millis(60), 100 << 20);
+        let window = converge(Duration::from_millis(60), 100 << 20);
         let rate = window.rate().expect("the window was saturated") >> 20;
         assert!(rate > 30, "{rate} of 100 MiB/s");
     }
 
     #[test]
-    fn it_keeps_within_its_bounds() {
-        assert!(settle(Duration::from_secs(2), 1 << 20).limit() >= MIN);
-        assert!(settle(Duration::from_micros(1), usize::MAX).limit() <= 64 << 20);
-        assert_eq!(Window::new(MIN, 1_000).limit(), 1_000);
+    fn window_stays_within_its_bounds() {
+        assert!(converge(Duration::from_secs(2), 1 << 20).limit() >= MIN);
+        assert!(converge(Duration::from_micros(1), usize::MAX).limit() <= 64 << 20);
+        assert_eq!(AdmissionWindow::new(MIN, 1_000).limit(), 1_000);
     }
 
     #[test]
-    fn it_does_not_grow_while_nobody_waits() {
-        let mut window = Window::new(MIN, 64 << 20);
+    fn window_does_not_grow_unless_saturated() {
+        let mut window = AdmissionWindow::new(MIN, 64 << 20);
         for step in 0..100 {
             window.observe(Time(step * 2_000 + 1), step + 1, 1);
             window.observe(Time(step * 2_000 + 1_001), step + 1, 0);

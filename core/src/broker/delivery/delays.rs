@@ -9,12 +9,12 @@ use crate::time::WallTime;
 ///
 /// Invariant: both sets contain the same messages.
 #[derive(Debug, Default)]
-pub(crate) struct Delays {
+pub(crate) struct DelayQueue {
     by_time: BTreeSet<(WallTime, Offset)>,
     offsets: BTreeSet<Offset>,
 }
 
-impl Delays {
+impl DelayQueue {
     pub(crate) fn insert(&mut self, due: WallTime, offset: Offset) {
         if self.offsets.insert(offset) {
             self.by_time.insert((due, offset));

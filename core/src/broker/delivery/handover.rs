@@ -1,7 +1,7 @@
 //! Tracks lease changes during a handover, so that they can be logged for the next leader.
 
-use super::{Deliveries, Moment, NOTE_ITEMS_MAX};
-use crate::broker::log::{LeaseChange, Note};
+use super::{Deliveries, InputTime, RECORD_ITEMS_MAX};
+use crate::broker::log::{ControlRecord, LeaseChange};
 use crate::ids::{Offset, SubscriptionId};
 
 impl Deliveries {
@@ -31,16 +31,19 @@ impl Deliveries {
     }
 
     /// Returns the control records for the leases that changed since the last call.
-    pub(crate) fn flush_leases(&mut self, now: Moment) -> Vec<Note> {
-        let mut notes = Vec::new();
+    pub(crate) fn flush_leases(&mut self, now: InputTime) -> Vec<ControlRecord> {
+        let mut records = Vec::new();
         for (id, offsets) in self.changed_leases.as_mut().map(std::mem::take).unwrap_or_default() {
             let Some(subscriber) = self.subscribers.get(&id) else { continue };
             let changes = offsets.into_iter().filter_map(|at| subscriber.lease_change(at, now));
             let changes: Vec<LeaseChange> = changes.collect();
-            for chunk in changes.chunks(NOTE_ITEMS_MAX) {
-                notes.push(Note::Leases { subscription: id.clone(), changes: chunk.to_vec() });
+            for chunk in changes.chunks(RECORD_ITEMS_MAX) {
+                records.push(ControlRecord::Leases {
+                    subscription: id.clone(),
+                    changes: chunk.to_vec(),
+                });
             }
         }
-        notes
+        records
     }
 }

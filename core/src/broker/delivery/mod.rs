@@ -14,20 +14,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::delays::Delays;
-use self::priorities::PriorityIndex;
-use self::subscriber::LogIndex;
-pub use self::subscriber::{
-    NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX, WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX,
-};
-pub(crate) use self::subscriber::{Next, Run, Subscriber};
 pub use super::request::AckToken;
+use super::request::Settlement;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::delivery::*;
-use super::request::Verdict;
+use delays::DelayQueue;
+use priorities::PriorityIndex;
+use subscriber::LogIndex;
+pub use subscriber::{
+    NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX, WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX,
+};
+pub(crate) use subscriber::{OffsetRange, RetryStep, Subscriber};
 
-use super::log::{Attempt, Cursor, Note, Record, Runs};
+use super::log::{Attempt, ControlRecord, Cursor, RangeSet, Record};
 use super::status::Backlog;
 use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, Offset, Priority, SubscriptionId};
@@ -39,20 +39,20 @@ pub const PROGRESS_DELAY: Duration = Duration::from_millis(50);
 /// The maximum bytes in one delivery. The last message may exceed the limit.
 pub const DELIVERY_BYTES_MAX: usize = 4 << 20;
 /// The maximum attempts, lease changes or acknowledged ranges in one control record.
-const NOTE_ITEMS_MAX: usize = 1_000;
+const RECORD_ITEMS_MAX: usize = 1_000;
 /// The backoff after a failure to store a dead letter.
-const BURIAL_PAUSE: Duration = Duration::from_secs(1);
+const DEAD_LETTER_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The time of an input, on the node's monotonic clock and in cluster time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
+pub(crate) struct InputTime {
     pub(crate) time: Time,
     pub(crate) cluster: WallTime,
 }
 
 /// A message to be dead-lettered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Burial {
+pub(crate) struct DeadLetter {
     pub(crate) subscription: SubscriptionId,
     /// The metadata change that created the subscription.
     pub(crate) created: ChangeIndex,
@@ -64,7 +64,7 @@ pub(crate) struct Burial {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Given {
+pub(crate) struct DeliveryOutcome {
     /// The messages to send, each with its attempt number.
     pub(crate) messages: Vec<(Record, u32)>,
     /// The number of messages skipped because their TTL expired.
@@ -81,15 +81,15 @@ pub(crate) struct Deliveries {
     deadlines: BTreeSet<(Time, SubscriptionId, Offset)>,
     /// The time at which each waiting retry becomes ready.
     parked: BTreeSet<(WallTime, SubscriptionId, Offset)>,
-    delays: Delays,
+    delays: DelayQueue,
     priorities: PriorityIndex,
     /// Acknowledgements that are not yet written.
-    dirty: BTreeMap<SubscriptionId, Runs>,
+    dirty: BTreeMap<SubscriptionId, RangeSet>,
     /// The time at which to write `dirty`.
     flush_at: Option<Time>,
-    burials: VecDeque<(SubscriptionId, Offset)>,
+    dead_letters: VecDeque<(SubscriptionId, Offset)>,
     /// The retry time of each dead letter that could not be stored.
-    burials_again: BTreeSet<(Time, SubscriptionId, Offset)>,
+    dead_letter_retries: BTreeSet<(Time, SubscriptionId, Offset)>,
     /// Subscriptions whose availability may have changed since the last `refresh`.
     touched: BTreeSet<SubscriptionId>,
     /// Subscriptions that had a deliverable message at the last `refresh`.
@@ -109,13 +109,14 @@ impl Deliveries {
         &mut self,
         subscription: &Arc<Subscription>,
         cursor: &Cursor,
-        buries: bool,
+        can_dead_letter: bool,
         inherited_end: Option<Offset>,
-        now: Moment,
+        now: InputTime,
     ) {
         let id = &subscription.id;
         if !self.subscribers.contains_key(id) {
-            let mut subscriber = Subscriber::new(subscription.clone(), cursor.clone(), buries);
+            let mut subscriber =
+                Subscriber::new(subscription.clone(), cursor.clone(), can_dead_letter);
             for (offset, next) in subscriber.resume(&self.priorities, now) {
                 self.schedule(id, offset, next);
             }
@@ -147,7 +148,7 @@ impl Deliveries {
     }
 
     /// Drops the state of a deleted subscription.
-    pub(crate) fn forget(&mut self, id: &SubscriptionId) {
+    pub(crate) fn remove_subscription(&mut self, id: &SubscriptionId) {
         if let Some(subscriber) = self.subscribers.remove(id) {
             for (deadline, offset) in subscriber.deadlines() {
                 self.deadlines.remove(&(deadline, id.clone(), offset));
@@ -167,18 +168,18 @@ impl Deliveries {
         *self = Self { touched: available.clone(), available, ..Self::default() };
     }
 
-    fn schedule(&mut self, id: &SubscriptionId, offset: Offset, next: Next) {
+    fn schedule(&mut self, id: &SubscriptionId, offset: Offset, next: RetryStep) {
         match next {
-            Next::Ready => {}
-            Next::Wait(_) if planted(Bug::PausesForgotten) => {}
-            Next::Wait(due) => {
+            RetryStep::Ready => {}
+            RetryStep::Wait(_) if planted(Bug::PausesForgotten) => {}
+            RetryStep::Wait(due) => {
                 self.parked.insert((due, id.clone(), offset));
             }
-            Next::Bury => self.burials.push_back((id.clone(), offset)),
+            RetryStep::DeadLetter => self.dead_letters.push_back((id.clone(), offset)),
         }
     }
 
-    pub(crate) fn committed(
+    pub(crate) fn on_message_committed(
         &mut self,
         offset: Offset,
         due: WallTime,
@@ -194,27 +195,27 @@ impl Deliveries {
     }
 
     /// Leases the next messages for a pull. A read-ahead reserves more than the pull will deliver.
-    pub(crate) fn take(
+    pub(crate) fn reserve(
         &mut self,
         id: &SubscriptionId,
         end: Offset,
         (count_max, is_read_ahead): (usize, bool),
         now: Time,
-    ) -> Vec<Run> {
+    ) -> Vec<OffsetRange> {
         let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| !self.is_paused) else {
             return Vec::new();
         };
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
-        let runs = subscriber.take(log, count_max, now);
-        if let Some(first) = runs.first() {
+        let ranges = subscriber.reserve(log, count_max, now);
+        if let Some(first) = ranges.first() {
             subscriber.read_ahead(is_read_ahead.then_some(first.from));
         }
         let deadline = now + subscriber.ack_wait();
-        for offset in runs.iter().flat_map(|run| run.offsets()) {
+        for offset in ranges.iter().flat_map(|range| range.offsets()) {
             self.deadlines.insert((deadline, id.clone(), offset));
         }
         self.touched.insert(id.clone());
-        runs
+        ranges
     }
 
     /// Completes the read of `ranges`, and pairs each message with its attempt number. Releases
@@ -223,18 +224,19 @@ impl Deliveries {
     pub(crate) fn deliver(
         &mut self,
         id: &SubscriptionId,
-        runs: &[Run],
+        ranges: &[OffsetRange],
         (records, superseded): (Vec<Record>, BTreeSet<Offset>),
         count_max: usize,
-        now: Moment,
+        now: InputTime,
         ttl_time: WallTime,
-    ) -> Given {
-        let mut given = Given::default();
-        let mut unread: BTreeSet<Offset> = runs.iter().flat_map(|run| run.offsets()).collect();
+    ) -> DeliveryOutcome {
+        let mut outcome = DeliveryOutcome::default();
+        let mut unread: BTreeSet<Offset> =
+            ranges.iter().flat_map(|range| range.offsets()).collect();
         unread.retain(|offset| !superseded.contains(offset));
         let mut unwanted: Vec<Offset> = superseded.into_iter().collect();
         let Some(subscriber) = self.subscribers.get_mut(id) else {
-            return given;
+            return outcome;
         };
         for record in records {
             let offset = record.header().offset;
@@ -242,15 +244,15 @@ impl Deliveries {
                 continue;
             }
             if record.header().timing.is_over(ttl_time) {
-                given.expired += 1;
+                outcome.expired += 1;
                 unwanted.push(offset);
-            } else if !subscriber.wants(&record) {
-                given.filtered += 1;
+            } else if !subscriber.passes_filter(&record) {
+                outcome.filtered += 1;
                 unwanted.push(offset);
-            } else if subscriber.is_full() || given.messages.len() >= count_max {
+            } else if subscriber.is_full() || outcome.messages.len() >= count_max {
                 continue;
-            } else if let Some(attempt) = subscriber.delivered(offset, record.len()) {
-                given.messages.push((record, attempt));
+            } else if let Some(attempt) = subscriber.mark_sent(offset, record.len()) {
+                outcome.messages.push((record, attempt));
             }
             unread.remove(&offset);
         }
@@ -258,11 +260,11 @@ impl Deliveries {
             self.release(id, offset);
         }
         for offset in unwanted {
-            self.done(id, offset, now.time);
+            self.acknowledge(id, offset, now.time);
         }
-        given.messages.iter().for_each(|(one, _)| self.lease_changed(id, one.header().offset));
+        outcome.messages.iter().for_each(|(one, _)| self.lease_changed(id, one.header().offset));
         self.touched.insert(id.clone());
-        given
+        outcome
     }
 
     /// Whether a limit keeps a subscription from receiving more messages.
@@ -290,14 +292,14 @@ impl Deliveries {
         }
     }
 
-    fn done(&mut self, id: &SubscriptionId, offset: Offset, now: Time) {
+    fn acknowledge(&mut self, id: &SubscriptionId, offset: Offset, now: Time) {
         let Some(subscriber) = self.subscribers.get_mut(id) else {
             return;
         };
         if let Some(deadline) = subscriber.acknowledge(offset) {
             self.deadlines.remove(&(deadline, id.clone(), offset));
         }
-        self.dirty.entry(id.clone()).or_default().cover(offset, offset.next());
+        self.dirty.entry(id.clone()).or_default().insert(offset, offset.next());
         self.flush_at.get_or_insert(now + PROGRESS_DELAY);
         self.touched.insert(id.clone());
     }
@@ -309,16 +311,16 @@ impl Deliveries {
         &mut self,
         id: &SubscriptionId,
         token: AckToken,
-        verdict: Verdict,
+        settlement: Settlement,
         end: Offset,
-        now: Moment,
+        now: InputTime,
     ) -> (bool, Option<Attempt>) {
         let AckToken { offset, attempt, .. } = token;
         let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| offset < end) else {
             return (false, None);
         };
-        match verdict {
-            Verdict::Ack => {
+        match settlement {
+            Settlement::Ack => {
                 let is_late = !subscriber.is_leased(offset, attempt);
                 if subscriber.cursor().contains(offset) || is_late && planted(Bug::LateAckDropped) {
                     return (true, None);
@@ -327,22 +329,22 @@ impl Deliveries {
                 // An ack next to an acknowledged range does not fragment the cursor further.
                 let fits = subscriber.cursor().touches(offset)
                     || !subscriber.is_fragmented(LogIndex { end, delayed, priorities });
-                let is_taken =
+                let is_accepted =
                     subscriber.was_delivered(offset) || subscriber.is_inherited(offset) && fits;
-                if !is_taken {
+                if !is_accepted {
                     return (false, None);
                 }
-                self.done(id, offset, now.time);
+                self.acknowledge(id, offset, now.time);
                 (true, None)
             }
-            Verdict::Nack { delay, dead_letter } => {
+            Settlement::Nack { delay, dead_letter } => {
                 if !subscriber.is_leased(offset, attempt) {
                     return (false, None);
                 }
                 let retried = self.retry(id, offset, (delay, dead_letter), now.cluster);
                 (retried.is_some(), retried)
             }
-            Verdict::Extend { by } => {
+            Settlement::Extend { by } => {
                 let to = now.time + by.unwrap_or_else(|| subscriber.ack_wait());
                 let Some(before) = subscriber.extend(offset, attempt, to) else {
                     return (false, None);
@@ -352,7 +354,7 @@ impl Deliveries {
                 self.lease_changed(id, offset);
                 (true, None)
             }
-            Verdict::Release => {
+            Settlement::Release => {
                 let is_leased = subscriber.is_leased(offset, attempt);
                 if is_leased {
                     self.release(id, offset);
@@ -367,18 +369,18 @@ impl Deliveries {
         &mut self,
         id: &SubscriptionId,
         offset: Offset,
-        (pause, rejected): (Option<Duration>, bool),
+        (backoff, rejected): (Option<Duration>, bool),
         now: WallTime,
     ) -> Option<Attempt> {
         let subscriber = self.subscribers.get_mut(id)?;
-        let (deadline, attempt) = subscriber.retry(offset, pause, rejected, now)?;
+        let (deadline, attempt) = subscriber.retry(offset, backoff, rejected, now)?;
         self.deadlines.remove(&(deadline, id.clone(), offset));
         self.touched.insert(id.clone());
         Some(attempt)
     }
 
     /// Ends expired leases. Returns the attempts to commit before the messages are redelivered.
-    pub(crate) fn expire(&mut self, now: Moment) -> Vec<Note> {
+    pub(crate) fn expire(&mut self, now: InputTime) -> Vec<ControlRecord> {
         let mut attempts: BTreeMap<SubscriptionId, Vec<Attempt>> = BTreeMap::new();
         while let Some((deadline, id, offset)) = self.deadlines.first().cloned() {
             if deadline > now.time {
@@ -396,12 +398,13 @@ impl Deliveries {
             let retried = self.retry(&id, offset, (None, false), now.cluster);
             attempts.entry(id).or_default().extend(retried);
         }
-        let notes = attempts.into_iter().flat_map(|(id, attempts)| attempt_notes(&id, &attempts));
-        notes.collect()
+        let records =
+            attempts.into_iter().flat_map(|(id, attempts)| attempt_records(&id, &attempts));
+        records.collect()
     }
 
     /// Makes delayed messages, retries and failed dead letters ready once they are due.
-    pub(crate) fn mature(&mut self, now: Moment) {
+    pub(crate) fn release_due(&mut self, now: InputTime) {
         while let Some(offset) = self.delays.pop(now.cluster) {
             let priority = self.priorities.priority_of(offset);
             for subscriber in self.subscribers.values_mut() {
@@ -412,18 +415,19 @@ impl Deliveries {
         while self.parked.first().is_some_and(|(due, ..)| *due <= now.cluster) {
             let (_, id, offset) = self.parked.pop_first().expect("the set is not empty");
             if let Some(subscriber) = self.subscribers.get_mut(&id) {
-                subscriber.matured(offset, now.cluster);
+                subscriber.on_retry_due(offset, now.cluster);
             }
             self.touched.insert(id);
         }
-        while self.burials_again.first().is_some_and(|(at, ..)| *at <= now.time) {
-            let (_, id, offset) = self.burials_again.pop_first().expect("the set is not empty");
-            self.burials.push_back((id, offset));
+        while self.dead_letter_retries.first().is_some_and(|(at, ..)| *at <= now.time) {
+            let (_, id, offset) =
+                self.dead_letter_retries.pop_first().expect("the set is not empty");
+            self.dead_letters.push_back((id, offset));
         }
     }
 
     /// Returns the records for unwritten acknowledgements once `PROGRESS_DELAY` has passed.
-    pub(crate) fn flush(&mut self, now: Time) -> Vec<Note> {
+    pub(crate) fn flush(&mut self, now: Time) -> Vec<ControlRecord> {
         if self.flush_at.is_none_or(|at| at > now) {
             return Vec::new();
         }
@@ -431,21 +435,21 @@ impl Deliveries {
     }
 
     /// Returns the records for all unwritten acknowledgements.
-    pub(crate) fn flush_now(&mut self) -> Vec<Note> {
+    pub(crate) fn flush_now(&mut self) -> Vec<ControlRecord> {
         self.flush_at = None;
-        let mut notes = Vec::new();
-        for (subscription, runs) in std::mem::take(&mut self.dirty) {
-            let runs: Vec<(Offset, Offset)> = runs.iter().collect();
-            for acked in runs.chunks(NOTE_ITEMS_MAX) {
+        let mut records = Vec::new();
+        for (subscription, ranges) in std::mem::take(&mut self.dirty) {
+            let ranges: Vec<(Offset, Offset)> = ranges.iter().collect();
+            for acked in ranges.chunks(RECORD_ITEMS_MAX) {
                 let (subscription, acked) = (subscription.clone(), acked.to_vec());
-                notes.push(Note::Progress { subscription, acked });
+                records.push(ControlRecord::Progress { subscription, acked });
             }
         }
-        notes
+        records
     }
 
     /// Makes each message ready, parks it or dead-letters it, now that its attempt is committed.
-    pub(crate) fn attempts_committed(
+    pub(crate) fn on_attempts_committed(
         &mut self,
         id: &SubscriptionId,
         attempts: &[Attempt],
@@ -454,41 +458,49 @@ impl Deliveries {
         let Some(subscriber) = self.subscribers.get_mut(id) else {
             return;
         };
-        let next = |attempt: &Attempt| Some((attempt.offset, subscriber.committed(attempt, now)?));
-        let next: Vec<(Offset, Next)> = attempts.iter().filter_map(next).collect();
+        let next = |attempt: &Attempt| {
+            Some((attempt.offset, subscriber.on_attempt_committed(attempt, now)?))
+        };
+        let next: Vec<(Offset, RetryStep)> = attempts.iter().filter_map(next).collect();
         next.into_iter().for_each(|(offset, next)| self.schedule(id, offset, next));
         self.touched.insert(id.clone());
     }
 
-    pub(crate) fn next_burial(&mut self) -> Option<Burial> {
-        while let Some((subscription, offset)) = self.burials.pop_front() {
+    pub(crate) fn next_dead_letter(&mut self) -> Option<DeadLetter> {
+        while let Some((subscription, offset)) = self.dead_letters.pop_front() {
             let subscriber = self.subscribers.get(&subscription);
-            let burying = subscriber.and_then(|held| Some((held.is_burying(offset)?, held)));
-            if let Some((rejected, subscriber)) = burying {
+            let dead_lettering =
+                subscriber.and_then(|entry| Some((entry.dead_letter_state(offset)?, entry)));
+            if let Some((rejected, subscriber)) = dead_lettering {
                 let attempts = subscriber.cursor().attempts(offset).saturating_sub(1);
                 let created = subscriber.subscription().created;
-                return Some(Burial { subscription, created, offset, attempts, rejected });
+                return Some(DeadLetter { subscription, created, offset, attempts, rejected });
             }
         }
         None
     }
 
     /// Puts a dead letter back at the front of the queue.
-    pub(crate) fn put_off(&mut self, burial: Burial) {
-        self.burials.push_front((burial.subscription, burial.offset));
+    pub(crate) fn defer_dead_letter(&mut self, dead_letter: DeadLetter) {
+        self.dead_letters.push_front((dead_letter.subscription, dead_letter.offset));
     }
 
     /// Acknowledges the original of a stored dead letter, or schedules a retry if storing failed.
     /// Does nothing if the subscription has since been recreated under the same id.
-    pub(crate) fn buried(&mut self, burial: &Burial, stored: bool, now: Time) {
-        let Burial { subscription: id, created, offset, .. } = burial;
+    pub(crate) fn on_dead_letter_done(
+        &mut self,
+        dead_letter: &DeadLetter,
+        stored: bool,
+        now: Time,
+    ) {
+        let DeadLetter { subscription: id, created, offset, .. } = dead_letter;
         if self.served(id).is_none_or(|served| served.created != *created) {
             return;
         }
         if stored {
-            self.done(id, *offset, now);
+            self.acknowledge(id, *offset, now);
         } else {
-            self.burials_again.insert((now + BURIAL_PAUSE, id.clone(), *offset));
+            self.dead_letter_retries.insert((now + DEAD_LETTER_BACKOFF, id.clone(), *offset));
         }
     }
 
@@ -504,7 +516,7 @@ impl Deliveries {
     }
 
     /// Drops the state of removed messages that lie between carried ones.
-    pub(crate) fn discard(&mut self, removed: &Runs) {
+    pub(crate) fn discard(&mut self, removed: &RangeSet) {
         for (id, subscriber) in &mut self.subscribers {
             for (deadline, offset) in subscriber.discard(removed) {
                 self.deadlines.remove(&(deadline, id.clone(), offset));
@@ -521,7 +533,7 @@ impl Deliveries {
     pub(crate) fn backlogs(&self, end: Offset) -> Vec<Backlog> {
         let backlog = |(id, subscriber): (&SubscriptionId, &Subscriber)| Backlog {
             subscription: id.clone(),
-            pending: subscriber.cursor().open_below(end),
+            pending: subscriber.cursor().unacked_below(end),
             in_flight: subscriber.leases() as u64,
         };
         self.subscribers.iter().map(backlog).collect()
@@ -533,22 +545,22 @@ impl Deliveries {
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
         let mut changed = Vec::new();
         for id in std::mem::take(&mut self.touched) {
-            let held = self.subscribers.get_mut(&id).filter(|_| !self.is_paused);
-            let (has_room, has_some) =
-                held.map_or((false, false), |one| (one.room() > 0, one.has_some(log)));
-            if has_room && !has_some {
+            let entry = self.subscribers.get_mut(&id).filter(|_| !self.is_paused);
+            let (has_room, has_message) = entry
+                .map_or((false, false), |one| (one.free_slots() > 0, one.has_deliverable(log)));
+            if has_room && !has_message {
                 self.caught_up.insert(id.clone());
             } else {
                 self.caught_up.remove(&id);
             }
             let before = self.available.contains(&id);
-            if has_some != before {
-                if has_some {
+            if has_message != before {
+                if has_message {
                     self.available.insert(id.clone());
                 } else {
                     self.available.remove(&id);
                 }
-                changed.push((id, has_some));
+                changed.push((id, has_message));
             }
         }
         changed
@@ -566,8 +578,8 @@ impl Deliveries {
             return None;
         }
         let deadline = self.deadlines.first().map(|&(at, ..)| at);
-        let burial = self.burials_again.first().map(|&(at, ..)| at);
-        [deadline, self.flush_at, burial].into_iter().flatten().min()
+        let dead_letter = self.dead_letter_retries.first().map(|&(at, ..)| at);
+        [deadline, self.flush_at, dead_letter].into_iter().flatten().min()
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
@@ -580,10 +592,10 @@ impl Deliveries {
 }
 
 /// Builds the control records for `attempts`.
-pub(crate) fn attempt_notes(id: &SubscriptionId, attempts: &[Attempt]) -> Vec<Note> {
-    let note = |attempts: &[Attempt]| Note::Attempts {
+pub(crate) fn attempt_records(id: &SubscriptionId, attempts: &[Attempt]) -> Vec<ControlRecord> {
+    let record = |attempts: &[Attempt]| ControlRecord::Attempts {
         subscription: id.clone(),
         attempts: attempts.to_vec(),
     };
-    attempts.chunks(NOTE_ITEMS_MAX).map(note).collect()
+    attempts.chunks(RECORD_ITEMS_MAX).map(record).collect()
 }

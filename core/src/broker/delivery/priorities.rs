@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::broker::log::Runs;
+use crate::broker::log::RangeSet;
 use crate::ids::{Offset, Priority};
 
 /// The number of distinct priorities.
@@ -14,7 +14,7 @@ pub(super) const PRIORITIES: usize = 10;
 #[derive(Debug, Default)]
 pub(super) struct PriorityIndex {
     by_priority: [BTreeSet<Offset>; PRIORITIES],
-    ranges: Runs,
+    ranges: RangeSet,
     horizon: Offset,
 }
 
@@ -31,7 +31,7 @@ impl PriorityIndex {
     pub(super) fn insert(&mut self, offset: Offset, priority: Priority) {
         if priority != Priority::NORMAL && offset >= self.horizon {
             self.by_priority[usize::from(priority.number())].insert(offset);
-            self.ranges.cover(offset, offset.next());
+            self.ranges.insert(offset, offset.next());
         }
     }
 
@@ -55,9 +55,9 @@ impl PriorityIndex {
         if self.ranges.iter().next().is_none_or(|(first, _)| first >= below) {
             return;
         }
-        while let Some(end) = self.ranges.take_from(Offset(below.0 - 1)) {
+        while let Some(end) = self.ranges.pop_first_at(Offset(below.0 - 1)) {
             self.horizon = end.min(below);
-            self.ranges.cover(below, end);
+            self.ranges.insert(below, end);
         }
         for set in &mut self.by_priority {
             while set.first().is_some_and(|first| *first < below) {

@@ -11,32 +11,32 @@ use crate::ids::{Offset, Priority};
 ///
 /// Invariant: `order` and `by_offset` contain the same messages.
 #[derive(Debug, Default)]
-pub(crate) struct Ready {
+pub(crate) struct ReadyQueue {
     order: BTreeSet<(Reverse<Priority>, Offset)>,
     /// The priority and next attempt number of each message.
-    held: BTreeMap<Offset, (Priority, u32)>,
+    by_offset: BTreeMap<Offset, (Priority, u32)>,
 }
 
-impl Ready {
+impl ReadyQueue {
     pub(crate) fn len(&self) -> usize {
-        self.held.len()
+        self.by_offset.len()
     }
 
     pub(crate) fn insert(&mut self, offset: Offset, priority: Priority, attempt: u32) {
         self.remove(offset);
-        self.held.insert(offset, (priority, attempt));
+        self.by_offset.insert(offset, (priority, attempt));
         self.order.insert((Reverse(priority), offset));
     }
 
     /// Removes a message. Returns its priority and next attempt number.
     pub(crate) fn remove(&mut self, offset: Offset) -> Option<(Priority, u32)> {
-        let (priority, attempt) = self.held.remove(&offset)?;
+        let (priority, attempt) = self.by_offset.remove(&offset)?;
         self.order.remove(&(Reverse(priority), offset));
         Some((priority, attempt))
     }
 
     pub(crate) fn contains(&self, offset: Offset) -> bool {
-        self.held.contains_key(&offset)
+        self.by_offset.contains_key(&offset)
     }
 
     /// The first message with a priority above normal.
@@ -52,24 +52,27 @@ impl Ready {
     }
 
     /// The first message with a priority below normal.
-    pub(crate) fn first_idle(&self) -> Option<(Reverse<Priority>, Offset)> {
+    pub(crate) fn first_low(&self) -> Option<(Reverse<Priority>, Offset)> {
         let normal = (Reverse(Priority::NORMAL), Offset(u64::MAX));
         self.order.range((Bound::Excluded(normal), Bound::Unbounded)).next().copied()
     }
 
     /// The message with the lowest offset.
     pub(crate) fn oldest(&self) -> Option<(Reverse<Priority>, Offset)> {
-        self.held.first_key_value().map(|(&offset, &(priority, _))| (Reverse(priority), offset))
+        self.by_offset
+            .first_key_value()
+            .map(|(&offset, &(priority, _))| (Reverse(priority), offset))
     }
 
     pub(crate) fn offsets(&self) -> impl Iterator<Item = Offset> {
-        self.held.keys().copied()
+        self.by_offset.keys().copied()
     }
 
     /// Removes the messages below `below`.
     pub(crate) fn trim(&mut self, below: Offset) {
-        let gone: Vec<Offset> = self.held.range(..below).map(|(&offset, _)| offset).collect();
-        gone.into_iter().for_each(|offset| {
+        let removed: Vec<Offset> =
+            self.by_offset.range(..below).map(|(&offset, _)| offset).collect();
+        removed.into_iter().for_each(|offset| {
             self.remove(offset);
         });
     }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::broker::log::{CompactionTerms, Segment};
-use crate::cluster::origin::Origin;
+use crate::broker::log::{CompactionOptions, Segment};
+use crate::cluster::remote::Origin;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, Offset};
 
-use crate::error::Unreadable;
+use crate::error::ReadFailure;
 use crate::time::WallTime;
 
 /// An object store operation requested by a partition's leader.
@@ -38,7 +38,7 @@ pub enum ArchiveWork {
         /// The segments to compact.
         segments: Vec<Segment>,
         /// The rules for which messages to keep.
-        terms: CompactionTerms,
+        terms: CompactionOptions,
         /// Approximate maximum bytes of entries per new segment.
         bytes_max: u64,
     },
@@ -87,7 +87,7 @@ pub enum ArchiveDone {
     /// The downloaded checkpoint.
     State(Bytes),
     /// An entry to upload could not be read from this node's disk.
-    Unread(Unreadable),
+    Unread(ReadFailure),
     /// This node's marker is missing: it uses another object store, or none.
     Unseen(DiskId),
     /// The segments below this entry were verified.
@@ -98,7 +98,7 @@ pub enum ArchiveDone {
 
 /// A read from a segment in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Recalled {
+pub enum RemoteRead {
     /// Read messages. Completes with `ReadDone`.
     Messages {
         /// The first offset.

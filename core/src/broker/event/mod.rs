@@ -10,23 +10,23 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::archive::{ArchiveDone, ArchiveWork, Recalled};
-use super::log::{Record, Segment, Store};
+use super::log::{Record, Segment, WriteBatch};
 use super::replication::message::ReplicaMessage;
 use super::request::{Request, Response};
-use super::rpc::{Answer, Ask, CallFailed};
+use super::rpc::{CallFailed, PeerRequest, PeerResponse};
 use crate::cluster::ClusterClock;
 use crate::cluster::event::Report;
-use crate::cluster::message::AskLogEnds;
+use crate::cluster::message::LogEndsQuery;
 use crate::cluster::metadata::View;
-use crate::cluster::origin::Home;
-use crate::error::Unreadable;
+use crate::cluster::remote::RemotePartition;
+use crate::error::ReadFailure;
 use crate::ids::{
     Boot, ClusterId, DiskId, EntryIndex, Offset, PartitionId, ReadId, RequestId, ShardId,
     SubscriptionId,
 };
 use crate::state_machine::DiskSpace;
 use crate::time::WallTime;
+pub use archive::{ArchiveDone, ArchiveWork, RemoteRead};
 
 /// An input to a shard.
 #[derive(Clone, Debug, Hash)]
@@ -56,14 +56,14 @@ pub enum ShardInput {
         /// The forwarding node.
         from: DiskId,
         /// The request.
-        ask: Ask,
+        ask: PeerRequest,
     },
     /// A call to another node completed.
     Called {
         /// The call's id.
         call: RequestId,
         /// The response, or the reason why there is none.
-        result: Result<Answer, CallFailed>,
+        result: Result<PeerResponse, CallFailed>,
     },
     /// Replication messages from another node arrived.
     Replicated {
@@ -77,7 +77,7 @@ pub enum ShardInput {
         /// The controller's node.
         by: DiskId,
         /// The request, which may include partitions of other shards.
-        ask: AskLogEnds,
+        ask: LogEndsQuery,
     },
     /// Each partition's write batches are synced to disk, up to and including the given number.
     Stored(Vec<(PartitionId, u64)>),
@@ -86,14 +86,14 @@ pub enum ShardInput {
         /// The read's id.
         read: ReadId,
         /// The entries, or the read failure.
-        result: Result<Vec<Record>, Unreadable>,
+        result: Result<Vec<Record>, ReadFailure>,
     },
     /// A search by time completed.
     Sought {
         /// The search's id.
         read: ReadId,
         /// The offset of the first message at or after the time; `None` if all are older.
-        result: Result<Option<Offset>, Unreadable>,
+        result: Result<Option<Offset>, ReadFailure>,
     },
     /// An object store operation completed.
     Archived {
@@ -116,7 +116,7 @@ pub enum ShardInput {
 #[derive(Clone, Debug, Hash)]
 pub enum ShardEffect {
     /// Write and sync a batch. Completes with `Stored`.
-    Store(Store),
+    Store(WriteBatch),
     /// Read messages from disk. Completes with `ReadDone`.
     Read {
         /// The id to use in the completion.
@@ -176,11 +176,11 @@ pub enum ShardEffect {
         /// The partition.
         partition: PartitionId,
         /// The object's owner: this partition, or the one that it was restored from.
-        home: Home,
+        home: RemotePartition,
         /// The segment to read.
         segment: Segment,
         /// The part of the segment to read.
-        wanted: Recalled,
+        wanted: RemoteRead,
     },
     /// Delete a partition's log and state from disk.
     Erase {
@@ -206,7 +206,7 @@ pub enum ShardEffect {
         /// The request's id.
         id: RequestId,
         /// The response.
-        answer: Answer,
+        answer: PeerResponse,
     },
     /// Call another node. Completes with `Called` exactly once, at most shortly after `wait`.
     Call {
@@ -217,7 +217,7 @@ pub enum ShardEffect {
         /// The node's address.
         address: SocketAddr,
         /// The request.
-        ask: Ask,
+        ask: PeerRequest,
         /// The response timeout.
         wait: Duration,
     },

@@ -3,16 +3,16 @@
 use std::collections::VecDeque;
 
 use super::entry::Record;
-use crate::broker::status::Held;
+use crate::broker::status::TierUsage;
 use crate::ids::{EntryIndex, Offset};
 use crate::time::WallTime;
 
 /// Maximum number of entries scanned to find the time of the oldest cached message.
-const FIRST_WITHIN: usize = 1_024;
+const OLDEST_SCAN_MAX: usize = 1_024;
 
 /// Consecutive entries up to the end of the log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct EntryCache {
     records: VecDeque<Record>,
     messages: u64,
     bytes: usize,
@@ -20,28 +20,32 @@ pub(crate) struct Memory {
 
 /// The result of a cache read.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum CacheRead {
     /// The messages from the requested offset on.
-    Here(Vec<Record>),
+    Hit(Vec<Record>),
     /// The requested offset is not cached, and must be read from disk.
-    Below,
+    Miss,
 }
 
 /// The result of trying to evict the oldest entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evicted {
+pub(crate) enum EvictOutcome {
     /// The entry was evicted, which freed this many bytes.
-    Entry(usize),
+    Freed(usize),
     /// The cache is empty.
-    Nothing,
+    Empty,
     /// The entry is uncommitted or pinned.
-    Stays,
+    Pinned,
 }
 
-impl Memory {
+impl EntryCache {
     pub(crate) fn push(&mut self, record: Record) {
         if let Some(last) = self.records.back() {
-            assert_eq!(record.header().index, last.header().index.next(), "cached entries must be consecutive");
+            assert_eq!(
+                record.header().index,
+                last.header().index.next(),
+                "cached entries must be consecutive"
+            );
         }
         self.messages += u64::from(record.header().is_message);
         self.bytes += record.footprint();
@@ -49,26 +53,26 @@ impl Memory {
     }
 
     /// Accounts for a removed entry, and returns its footprint.
-    fn dropped(&mut self, record: &Record) -> usize {
+    fn on_removed(&mut self, record: &Record) -> usize {
         self.messages -= u64::from(record.header().is_message);
         self.bytes -= record.footprint();
         record.footprint()
     }
 
     /// Drops the oldest entry if it is committed.
-    pub(crate) fn evict(&mut self, commit: EntryIndex) -> Evicted {
+    pub(crate) fn evict(&mut self, commit: EntryIndex) -> EvictOutcome {
         if self.records.is_empty() {
-            return Evicted::Nothing;
+            return EvictOutcome::Empty;
         }
         let first = self.records.pop_front_if(|first| first.header().index <= commit);
-        first.map_or(Evicted::Stays, |record| Evicted::Entry(self.dropped(&record)))
+        first.map_or(EvictOutcome::Pinned, |record| EvictOutcome::Freed(self.on_removed(&record)))
     }
 
     /// Drops the entries after `last`, and returns their footprint.
-    pub(crate) fn cut_after(&mut self, last: EntryIndex) -> usize {
-        let stay = self.records.partition_point(|record| record.header().index <= last);
-        let behind = self.records.split_off(stay);
-        behind.iter().map(|record| self.dropped(record)).sum()
+    pub(crate) fn truncate_after(&mut self, last: EntryIndex) -> usize {
+        let kept = self.records.partition_point(|record| record.header().index <= last);
+        let removed = self.records.split_off(kept);
+        removed.iter().map(|record| self.on_removed(record)).sum()
     }
 
     /// Returns entries from `from` on, up to `bytes_max` but at least one if there are any. Returns
@@ -86,7 +90,7 @@ impl Memory {
     }
 
     /// The time of the oldest cached entry.
-    pub(crate) fn since(&self) -> Option<WallTime> {
+    pub(crate) fn oldest_time(&self) -> Option<WallTime> {
         self.records.front().map(|record| record.header().time)
     }
 
@@ -101,10 +105,10 @@ impl Memory {
     }
 
     /// Statistics of the cache. `newest` is the time of the latest message.
-    pub(crate) fn held(&self, newest: Option<WallTime>) -> Held {
-        let first = self.records.iter().take(FIRST_WITHIN).find(|one| one.header().is_message);
+    pub(crate) fn usage(&self, newest: Option<WallTime>) -> TierUsage {
+        let first = self.records.iter().take(OLDEST_SCAN_MAX).find(|one| one.header().is_message);
         let oldest = first.or(self.records.front()).map(|record| record.header().time);
-        Held { messages: self.messages, bytes: self.bytes as u64, oldest, newest }
+        TierUsage { messages: self.messages, bytes: self.bytes as u64, oldest, newest }
     }
 
     /// Reads messages from offset `from` on, up to entry `commit`.
@@ -114,10 +118,10 @@ impl Memory {
         commit: EntryIndex,
         count_max: usize,
         bytes_max: usize,
-    ) -> Found {
+    ) -> CacheRead {
         match self.records.front() {
             Some(first) if first.header().offset <= from => {}
-            Some(_) | None => return Found::Below,
+            Some(_) | None => return CacheRead::Miss,
         }
         let start = self.records.partition_point(|record| record.header().offset < from);
         let mut bytes = 0;
@@ -135,6 +139,6 @@ impl Memory {
             }
             found.push(record.clone());
         }
-        Found::Here(found)
+        CacheRead::Hit(found)
     }
 }

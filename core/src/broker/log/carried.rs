@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::entry::{Body, Draft, Envelope, Header, Record, Timing};
-use super::range_set::Runs;
+use super::range_set::RangeSet;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority};
 use crate::time::WallTime;
 
@@ -45,7 +45,7 @@ impl CarriedMessage {
 
     /// The size that the message counts towards [`CARRIED_BYTES_MAX`].
     pub(crate) fn bytes(&self) -> usize {
-        self.draft().bytes_about().max(MESSAGE_BYTES_MIN)
+        self.draft().estimated_size().max(MESSAGE_BYTES_MIN)
     }
 
     pub(super) fn offset(&self) -> Offset {
@@ -129,13 +129,13 @@ impl Carried {
     }
 
     /// The offsets in `from..below` that are not carried.
-    pub(crate) fn gaps(&self, from: Offset, below: Offset) -> Runs {
-        let (mut gaps, mut next) = (Runs::default(), from);
+    pub(crate) fn gaps(&self, from: Offset, below: Offset) -> RangeSet {
+        let (mut gaps, mut next) = (RangeSet::default(), from);
         for (&offset, _) in self.messages.range(from..below.max(from)) {
-            gaps.cover(next, offset);
+            gaps.insert(next, offset);
             next = offset.next();
         }
-        gaps.cover(next, below);
+        gaps.insert(next, below);
         gaps
     }
 

@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::carried::{Carried, CarriedMessage};
 use super::cursor::Cursor;
-use super::dedup::Window;
-use super::epoch_cache::Epochs;
-use super::producers::{Newest, PRODUCERS_MAX, Producers};
-use super::remote::Archive;
-use super::state::{State, first_kept};
-use super::time_index::Blocks;
+use super::dedup::DedupWindow;
+use super::epoch_cache::LeaderEpochCache;
+use super::producers::{LatestSequence, PRODUCERS_MAX, Producers};
+use super::remote::RemoteLog;
+use super::state::{State, first_local};
+use super::time_index::TimeIndex;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, ProducerId, SubscriptionId};
 use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
@@ -52,70 +52,76 @@ impl Versioned for Checkpoint {
 
 /// The stored form of the state. It omits the dedup window, which is rebuilt from the log.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredState {
     applied: EntryIndex,
     epoch: Epoch,
-    epochs: Epochs,
+    epochs: LeaderEpochCache,
     time: WallTime,
     start: Offset,
     end: Offset,
     chain: u64,
     cursors: BTreeMap<SubscriptionId, Cursor>,
     window_first: Option<EntryIndex>,
-    producers: BTreeMap<ProducerId, Newest>,
+    producers: BTreeMap<ProducerId, LatestSequence>,
     delayed: BTreeSet<(WallTime, Offset)>,
     lately: VecDeque<(WallTime, Offset)>,
     ranked: BTreeMap<Offset, Priority>,
-    blocks: Blocks,
-    archive: Archive,
+    blocks: TimeIndex,
+    archive: RemoteLog,
 }
 
 /// The marker after the frame, which says whether the log may lack entries below the checkpoint.
 /// The log alone cannot show that, so the marker must be readable even if the checksum fails.
-const MARK_WHOLE: [u8; 8] = [0; 8];
-const MARK_HOLLOW: [u8; 8] = [0xff; 8];
+const MARKER_COMPLETE: [u8; 8] = [0; 8];
+const MARKER_BACKFILLING: [u8; 8] = [0xff; 8];
 
 /// Splits a checkpoint into the checksummed bytes, the marker at their end, and the checksum.
 fn split(bytes: &[u8]) -> Option<(&[u8], &[u8; 8], u32)> {
     let (sealed, checksum) = bytes.split_last_chunk::<4>()?;
-    let (_, mark) = sealed.split_last_chunk::<8>()?;
-    Some((sealed, mark, u32::from_le_bytes(*checksum)))
+    let (_, marker) = sealed.split_last_chunk::<8>()?;
+    Some((sealed, marker, u32::from_le_bytes(*checksum)))
 }
 
 /// Whether a corrupt checkpoint was probably written during a backfill, by the majority of its
 /// marker's bits.
-pub(super) fn seems_hollow(bytes: &[u8]) -> bool {
-    let ones = |mark: &[u8; 8]| u64::from_le_bytes(*mark).count_ones();
-    split(bytes).is_none_or(|(_, mark, _)| ones(mark) > 32)
+pub(super) fn likely_needs_backfill(bytes: &[u8]) -> bool {
+    let ones = |marker: &[u8; 8]| u64::from_le_bytes(*marker).count_ones();
+    split(bytes).is_none_or(|(_, marker, _)| ones(marker) > 32)
 }
 
-impl Stored {
+impl StoredState {
     /// The first entry that is retained on disk.
-    fn first_kept(&self) -> Option<EntryIndex> {
-        first_kept(&self.blocks, &self.archive)
+    fn first_local(&self) -> Option<EntryIndex> {
+        first_local(&self.blocks, &self.archive)
     }
 
     /// The first entry that recovery needs.
-    fn from(&self) -> EntryIndex {
+    fn recovery_start(&self) -> EntryIndex {
         self.window_first.unwrap_or(self.applied.next())
     }
 
     /// Checks the invariants whose violation would make other code panic.
     fn check(&self) -> Result<(), String> {
         let begins = [self.window_first, self.blocks.first(), self.epochs.first()];
-        let (next, seam) = (self.applied.next(), self.archive.seam());
+        let (next, seam) = (self.applied.next(), self.archive.local_start());
         if seam.is_some_and(|seam| seam.first > next || seam.offset > self.end) {
             return Err(format!("local log start {seam:?} is beyond the next entry {next}"));
         }
         let is_there = |index: &EntryIndex| (EntryIndex(1)..=self.applied).contains(index);
         if self.start > self.end || !begins.iter().flatten().all(is_there) {
             let Self { start, end, applied, .. } = self;
-            return Err(format!("invalid offsets {start}..{end}, or first entries {begins:?} outside 1..={applied}"));
+            return Err(format!(
+                "invalid offsets {start}..{end}, or first entries {begins:?} outside 1..={applied}"
+            ));
         }
         let offsets = self.producers.values().map(|newest| newest.offset);
         let distinct: BTreeSet<Offset> = offsets.filter(|offset| *offset < self.end).collect();
         if distinct.len() != self.producers.len() || distinct.len() > PRODUCERS_MAX {
-            return Err(format!("{} producers with {} distinct valid offsets", self.producers.len(), distinct.len()));
+            return Err(format!(
+                "{} producers with {} distinct valid offsets",
+                self.producers.len(),
+                distinct.len()
+            ));
         }
         self.epochs.check()?;
         self.blocks.check()?;
@@ -127,16 +133,16 @@ impl Stored {
 impl State {
     /// Encodes the state as a checkpoint whose checksum is bound to the partition.
     pub(crate) fn checkpoint(&self, partition: PartitionId) -> Checkpoint {
-        self.sealed(partition, self.is_hollow)
+        self.encode_checkpoint(partition, self.needs_backfill)
     }
 
     /// Encodes the state as a snapshot for a replica that has yet to backfill the log.
-    pub(crate) fn hollow(&self, partition: PartitionId) -> Checkpoint {
-        self.sealed(partition, true)
+    pub(crate) fn snapshot(&self, partition: PartitionId) -> Checkpoint {
+        self.encode_checkpoint(partition, true)
     }
 
-    fn sealed(&self, partition: PartitionId, is_hollow: bool) -> Checkpoint {
-        let stored = Stored {
+    fn encode_checkpoint(&self, partition: PartitionId, needs_backfill: bool) -> Checkpoint {
+        let stored = StoredState {
             applied: self.applied,
             epoch: self.epoch,
             epochs: self.epochs.clone(),
@@ -145,22 +151,26 @@ impl State {
             end: self.end,
             chain: self.chain,
             cursors: self.cursors.clone(),
-            window_first: self.window.first(),
+            window_first: self.dedup.first(),
             producers: self.producers.to_stored(),
             delayed: self.delayed.clone(),
-            lately: self.lately.clone(),
-            ranked: self.ranked.clone(),
-            blocks: self.blocks.clone(),
+            lately: self.recently_due.clone(),
+            ranked: self.priorities.clone(),
+            blocks: self.time_index.clone(),
             archive: self.archive.clone(),
         };
-        let from = stored.from();
+        let from = stored.recovery_start();
         let mut parts = super::leases::pack(&self.cursors, &self.parts);
         if !self.carried.is_empty() {
             let messages: Vec<&CarriedMessage> = self.carried.messages().collect();
             parts.insert(CARRIED_PART, wire::encode_state(&messages).into());
         }
         let mut bytes = encode(&stored, &parts);
-        bytes.extend_from_slice(if is_hollow { &MARK_HOLLOW } else { &MARK_WHOLE });
+        bytes.extend_from_slice(if needs_backfill {
+            &MARKER_BACKFILLING
+        } else {
+            &MARKER_COMPLETE
+        });
         let checksum = checksum(partition, &bytes);
         bytes.extend_from_slice(&checksum.to_le_bytes());
         Checkpoint { applied: self.applied, from, bytes: bytes.into() }
@@ -172,28 +182,33 @@ impl State {
         partition: PartitionId,
         bytes: &[u8],
     ) -> Result<(Self, EntryIndex), BadCheckpoint> {
-        let (sealed, mark, sum) = split(bytes).ok_or(BadCheckpoint::Checksum)?;
+        let (sealed, marker, sum) = split(bytes).ok_or(BadCheckpoint::Checksum)?;
         if sum != checksum(partition, sealed) {
             return Err(BadCheckpoint::Checksum);
         }
-        let is_hollow = match *mark {
-            MARK_HOLLOW => true,
-            MARK_WHOLE => false,
-            mark => return Err(BadCheckpoint::Contradiction(format!("invalid backfill marker {mark:?}"))),
+        let needs_backfill = match *marker {
+            MARKER_BACKFILLING => true,
+            MARKER_COMPLETE => false,
+            marker => {
+                return Err(BadCheckpoint::Inconsistent(format!(
+                    "invalid backfill marker {marker:?}"
+                )));
+            }
         };
-        let (mut stored, mut parts) = decode(&sealed[..sealed.len() - mark.len()])?;
+        let (mut stored, mut parts) = decode(&sealed[..sealed.len() - marker.len()])?;
         super::leases::unpack(&mut stored.cursors, &mut parts)?;
-        stored.check().map_err(BadCheckpoint::Contradiction)?;
+        stored.check().map_err(BadCheckpoint::Inconsistent)?;
         let mut carried = Carried::default();
         if let Some(part) = parts.remove(&CARRIED_PART) {
             let messages: Vec<CarriedMessage> = wire::decode_state(&part)?;
             if messages.iter().any(|message| message.offset() >= stored.start) {
-                return Err(BadCheckpoint::Contradiction("a carried message is in the log".into()));
+                return Err(BadCheckpoint::Inconsistent("a carried message is in the log".into()));
             }
             messages.into_iter().for_each(|message| carried.insert(message));
         }
-        let retained = stored.first_kept().filter(|_| is_hollow);
-        let from = retained.map_or(stored.from(), |retained| retained.min(stored.from()));
+        let retained = stored.first_local().filter(|_| needs_backfill);
+        let from = retained
+            .map_or(stored.recovery_start(), |retained| retained.min(stored.recovery_start()));
         let state = Self {
             applied: stored.applied,
             epoch: stored.epoch,
@@ -203,26 +218,26 @@ impl State {
             end: stored.end,
             chain: if planted(Bug::ChainNotRebuilt) { 0 } else { stored.chain },
             cursors: stored.cursors,
-            window: Window::after(stored.time),
+            dedup: DedupWindow::after(stored.time),
             producers: Producers::from_stored(stored.producers),
             delayed: stored.delayed,
-            lately: stored.lately,
+            recently_due: stored.lately,
             carried,
-            ranked: stored.ranked,
-            blocks: stored.blocks,
+            priorities: stored.ranked,
+            time_index: stored.blocks,
             archive: if planted(Bug::ManifestNotRebuilt) {
-                Archive::default()
+                RemoteLog::default()
             } else {
                 stored.archive
             },
-            is_hollow,
+            needs_backfill,
             parts,
         };
         Ok((state, from))
     }
 }
 
-fn encode(stored: &Stored, parts: &Parts) -> Vec<u8> {
+fn encode(stored: &StoredState, parts: &Parts) -> Vec<u8> {
     if parts.is_empty() {
         wire::encode_state(stored)
     } else {
@@ -230,7 +245,7 @@ fn encode(stored: &Stored, parts: &Parts) -> Vec<u8> {
     }
 }
 
-fn decode(frame: &[u8]) -> Result<(Stored, Parts), BadFrame> {
+fn decode(frame: &[u8]) -> Result<(StoredState, Parts), BadFrame> {
     if frame.first() == Some(&FORMAT_WITH_PARTS) {
         wire::decode_state_as(FORMAT_WITH_PARTS, frame)
     } else {
@@ -246,7 +261,7 @@ pub(crate) enum BadCheckpoint {
     #[error(transparent)]
     Frame(#[from] BadFrame),
     #[error("inconsistent checkpoint: {0}")]
-    Contradiction(String),
+    Inconsistent(String),
 }
 
 fn checksum(partition: PartitionId, frame: &[u8]) -> u32 {
@@ -256,33 +271,35 @@ fn checksum(partition: PartitionId, frame: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::{Note, Step, Timing, What};
+    use crate::broker::log::{ControlRecord, DeltaKind, StateDelta, Timing};
     use crate::ids::{ChangeIndex, IdHash, NUMBER_MAX, Sequence};
 
     const PARTITION: PartitionId = PartitionId(7);
 
     #[track_caller]
-    fn refused(change: impl FnOnce(&mut State)) -> BadCheckpoint {
+    fn open_error(change: impl FnOnce(&mut State)) -> BadCheckpoint {
         let mut state = State::default();
         change(&mut state);
         let stored = state.checkpoint(PARTITION).bytes;
-        State::open(PARTITION, &stored).map(|(state, _)| state).expect_err("the checkpoint should be rejected")
+        State::open(PARTITION, &stored)
+            .map(|(state, _)| state)
+            .expect_err("the checkpoint should be rejected")
     }
 
     #[test]
-    fn a_number_that_is_never_reached_is_damage_whatever_the_checksum_says() {
+    fn out_of_range_number_is_rejected_despite_valid_checksum() {
         let beyond = NUMBER_MAX + 1;
         let cursor = Cursor::at(ChangeIndex(1), Offset(beyond));
         let of_frame = [
-            refused(|state| state.applied = EntryIndex(beyond)),
-            refused(|state| state.end = Offset(beyond)),
-            refused(|state| state.time = WallTime(beyond)),
-            refused(|state| state.epoch = Epoch(beyond)),
-            refused(|state| state.delayed = [(WallTime(1), Offset(beyond))].into()),
-            refused(|state| drop(state.cursors.insert("s".parse().expect("a name"), cursor))),
+            open_error(|state| state.applied = EntryIndex(beyond)),
+            open_error(|state| state.end = Offset(beyond)),
+            open_error(|state| state.time = WallTime(beyond)),
+            open_error(|state| state.epoch = Epoch(beyond)),
+            open_error(|state| state.delayed = [(WallTime(1), Offset(beyond))].into()),
+            open_error(|state| drop(state.cursors.insert("s".parse().expect("a name"), cursor))),
         ];
-        for found in of_frame {
-            assert!(matches!(found, BadCheckpoint::Frame(BadFrame::Malformed(_))), "{found:?}");
+        for error in of_frame {
+            assert!(matches!(error, BadCheckpoint::Frame(BadFrame::Malformed(_))), "{error:?}");
         }
     }
 
@@ -298,23 +315,23 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_contradicts_itself_is_damage() {
-        let found = [
-            refused(|state| state.start = Offset(1)),
-            refused(|state| {
+    fn inconsistent_checkpoint_is_rejected() {
+        let error = [
+            open_error(|state| state.start = Offset(1)),
+            open_error(|state| {
                 let mut cursor = Cursor::at(ChangeIndex(1), Offset(5));
-                cursor.contradict();
+                cursor.corrupt();
                 state.cursors.insert("s".parse().expect("a name"), cursor);
             }),
-            refused(|state| {
+            open_error(|state| {
                 for number in [2, 1] {
                     let (index, time) = (EntryIndex(number), WallTime(20_000 * number));
-                    state.blocks.add(index, Offset(0), time, 1 << 20);
+                    state.time_index.add(index, Offset(0), time, 1 << 20);
                 }
             }),
         ];
-        for found in found {
-            assert!(matches!(found, BadCheckpoint::Contradiction(_)), "{found:?}");
+        for error in error {
+            assert!(matches!(error, BadCheckpoint::Inconsistent(_)), "{error:?}");
         }
     }
 
@@ -323,17 +340,18 @@ mod tests {
         let (epoch, time) = (Epoch(2), WallTime(1_000));
         let mut state = State::default();
         let subscription = "s".parse().expect("a name");
-        let cursor = Note::CursorFixed { subscription, created: ChangeIndex(3), at: Offset(0) };
+        let cursor =
+            ControlRecord::CursorFixed { subscription, created: ChangeIndex(3), at: Offset(0) };
         let sequence = Sequence { producer: "p".parse().expect("a name"), number: 4 };
         let timing = Timing { due: WallTime(5_000), expires: None, priority: Priority::MAX };
-        let message = What::Message(IdHash::of(b"id"), timing, Some(sequence));
-        for what in [What::Note(cursor), message] {
+        let message = DeltaKind::Message(IdHash::of(b"id"), timing, Some(sequence));
+        for kind in [DeltaKind::Control(cursor), message] {
             let (index, offset) = (state.applied.next(), state.end);
-            state.apply(&Step { index, epoch, offset, time, checksum: 6, bytes: 70, what });
+            state.apply(&StateDelta { index, epoch, offset, time, checksum: 6, bytes: 70, kind });
         }
         let plain = state.checkpoint(PARTITION).bytes;
         state.parts.insert(7, Bytes::from_static(b"part"));
-        let with_parts = state.hollow(PARTITION).bytes;
+        let with_parts = state.snapshot(PARTITION).bytes;
         insta::assert_snapshot!(format!("format-1 {plain:x}\nformat-2 {with_parts:x}"));
     }
 }

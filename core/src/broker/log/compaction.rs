@@ -12,7 +12,7 @@ use crate::zoo::{Bug, planted};
 
 /// The parameters of one compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct CompactionTerms {
+pub struct CompactionOptions {
     /// Whether to compact by key. Otherwise all messages are kept, and small segments are merged.
     pub by_key: bool,
     /// The offset after the last message. That message is always kept, so that a read from any
@@ -28,17 +28,17 @@ pub struct CompactionTerms {
 /// Decides which messages to keep. First pass every entry to [`Compaction::see`], in order.
 #[derive(Debug)]
 pub struct Compaction {
-    terms: CompactionTerms,
+    options: CompactionOptions,
     newest: BTreeMap<IdHash, Offset>,
     /// The keys of messages that are not due yet.
-    later: BTreeSet<IdHash>,
+    delayed_keys: BTreeSet<IdHash>,
 }
 
 impl Compaction {
     /// Starts a compaction.
     #[must_use]
-    pub fn new(terms: CompactionTerms) -> Self {
-        Self { terms, newest: BTreeMap::new(), later: BTreeSet::new() }
+    pub fn new(options: CompactionOptions) -> Self {
+        Self { options, newest: BTreeMap::new(), delayed_keys: BTreeSet::new() }
     }
 
     /// Records an entry's key in the first pass.
@@ -48,7 +48,7 @@ impl Compaction {
     /// Returns [`BadEntry`] if the body cannot be decoded.
     pub fn see(&mut self, record: &Record) -> Result<(), BadEntry> {
         match key(record)? {
-            Some((key, _)) if self.is_later(record) => drop(self.later.insert(key)),
+            Some((key, _)) if self.is_delayed(record) => drop(self.delayed_keys.insert(key)),
             Some((key, _)) => drop(self.newest.insert(key, record.header().offset)),
             None => {}
         }
@@ -62,25 +62,25 @@ impl Compaction {
     /// Returns [`BadEntry`] if the body cannot be decoded.
     pub fn keeps(&self, record: &Record) -> Result<bool, BadEntry> {
         let header = record.header();
-        let CompactionTerms { by_key, end, forgets, .. } = self.terms;
+        let CompactionOptions { by_key, end, forgets, .. } = self.options;
         if !header.is_message || !by_key || header.offset.next() == end {
             return Ok(header.is_message);
         }
-        let is_over = forgets.is_some_and(|until| header.timing.is_over(until));
-        let Some((key, deletes)) = key(record)?.filter(|_| !self.is_later(record)) else {
-            return Ok(!is_over);
+        let is_expired = forgets.is_some_and(|until| header.timing.is_over(until));
+        let Some((key, is_tombstone)) = key(record)?.filter(|_| !self.is_delayed(record)) else {
+            return Ok(!is_expired);
         };
         let is_newest = self.newest.get(&key) == Some(&header.offset);
         // Keep a tombstone while its key has a delayed message, which may be older.
-        let is_forgotten = deletes
+        let is_old_tombstone = is_tombstone
             && forgets.is_some_and(|until| header.time <= until)
-            && !self.later.contains(&key);
-        Ok(is_newest && !is_over && !is_forgotten)
+            && !self.delayed_keys.contains(&key);
+        Ok(is_newest && !is_expired && !is_old_tombstone)
     }
 
     /// Whether a message is not due yet.
-    fn is_later(&self, record: &Record) -> bool {
-        record.header().timing.due > self.terms.now
+    fn is_delayed(&self, record: &Record) -> bool {
+        record.header().timing.due > self.options.now
     }
 }
 
@@ -128,34 +128,34 @@ mod tests {
     }
 
     /// The offsets that survive compaction.
-    fn left(records: &[Record], forgets: Option<u64>) -> Vec<u64> {
+    fn surviving_offsets(records: &[Record], forgets: Option<u64>) -> Vec<u64> {
         let (end, now) = (Offset(records.len() as u64), WallTime(1_000));
-        let terms = CompactionTerms { by_key: true, end, now, forgets: forgets.map(WallTime) };
-        let mut compaction = Compaction::new(terms);
+        let options = CompactionOptions { by_key: true, end, now, forgets: forgets.map(WallTime) };
+        let mut compaction = Compaction::new(options);
         records.iter().for_each(|record| compaction.see(record).expect("a valid entry"));
         let keeps = |record: &&Record| compaction.keeps(record).expect("a valid entry");
         records.iter().filter(keeps).map(|record| record.header().offset.0).collect()
     }
 
     #[test]
-    fn of_each_key_the_newest_stays_and_what_has_none() {
+    fn newest_message_per_key_and_keyless_messages_are_kept() {
         let of = |(offset, key)| message(offset, key, "p", Timing::default());
         let records: Vec<Record> = (0..).zip(["a", "b", "", "a", "", "b", "c"]).map(of).collect();
-        assert_eq!(left(&records, None), [2, 3, 4, 5, 6]);
+        assert_eq!(surviving_offsets(&records, None), [2, 3, 4, 5, 6]);
     }
 
     #[test]
-    fn a_deletion_goes_when_it_is_old_and_nothing_is_older() {
+    fn old_tombstone_is_removed_when_no_older_segment_remains() {
         let of = |(offset, (key, payload))| message(offset, key, payload, Timing::default());
         let all = [("a", "p"), ("a", ""), ("b", "p"), ("b", ""), ("c", "")];
         let records: Vec<Record> = (0..).zip(all).map(of).collect();
-        assert_eq!(left(&records, None), [1, 3, 4]);
-        assert_eq!(left(&records, Some(10)), [3, 4]);
-        assert_eq!(left(&records, Some(500)), [4], "the last message is always kept");
+        assert_eq!(surviving_offsets(&records, None), [1, 3, 4]);
+        assert_eq!(surviving_offsets(&records, Some(10)), [3, 4]);
+        assert_eq!(surviving_offsets(&records, Some(500)), [4], "the last message is always kept");
     }
 
     #[test]
-    fn what_is_not_due_replaces_nothing_and_what_is_over_goes() {
+    fn delayed_message_supersedes_nothing_and_expired_message_is_removed() {
         let timing = |due, expires: Option<u64>| Timing {
             due: WallTime(due),
             expires: expires.map(WallTime),
@@ -168,12 +168,12 @@ mod tests {
             message(3, "b", "p", timing(0, Some(40))),
             message(4, "c", "p", timing(0, None)),
         ];
-        assert_eq!(left(&records, None), [0, 1, 3, 4]);
-        assert_eq!(left(&records, Some(40)), [0, 1, 4]);
+        assert_eq!(surviving_offsets(&records, None), [0, 1, 3, 4]);
+        assert_eq!(surviving_offsets(&records, Some(40)), [0, 1, 4]);
     }
 
     #[test]
-    fn a_deletion_stays_for_what_is_older_and_due_later() {
+    fn tombstone_is_kept_while_an_older_message_is_delayed() {
         let later = Timing { due: WallTime(5_000), ..Timing::default() };
         let records = [
             message(0, "a", "p", later),
@@ -181,6 +181,6 @@ mod tests {
             message(2, "b", "", Timing::default()),
             message(3, "c", "p", Timing::default()),
         ];
-        assert_eq!(left(&records, Some(500)), [0, 1, 3]);
+        assert_eq!(surviving_offsets(&records, Some(500)), [0, 1, 3]);
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::Attempt;
 use super::leases::{LeaseChange, LeaseState};
-use super::range_set::Runs;
+use super::range_set::RangeSet;
 use crate::ids::{ChangeIndex, Offset};
 use crate::time::WallTime;
 
@@ -23,7 +23,7 @@ pub(crate) struct Cursor {
     /// The metadata change that created the subscription.
     created: ChangeIndex,
     floor: Offset,
-    above: Runs,
+    above: RangeSet,
     /// For redelivered messages: the number of the pending or latest attempt, and its due time.
     attempts: BTreeMap<Offset, (u32, WallTime)>,
     /// The leases that a leader wrote for its successor. They are stored in a part of the
@@ -49,13 +49,13 @@ impl Cursor {
     }
 
     /// The number of unacknowledged messages below `end`.
-    pub(crate) fn open_below(&self, end: Offset) -> u64 {
-        let done: u64 = self.above.iter().map(|(first, its_end)| its_end.0 - first.0).sum();
+    pub(crate) fn unacked_below(&self, end: Offset) -> u64 {
+        let done: u64 = self.above.iter().map(|(first, range_end)| range_end.0 - first.0).sum();
         end.0.saturating_sub(self.floor.0 + done)
     }
 
     /// The number of acknowledged ranges above the floor.
-    pub(crate) fn runs_len(&self) -> usize {
+    pub(crate) fn range_count(&self) -> usize {
         self.above.len()
     }
 
@@ -72,7 +72,7 @@ impl Cursor {
     }
 
     /// The first unacknowledged offset at or above `from`.
-    pub(crate) fn first_open(&self, from: Offset) -> Offset {
+    pub(crate) fn first_unacked(&self, from: Offset) -> Offset {
         let from = from.max(self.floor);
         self.above.at(from).map_or(from, |(_, end)| end)
     }
@@ -83,18 +83,18 @@ impl Cursor {
     }
 
     /// The messages that were delivered before, each with its next attempt.
-    pub(crate) fn tried(&self) -> impl Iterator<Item = Attempt> {
+    pub(crate) fn redeliveries(&self) -> impl Iterator<Item = Attempt> {
         let tried = self.attempts.iter();
         tried.map(|(&offset, &(number, due))| Attempt { offset, number, due })
     }
 
     /// Acknowledges one message.
     pub(crate) fn acknowledge(&mut self, offset: Offset) {
-        self.cover(offset, offset.next());
+        self.acknowledge_range(offset, offset.next());
     }
 
     /// Records that a message will be redelivered.
-    pub(crate) fn attempt(&mut self, attempt: &Attempt) {
+    pub(crate) fn record_attempt(&mut self, attempt: &Attempt) {
         let &Attempt { offset, number, due } = attempt;
         if !self.contains(offset) && number >= self.attempts(offset) {
             self.attempts.insert(offset, (number, due));
@@ -130,13 +130,13 @@ impl Cursor {
     }
 
     /// Acknowledges `first..end`.
-    pub(crate) fn cover(&mut self, first: Offset, end: Offset) {
+    pub(crate) fn acknowledge_range(&mut self, first: Offset, end: Offset) {
         let first = first.max(self.floor);
         if first >= end {
             return;
         }
-        self.above.cover(first, end);
-        if let Some(end) = self.above.take_from(self.floor) {
+        self.above.insert(first, end);
+        if let Some(end) = self.above.pop_first_at(self.floor) {
             self.floor = end;
         }
         let covered: Vec<Offset> = self.attempts.range(first..end).map(|(&at, _)| at).collect();
@@ -148,16 +148,20 @@ impl Cursor {
 
     /// Copies the cursor, truncated at `end`, for the subscription of a restored partition.
     pub(crate) fn inherit(&self, created: ChangeIndex, end: Offset) -> Self {
-        let mut left = Self::at(created, self.floor.min(end));
-        self.above.iter().for_each(|(first, its_end)| left.cover(first, its_end.min(end)));
-        self.tried().filter(|one| one.offset < end).for_each(|one| left.attempt(&one));
-        left
+        let mut cursor = Self::at(created, self.floor.min(end));
+        self.above
+            .iter()
+            .for_each(|(first, range_end)| cursor.acknowledge_range(first, range_end.min(end)));
+        self.redeliveries()
+            .filter(|attempt| attempt.offset < end)
+            .for_each(|attempt| cursor.record_attempt(&attempt));
+        cursor
     }
 
     /// Violates invariant (1).
     #[cfg(test)]
-    pub(crate) fn contradict(&mut self) {
-        self.above.cover(self.floor, self.floor.next());
+    pub(crate) fn corrupt(&mut self) {
+        self.above.insert(self.floor, self.floor.next());
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
@@ -192,7 +196,7 @@ mod tests {
 
         /// A cursor behaves as a set of offsets, in any order of acknowledgements.
         #[test]
-        fn a_cursor_is_a_set(
+        fn cursor_behaves_as_a_set_of_offsets(
             start in 0u64..5,
             acks in prop::collection::vec(0u64..40, 0..60),
             tried in prop::collection::vec(0u64..40, 0..9),
@@ -200,19 +204,19 @@ mod tests {
             let mut cursor = Cursor::at(ChangeIndex(1), Offset(start));
             let mut set: BTreeSet<u64> = (0..start).collect();
             for &offset in &tried {
-                cursor.attempt(&Attempt { offset: Offset(offset), number: 2, due: WallTime(0) });
+                cursor.record_attempt(&Attempt { offset: Offset(offset), number: 2, due: WallTime(0) });
             }
             for &offset in &acks {
-                let (touches, runs) = (cursor.touches(Offset(offset)), cursor.runs_len());
+                let (touches, runs) = (cursor.touches(Offset(offset)), cursor.range_count());
                 cursor.acknowledge(Offset(offset));
-                prop_assert!(cursor.runs_len() <= runs + usize::from(!touches));
+                prop_assert!(cursor.range_count() <= runs + usize::from(!touches));
                 set.insert(offset);
                 prop_assert_eq!(cursor.check(), Ok(()));
             }
             for offset in 0..41 {
                 prop_assert_eq!(cursor.contains(Offset(offset)), set.contains(&offset));
                 let open = (offset..).find(|at| !set.contains(at));
-                prop_assert_eq!(Some(cursor.first_open(Offset(offset)).0), open);
+                prop_assert_eq!(Some(cursor.first_unacked(Offset(offset)).0), open);
                 let again = tried.contains(&offset) && !set.contains(&offset);
                 let attempts = if again { 2 } else { 1 };
                 prop_assert_eq!(cursor.attempts(Offset(offset)), attempts);

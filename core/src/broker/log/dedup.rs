@@ -1,7 +1,7 @@
 //! The dedup window: the message ids that a partition remembers, derived from its entries alone.
 
-use super::delta::{Step, What};
-use super::entry::Note;
+use super::delta::{DeltaKind, StateDelta};
+use super::entry::ControlRecord;
 use super::id_queue::IdQueue;
 use crate::ids::{EntryIndex, IdHash, Offset};
 use crate::time::WallTime;
@@ -12,7 +12,7 @@ pub const WINDOW_IDS_MAX: usize = 1_000_000;
 /// Time for which an id is remembered, in milliseconds during which the partition had a leader.
 pub const WINDOW_MILLIS_MAX: u64 = 120_000;
 /// Capacity that the window keeps when it shrinks.
-const ROOM_KEPT: usize = 256;
+const CAPACITY_MIN: usize = 256;
 
 /// The ids and offsets of the newest messages.
 ///
@@ -22,24 +22,24 @@ const ROOM_KEPT: usize = 256;
 ///
 /// Invariant, checked by [`DedupWindow::check`]: neither limit above is exceeded.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Window {
-    ids: IdQueue<Remembered, ROOM_KEPT>,
+pub(crate) struct DedupWindow {
+    ids: IdQueue<DedupEntry, CAPACITY_MIN>,
     /// The time of the newest entry.
     time: WallTime,
     /// Milliseconds of leadership since the window was created.
-    counted: u64,
+    elapsed: u64,
 }
 
 /// A message in the dedup window.
 #[derive(Clone, Copy, Debug)]
-struct Remembered {
+struct DedupEntry {
     offset: Offset,
     /// The window's `elapsed` when the message was added.
-    counted: u64,
+    elapsed: u64,
     at: EntryIndex,
 }
 
-impl Window {
+impl DedupWindow {
     /// Creates an empty window that starts after an entry with this time.
     pub(crate) fn after(time: WallTime) -> Self {
         Self { time, ..Self::default() }
@@ -51,33 +51,33 @@ impl Window {
     }
 
     /// Applies a committed entry: advances the time, expires old ids, and adds a message's id.
-    pub(super) fn remember(&mut self, step: &Step) {
-        let begins = matches!(step.what, What::Note(Note::Start { .. }));
-        if !begins || planted(Bug::IdsAgeWhileNobodyLeads) {
-            self.counted += step.time.0.saturating_sub(self.time.0);
+    pub(super) fn apply(&mut self, delta: &StateDelta) {
+        let starts_epoch = matches!(delta.kind, DeltaKind::Control(ControlRecord::Start { .. }));
+        if !starts_epoch || planted(Bug::IdsAgeWhileNobodyLeads) {
+            self.elapsed += delta.time.0.saturating_sub(self.time.0);
         }
-        self.time = step.time;
-        self.forget();
-        if let What::Message(id, ..) = &step.what {
-            self.insert(*id, step.offset, step.index);
+        self.time = delta.time;
+        self.expire();
+        if let DeltaKind::Message(id, ..) = &delta.kind {
+            self.insert(*id, delta.offset, delta.index);
         }
     }
 
     /// Appends a window that starts where this one ends.
     pub(super) fn extend(&mut self, newer: Self) {
-        let before = self.counted;
-        for (id, Remembered { offset, counted, at }) in newer.ids {
-            self.counted = before + counted;
-            self.forget();
+        let before = self.elapsed;
+        for (id, DedupEntry { offset, elapsed, at }) in newer.ids {
+            self.elapsed = before + elapsed;
+            self.expire();
             self.insert(id, offset, at);
         }
-        (self.time, self.counted) = (newer.time, before + newer.counted);
-        self.forget();
+        (self.time, self.elapsed) = (newer.time, before + newer.elapsed);
+        self.expire();
     }
 
     fn insert(&mut self, id: IdHash, offset: Offset, at: EntryIndex) {
-        let counted = self.counted;
-        if let Some(known) = self.ids.push(id, Remembered { offset, counted, at }) {
+        let elapsed = self.elapsed;
+        if let Some(known) = self.ids.push(id, DedupEntry { offset, elapsed, at }) {
             known.offset = offset;
         }
         if self.ids.len() > WINDOW_IDS_MAX {
@@ -85,9 +85,9 @@ impl Window {
         }
     }
 
-    fn forget(&mut self) {
-        let counted = self.counted;
-        let is_old = |first: &Remembered| first.counted + WINDOW_MILLIS_MAX < counted;
+    fn expire(&mut self) {
+        let elapsed = self.elapsed;
+        let is_old = |first: &DedupEntry| first.elapsed + WINDOW_MILLIS_MAX < elapsed;
         while self.ids.front().is_some_and(is_old) {
             self.ids.pop();
         }
@@ -100,7 +100,7 @@ impl Window {
 
     /// Whether the window has run long enough for all ids from before its start to have expired.
     pub(crate) fn is_complete(&self) -> bool {
-        self.counted > WINDOW_MILLIS_MAX
+        self.elapsed > WINDOW_MILLIS_MAX
     }
 
     /// The number of ids in the window.
@@ -128,62 +128,64 @@ mod tests {
     }
 
     /// The delta of a message with this id, or of a `Start` entry for `None`.
-    fn step(index: u64, time: u64, message: Option<u64>) -> Step {
-        let what = match message {
-            Some(number) => What::Message(id(number), Timing::default(), None),
-            None => What::Note(Note::Start { leader: DiskId(1), boot: Boot(1) }),
+    fn entry_delta(index: u64, time: u64, message: Option<u64>) -> StateDelta {
+        let kind = match message {
+            Some(number) => DeltaKind::Message(id(number), Timing::default(), None),
+            None => DeltaKind::Control(ControlRecord::Start { leader: DiskId(1), boot: Boot(1) }),
         };
         let (index, offset, time) = (EntryIndex(index), Offset(index), WallTime(time));
-        Step { index, epoch: Epoch(1), offset, time, checksum: 0, bytes: 1, what }
+        StateDelta { index, epoch: Epoch(1), offset, time, checksum: 0, bytes: 1, kind }
     }
 
-    fn remembered(steps: &[Step], after: u64) -> Window {
-        let mut window = Window::after(WallTime(after));
-        steps.iter().for_each(|step| window.remember(step));
+    fn window_of(deltas: &[StateDelta], after: u64) -> DedupWindow {
+        let mut window = DedupWindow::after(WallTime(after));
+        deltas.iter().for_each(|delta| window.apply(delta));
         window
     }
 
     #[test]
-    fn an_id_is_known_for_two_minutes_in_which_somebody_led() {
-        let mut window = remembered(&[step(2, 1_000, Some(1))], 0);
-        window.remember(&step(3, 1_000 + WINDOW_MILLIS_MAX, Some(2)));
+    fn id_is_remembered_for_two_minutes_of_leadership() {
+        let mut window = window_of(&[entry_delta(2, 1_000, Some(1))], 0);
+        window.apply(&entry_delta(3, 1_000 + WINDOW_MILLIS_MAX, Some(2)));
         assert_eq!(window.find(id(1)), Some(Offset(2)));
         // Hours pass without a leader.
-        window.remember(&step(4, 1_000 + 99 * WINDOW_MILLIS_MAX, None));
+        window.apply(&entry_delta(4, 1_000 + 99 * WINDOW_MILLIS_MAX, None));
         assert_eq!(window.find(id(1)), Some(Offset(2)));
-        window.remember(&step(5, 1_001 + 99 * WINDOW_MILLIS_MAX, Some(3)));
+        window.apply(&entry_delta(5, 1_001 + 99 * WINDOW_MILLIS_MAX, Some(3)));
         assert_eq!(window.find(id(1)), None);
         assert_eq!(window.first(), Some(EntryIndex(3)));
         assert_eq!(window.check(), Ok(()));
     }
 
     #[test]
-    fn two_windows_that_meet_are_the_one_that_saw_it_all() {
-        let came = [
+    fn joined_windows_equal_one_built_from_all_entries() {
+        let entries = [
             (1_000, Some(1)),
             (2_000, Some(2)),
             (90_000, None),
             (1_001 + 88_000 + WINDOW_MILLIS_MAX, Some(1)),
             (210_000, Some(3)),
         ];
-        let steps: Vec<Step> =
-            (1..).zip(came).map(|(index, (time, message))| step(index, time, message)).collect();
-        let whole = remembered(&steps, 0);
-        for parted in 0..=came.len() {
-            let (older, newer) = steps.split_at(parted);
-            let mut window = remembered(older, 0);
-            window.extend(remembered(newer, older.last().map_or(0, |last| last.time.0)));
+        let deltas: Vec<StateDelta> = (1..)
+            .zip(entries)
+            .map(|(index, (time, message))| entry_delta(index, time, message))
+            .collect();
+        let whole = window_of(&deltas, 0);
+        for parted in 0..=entries.len() {
+            let (older, newer) = deltas.split_at(parted);
+            let mut window = window_of(older, 0);
+            window.extend(window_of(newer, older.last().map_or(0, |last| last.time.0)));
             assert_eq!(window.len(), whole.len(), "split at {parted}");
             assert_eq!((window.first(), window.time), (whole.first(), whole.time));
-            assert_eq!(window.counted, whole.counted, "split at {parted}");
+            assert_eq!(window.elapsed, whole.elapsed, "split at {parted}");
             assert!((1..=3).all(|one| window.find(id(one)) == whole.find(id(one))));
             assert_eq!(window.check(), Ok(()));
         }
     }
 
     #[test]
-    fn the_oldest_id_makes_room() {
-        let mut window = Window::default();
+    fn full_window_evicts_the_oldest_id() {
+        let mut window = DedupWindow::default();
         for number in 0..=WINDOW_IDS_MAX as u64 {
             window.insert(id(number), Offset(number), EntryIndex(number + 1));
         }

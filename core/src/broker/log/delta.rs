@@ -1,52 +1,52 @@
 //! State deltas: the effect of one committed entry on the state of its partition.
 
-use super::entry::{BadEntry, Body, Note, Record, Timing};
+use super::entry::{BadEntry, Body, ControlRecord, Record, Timing};
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
 
 /// An entry's effect on the state once it is committed. It omits the payload, so that uncommitted
 /// entries use little memory.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct StateDelta {
     pub(crate) index: EntryIndex,
     pub(crate) epoch: Epoch,
     pub(crate) offset: Offset,
     pub(crate) time: WallTime,
     pub(crate) checksum: u32,
     pub(crate) bytes: u32,
-    pub(crate) what: What,
+    pub(crate) kind: DeltaKind,
 }
 
 /// The part of a [`StateDelta`] that differs between messages and control records.
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum DeltaKind {
     Message(IdHash, Timing, Option<Sequence>),
-    Note(Note),
+    Control(ControlRecord),
 }
 
-impl Step {
+impl StateDelta {
     /// Decodes the delta of an entry read from disk or received from another node.
     pub(crate) fn read(record: &Record) -> Result<Self, BadEntry> {
-        let what = match record.body()? {
+        let kind = match record.body()? {
             Body::Message(draft) => {
                 let (id, sequence) = (draft.envelope.id.hash(), draft.envelope.sequence);
-                What::Message(id, record.header().timing, sequence)
+                DeltaKind::Message(id, record.header().timing, sequence)
             }
-            Body::Note(note) => What::Note(note),
+            Body::Note(note) => DeltaKind::Control(note),
         };
-        Ok(Self::of(record, what))
+        Ok(Self::of(record, kind))
     }
 
     /// The offset of the next message after this entry.
     pub(crate) fn end(&self) -> Offset {
-        match self.what {
-            What::Message(..) => self.offset.next(),
-            What::Note(_) => self.offset,
+        match self.kind {
+            DeltaKind::Message(..) => self.offset.next(),
+            DeltaKind::Control(_) => self.offset,
         }
     }
 
     /// Builds the delta of an entry whose kind is already known.
-    pub(crate) fn of(record: &Record, what: What) -> Self {
+    pub(crate) fn of(record: &Record, kind: DeltaKind) -> Self {
         let header = record.header();
         Self {
             index: header.index,
@@ -55,7 +55,7 @@ impl Step {
             time: header.time,
             checksum: record.checksum(),
             bytes: record.len() as u32,
-            what,
+            kind,
         }
     }
 }

@@ -35,13 +35,13 @@ pub const HEADER_BYTES: usize = 55;
 const FOOTPRINT_BYTES: usize = 176;
 
 /// Estimated size of an encoded control record.
-const NOTE_BYTES_ABOUT: usize = 128;
+const CONTROL_BYTES_ESTIMATE: usize = 128;
 /// Maximum fixed overhead of an envelope's frame: version, lengths and numbers.
 const ENVELOPE_BYTES: usize = 48;
 
 const FORMAT: u8 = 1;
 const KIND_MESSAGE: u8 = 1;
-const KIND_NOTE: u8 = 2;
+const KIND_CONTROL: u8 = 2;
 
 /// A message as published by a client, before it is appended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -54,7 +54,7 @@ pub struct Draft {
 
 impl Draft {
     /// An upper estimate of the encoded entry's size.
-    pub(crate) fn bytes_about(&self) -> usize {
+    pub(crate) fn estimated_size(&self) -> usize {
         let Envelope { id, key, sequence, content_type, headers } = &self.envelope;
         let texts = [key, content_type].into_iter().flatten().map(String::len).sum::<usize>();
         let producer = sequence.as_ref().map_or(0, |one| one.producer.as_str().len());
@@ -66,7 +66,7 @@ impl Draft {
 
 /// Per-message options for storage and delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Terms {
+pub struct PublishOptions {
     /// Time to live; `None` uses the topic's default.
     pub ttl: Option<Duration>,
     /// Delay before subscriptions receive the message.
@@ -79,7 +79,7 @@ pub struct Terms {
 
 /// A request to publish one message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Submission {
+pub struct PublishRequest {
     /// The publishing client.
     pub source: Source,
     /// The topic, which may be created automatically.
@@ -87,7 +87,7 @@ pub struct Submission {
     /// The message.
     pub draft: Draft,
     /// The publish options.
-    pub terms: Terms,
+    pub terms: PublishOptions,
 }
 
 /// A message's metadata: everything but its payload.
@@ -108,7 +108,7 @@ pub struct Envelope {
 
 /// A log entry that is not a message, but a change to the partition's own state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Note {
+pub enum ControlRecord {
     /// A leader's first entry in its epoch. Nothing is acknowledged until it is committed.
     Start {
         /// The leader.
@@ -187,12 +187,12 @@ pub enum Note {
     },
 }
 
-impl Note {
+impl ControlRecord {
     /// A control record that only advances the log and its time.
     pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
 }
 
-impl Versioned for Note {
+impl Versioned for ControlRecord {
     fn level(&self) -> u32 {
         match self {
             Self::Start { .. }
@@ -227,7 +227,7 @@ pub enum Body {
     /// A message.
     Message(Draft),
     /// A control record.
-    Note(Note),
+    Note(ControlRecord),
 }
 
 /// An entry's position and time.
@@ -261,13 +261,13 @@ pub struct Timing {
 impl Timing {
     /// Computes the timing of a message stored at `time`, from its options and the topic's TTL.
     #[must_use]
-    pub fn of(terms: &Terms, topic_ttl: Option<Duration>, time: WallTime) -> Self {
-        let after = |span: Duration| {
-            let millis = u64::try_from(span.as_millis()).unwrap_or(NUMBER_MAX);
+    pub fn of(options: &PublishOptions, topic_ttl: Option<Duration>, time: WallTime) -> Self {
+        let after = |duration: Duration| {
+            let millis = u64::try_from(duration.as_millis()).unwrap_or(NUMBER_MAX);
             WallTime(time.0.saturating_add(millis).min(NUMBER_MAX))
         };
-        let due = if terms.delay.is_zero() { WallTime(0) } else { after(terms.delay) };
-        Self { due, expires: terms.ttl.or(topic_ttl).map(after), priority: terms.priority }
+        let due = if options.delay.is_zero() { WallTime(0) } else { after(options.delay) };
+        Self { due, expires: options.ttl.or(topic_ttl).map(after), priority: options.priority }
     }
 
     /// Whether the message has expired.
@@ -341,25 +341,25 @@ impl Record {
     /// Like `seal`, but uses a buffer shared by a batch of entries, which stays allocated while any
     /// of them is held. An entry that does not fit gets its own allocation.
     pub(crate) fn seal_in(
-        room: &mut BytesMut,
+        buffer: &mut BytesMut,
         partition: PartitionId,
         header: Header,
         body: &Body,
     ) -> Self {
-        let about = match body {
-            Body::Message(draft) => draft.bytes_about(),
-            Body::Note(_) => NOTE_BYTES_ABOUT,
+        let estimate = match body {
+            Body::Message(draft) => draft.estimated_size(),
+            Body::Note(_) => CONTROL_BYTES_ESTIMATE,
         };
-        let shared = room.capacity() >= about;
-        let mut own = if shared { BytesMut::new() } else { BytesMut::with_capacity(about) };
-        let bytes = if shared { room } else { &mut own };
+        let shared = buffer.capacity() >= estimate;
+        let mut own = if shared { BytesMut::new() } else { BytesMut::with_capacity(estimate) };
+        let bytes = if shared { buffer } else { &mut own };
         Self::write(bytes, partition, &header, body);
         Self { header, bytes: bytes.split().freeze() }
     }
 
     /// Writes an entry into an empty buffer.
     fn write(bytes: &mut BytesMut, partition: PartitionId, header: &Header, body: &Body) {
-        let kind = if header.is_message { KIND_MESSAGE } else { KIND_NOTE };
+        let kind = if header.is_message { KIND_MESSAGE } else { KIND_CONTROL };
         bytes.extend_from_slice(&[FORMAT, kind, 0, 0, 0, 0]);
         let Timing { due, expires, priority } = header.timing;
         let expires = expires.unwrap_or_default();
@@ -370,8 +370,8 @@ impl Record {
         bytes.extend_from_slice(&[priority.number()]);
         bytes.extend_from_slice(&[0; 4]);
         match body {
-            Body::Message(draft) => wire::encode_behind(&draft.envelope, bytes),
-            Body::Note(note) => wire::encode_behind(note, bytes),
+            Body::Message(draft) => wire::encode_into(&draft.envelope, bytes),
+            Body::Note(note) => wire::encode_into(note, bytes),
         }
         let frame_bytes = bytes.len() - HEADER_BYTES - 4;
         let frame_bytes = u32::try_from(frame_bytes).expect("a frame is shorter than 4 GiB");
@@ -409,7 +409,7 @@ impl Record {
         }
         let is_message = match bytes[1] {
             KIND_MESSAGE => true,
-            KIND_NOTE => false,
+            KIND_CONTROL => false,
             other => return Err(BadEntry::Malformed(format!("unknown kind {other}"))),
         };
         let number = |at| u64::from_le_bytes(array(&bytes, at));
@@ -533,11 +533,11 @@ mod tests {
             is_message: false,
             timing: Timing::default(),
         };
-        Record::seal(PARTITION, header, &Body::Note(Note::Trim { below: Offset(3) }))
+        Record::seal(PARTITION, header, &Body::Note(ControlRecord::Trim { below: Offset(3) }))
     }
 
     #[test]
-    fn a_number_that_is_never_reached_is_damage_whatever_the_checksum_says() {
+    fn out_of_range_header_field_is_rejected_despite_valid_checksum() {
         for (at, number) in [6, 14, 22, 30, 38, 46].map(|at| (at, NUMBER_MAX + 1)) {
             let mut bytes = sealed().bytes().to_vec();
             bytes[at..at + 8].copy_from_slice(&number.to_le_bytes());
@@ -550,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_moves_is_the_same_there_and_nothing_elsewhere() {
+    fn moved_entry_is_valid_only_in_its_new_partition() {
         let (there, other) = (PartitionId(8), PartitionId(9));
         let moved = sealed().moved_to(there);
         assert_eq!(Record::open(there, moved.bytes().clone()), Ok(moved.clone()));
@@ -559,21 +559,25 @@ mod tests {
     }
 
     #[test]
-    fn a_note_holds_no_such_number() {
+    fn out_of_range_number_in_control_record_is_rejected() {
         let header = *sealed().header();
         for bad in [u64::MAX, NUMBER_MAX + 1] {
-            let note = Body::Note(Note::Trim { below: Offset(bad) });
+            let note = Body::Note(ControlRecord::Trim { below: Offset(bad) });
             let body = Record::seal(PARTITION, header, &note).body();
             assert!(matches!(body, Err(BadEntry::Malformed(_))), "{body:?}");
         }
-        let most = Body::Note(Note::Trim { below: Offset(NUMBER_MAX) });
+        let most = Body::Note(ControlRecord::Trim { below: Offset(NUMBER_MAX) });
         assert_eq!(Record::seal(PARTITION, header, &most).body(), Ok(most));
     }
 
     #[test]
-    fn no_span_reaches_beyond_the_last_moment() {
-        let terms = Terms { ttl: Some(Duration::MAX), delay: Duration::MAX, ..Terms::default() };
-        let timing = Timing::of(&terms, None, WallTime(NUMBER_MAX - 1));
+    fn delay_and_ttl_saturate_at_the_maximum_time() {
+        let options = PublishOptions {
+            ttl: Some(Duration::MAX),
+            delay: Duration::MAX,
+            ..PublishOptions::default()
+        };
+        let timing = Timing::of(&options, None, WallTime(NUMBER_MAX - 1));
         assert_eq!(timing.due, WallTime(NUMBER_MAX));
         assert_eq!(timing.expires, Some(WallTime(NUMBER_MAX)));
     }

@@ -15,20 +15,20 @@ pub const EPOCHS_MAX: usize = 1_024;
 /// Invariants, checked by [`LeaderEpochCache::check`]: (1) epochs and indexes increase; (2) there
 /// are at most [`EPOCHS_MAX`]; the oldest are dropped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Epochs {
+pub(crate) struct LeaderEpochCache {
     starts: VecDeque<(Epoch, EntryIndex)>,
 }
 
 /// The point at which two logs diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Common {
+pub(crate) enum Divergence {
     /// The logs agree up to and including this entry; 0 if they share none.
-    At(EntryIndex),
+    After(EntryIndex),
     /// The divergence point is older than the remembered epochs.
-    Forgotten,
+    Unknown,
 }
 
-impl Epochs {
+impl LeaderEpochCache {
     /// Records an entry if it is the first of its epoch.
     pub(crate) fn push(&mut self, epoch: Epoch, index: EntryIndex) {
         if self.starts.back().is_some_and(|&(last, _)| last >= epoch) {
@@ -41,7 +41,7 @@ impl Epochs {
     }
 
     /// Removes the epochs that start after entry `last`.
-    pub(crate) fn cut_after(&mut self, last: EntryIndex) {
+    pub(crate) fn truncate_after(&mut self, last: EntryIndex) {
         while self.starts.pop_back_if(|(_, start)| *start > last).is_some() {}
     }
 
@@ -67,7 +67,9 @@ impl Epochs {
             return Err(format!("epoch starts are not increasing: {:?}", self.starts));
         }
         match self.starts.len() {
-            len if len > EPOCHS_MAX => Err(format!("{len} epochs exceed the limit of {EPOCHS_MAX}")),
+            len if len > EPOCHS_MAX => {
+                Err(format!("{len} epochs exceed the limit of {EPOCHS_MAX}"))
+            }
             _ => Ok(()),
         }
     }
@@ -76,30 +78,30 @@ impl Epochs {
 /// Finds the last entry that a log, given by its epoch `starts` and `last` entry, shares with the
 /// leader's. `leaders` ends with the leader's own epoch, so the end of every earlier epoch is
 /// fixed, and a late or repeated request gets a consistent result.
-pub(crate) fn common(
+pub(crate) fn find_divergence(
     starts: &[(Epoch, EntryIndex)],
     last: EntryIndex,
     leaders: &[(Epoch, EntryIndex)],
-) -> Common {
-    let Some(&(reign, _)) = leaders.last() else { return Common::Forgotten };
+) -> Divergence {
+    let Some(&(leader_epoch, _)) = leaders.last() else { return Divergence::Unknown };
     if last == EntryIndex(0) {
-        return Common::At(last);
+        return Divergence::After(last);
     }
     let mut end = last;
     for &(epoch, start) in starts.iter().rev() {
         // Entries of the leader's own epoch came from the leader.
-        if epoch == reign {
-            return Common::At(last);
+        if epoch == leader_epoch {
+            return Divergence::After(last);
         }
         if let Ok(at) = leaders.binary_search_by_key(&epoch, |&(epoch, _)| epoch) {
             let leaders_end = EntryIndex(leaders[at + 1].1.0 - 1);
-            return Common::At(end.min(leaders_end));
+            return Divergence::After(end.min(leaders_end));
         }
         end = EntryIndex(start.0 - 1);
     }
     let begins = |starts: &[(Epoch, EntryIndex)]| starts[0].1 == EntryIndex(1);
     let from_the_beginning = !starts.is_empty() && begins(starts) && begins(leaders);
-    if from_the_beginning { Common::At(EntryIndex(0)) } else { Common::Forgotten }
+    if from_the_beginning { Divergence::After(EntryIndex(0)) } else { Divergence::Unknown }
 }
 
 #[cfg(test)]
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     fn starts(of: &[u64]) -> Vec<(Epoch, EntryIndex)> {
-        let mut epochs = Epochs::default();
+        let mut epochs = LeaderEpochCache::default();
         for (index, epoch) in (1..).zip(of) {
             epochs.push(Epoch(*epoch), EntryIndex(index));
         }
@@ -117,28 +119,32 @@ mod tests {
     }
 
     /// The last common entry of two logs, given as the epochs of their entries.
-    fn parts(mine: &[u64], leaders: &[u64]) -> Common {
-        common(&starts(mine), EntryIndex(mine.len() as u64), &starts(leaders))
+    fn divergence(mine: &[u64], leaders: &[u64]) -> Divergence {
+        find_divergence(&starts(mine), EntryIndex(mine.len() as u64), &starts(leaders))
     }
 
     #[test]
-    fn logs_part_where_their_epochs_do() {
-        let at = |index| Common::At(EntryIndex(index));
-        assert_eq!(parts(&[], &[1, 2]), at(0));
-        assert_eq!(parts(&[1, 1], &[1, 1, 1, 2]), at(2));
-        assert_eq!(parts(&[1, 1, 1, 1], &[1, 1, 3]), at(2));
-        assert_eq!(parts(&[1, 2, 2], &[1, 1, 3]), at(1));
-        assert_eq!(parts(&[1, 1, 3, 3], &[1, 1, 3]), at(4), "a stale request truncates nothing");
-        assert_eq!(parts(&[2, 2], &[1, 3]), at(0));
-        assert_eq!(parts(&[1], &[]), Common::Forgotten);
+    fn logs_diverge_where_their_epochs_do() {
+        let at = |index| Divergence::After(EntryIndex(index));
+        assert_eq!(divergence(&[], &[1, 2]), at(0));
+        assert_eq!(divergence(&[1, 1], &[1, 1, 1, 2]), at(2));
+        assert_eq!(divergence(&[1, 1, 1, 1], &[1, 1, 3]), at(2));
+        assert_eq!(divergence(&[1, 2, 2], &[1, 1, 3]), at(1));
+        assert_eq!(
+            divergence(&[1, 1, 3, 3], &[1, 1, 3]),
+            at(4),
+            "a stale request truncates nothing"
+        );
+        assert_eq!(divergence(&[2, 2], &[1, 3]), at(0));
+        assert_eq!(divergence(&[1], &[]), Divergence::Unknown);
     }
 
     #[test]
-    fn what_is_forgotten_is_not_guessed() {
+    fn divergence_before_remembered_epochs_is_unknown() {
         let late = [(Epoch(7), EntryIndex(50)), (Epoch(9), EntryIndex(60))];
         let mine = starts(&[1, 1, 2]);
-        assert_eq!(common(&mine, EntryIndex(3), &late), Common::Forgotten);
-        let mut epochs = Epochs::default();
+        assert_eq!(find_divergence(&mine, EntryIndex(3), &late), Divergence::Unknown);
+        let mut epochs = LeaderEpochCache::default();
         for number in 1..=EPOCHS_MAX as u64 + 3 {
             epochs.push(Epoch(number), EntryIndex(2 * number));
             epochs.push(Epoch(number), EntryIndex(2 * number + 1));
@@ -156,7 +162,7 @@ mod tests {
 
         /// For any two logs with a common prefix, epochs give the same result as comparing entries.
         #[test]
-        fn epochs_find_what_comparing_entries_finds(
+        fn epoch_search_agrees_with_comparing_entries(
             shared in prop::collection::vec(0_u64..2, 0..8),
             mine in prop::collection::vec(0_u64..2, 0..8),
             others in prop::collection::vec(0_u64..2, 0..8),
@@ -184,7 +190,7 @@ mod tests {
                 || leaders[shared.len()] != before;
             prop_assume!(one_leader);
             let same = mine.iter().zip(&leaders).take_while(|(a, b)| a == b).count();
-            prop_assert_eq!(parts(&mine, &leaders), Common::At(EntryIndex(same as u64)));
+            prop_assert_eq!(divergence(&mine, &leaders), Divergence::After(EntryIndex(same as u64)));
         }
     }
 }

@@ -14,26 +14,26 @@ use std::collections::{BTreeMap, VecDeque, vec_deque};
 use crate::ids::IdHash;
 
 /// Slots per bucket: one cache line.
-const BUCKET_PLACES: usize = 16;
+const BUCKET_SLOTS: usize = 16;
 /// Average ids per bucket at which the table doubles.
 const BUCKET_IDS: usize = 10;
 /// Queue length up to which lookups scan linearly, without a table.
 const SCANNED_MAX: usize = 8;
 /// Ids migrated to a new table per push or pop.
-const MOVED_AT_ONCE: usize = 4;
+const MIGRATION_STEP: usize = 4;
 /// Bits of a slot that hold the entry's number. The rest hold the id's tag.
 const NUMBER_BITS: u32 = 22;
 const NUMBER_MASK: u32 = (1 << NUMBER_BITS) - 1;
 /// Number of entries that those bits can distinguish. Further entries spill into the tree.
 const NUMBERED_MAX: usize = 1 << NUMBER_BITS;
 /// The queue shrinks when its capacity exceeds its length by this factor.
-const SLACK: usize = 8;
+const SHRINK_FACTOR: usize = 8;
 
 /// An unused slot. A used slot is never zero, because its tag is not.
 const EMPTY: u32 = 0;
 
 // Migration must finish well before the new table fills up.
-const _: () = assert!(MOVED_AT_ONCE >= 2);
+const _: () = assert!(MIGRATION_STEP >= 2);
 
 /// Unique ids in insertion order, each with a value. Shrinking keeps capacity for `KEPT` entries.
 ///
@@ -46,7 +46,7 @@ pub(crate) struct IdQueue<T, const KEPT: usize> {
     /// Empty while the queue is short.
     table: Table,
     /// The previous table, and the range of entry numbers not yet migrated from it.
-    before: Option<(Table, u64, u64)>,
+    old_table: Option<(Table, u64, u64)>,
     /// The numbers of the entries that found no free slot.
     spilled: BTreeMap<IdHash, u64>,
 }
@@ -73,12 +73,12 @@ struct Table(Vec<Bucket>);
 
 #[derive(Clone, Copy, Debug)]
 #[repr(align(64))]
-struct Bucket([u32; BUCKET_PLACES]);
+struct Bucket([u32; BUCKET_SLOTS]);
 
 impl<T, const KEPT: usize> Default for IdQueue<T, KEPT> {
     fn default() -> Self {
         let (entries, spilled) = (VecDeque::new(), BTreeMap::new());
-        Self { entries, first: 0, table: Table::default(), before: None, spilled }
+        Self { entries, first: 0, table: Table::default(), old_table: None, spilled }
     }
 }
 
@@ -105,10 +105,10 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         }
         self.entries.push_back(Entry { id: words(id), value });
         if self.entries.len() > self.table.ids_max() {
-            self.double();
+            self.grow();
         }
-        self.place(self.first + self.entries.len() as u64 - 1);
-        self.move_some(MOVED_AT_ONCE);
+        self.index_entry(self.first + self.entries.len() as u64 - 1);
+        self.migrate(MIGRATION_STEP);
         None
     }
 
@@ -119,9 +119,9 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         if !self.spilled.is_empty() {
             self.spilled.remove(&id_of(entry.id));
         }
-        self.move_some(MOVED_AT_ONCE);
-        let room = self.entries.capacity();
-        if room > KEPT && self.entries.len() < room / SLACK {
+        self.migrate(MIGRATION_STEP);
+        let capacity = self.entries.capacity();
+        if capacity > KEPT && self.entries.len() < capacity / SHRINK_FACTOR {
             self.shrink();
         }
         Some(entry.value)
@@ -150,11 +150,11 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         if self.table.0.is_empty() {
             return self.entries.iter().position(|entry| entry.id == id);
         }
-        let tables = [Some(&self.table), self.before.as_ref().map(|(table, ..)| table)];
+        let tables = [Some(&self.table), self.old_table.as_ref().map(|(table, ..)| table)];
         let found = tables.into_iter().flatten().find_map(|table| {
-            let places = table.buckets(id).into_iter().flat_map(|bucket| table.0[bucket].0);
-            let alike = places.filter(|place| place >> NUMBER_BITS == tag(id));
-            let mut positions = alike.map(|place| self.position_of(place));
+            let slots = table.buckets(id).into_iter().flat_map(|bucket| table.0[bucket].0);
+            let candidates = slots.filter(|slot| slot >> NUMBER_BITS == tag(id));
+            let mut positions = candidates.map(|slot| self.position_of(slot));
             positions.find(|&at| self.entries.get(at).is_some_and(|entry| entry.id == id))
         });
         found.or_else(|| {
@@ -164,28 +164,28 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
     }
 
     /// The queue position that a slot refers to; past the end if the entry was popped.
-    fn position_of(&self, place: u32) -> usize {
-        (place.wrapping_sub(self.first as u32) & NUMBER_MASK) as usize
+    fn position_of(&self, slot: u32) -> usize {
+        (slot.wrapping_sub(self.first as u32) & NUMBER_MASK) as usize
     }
 
     /// Inserts an entry into the table, if there is one.
-    fn place(&mut self, number: u64) {
+    fn index_entry(&mut self, number: u64) {
         if self.table.0.is_empty() {
             return;
         }
         let at = (number - self.first) as usize;
         let id = self.entries[at].id;
-        let place = (number as u32 & NUMBER_MASK) | tag(id) << NUMBER_BITS;
+        let slot = (number as u32 & NUMBER_MASK) | tag(id) << NUMBER_BITS;
         // The slot of a popped entry is free too.
-        let is_free = |place: u32| place == EMPTY || self.position_of(place) >= self.entries.len();
+        let is_free = |slot: u32| slot == EMPTY || self.position_of(slot) >= self.entries.len();
         let [one, other] = self.table.buckets(id).map(|bucket| {
-            let places = self.table.0[bucket].0;
-            let free = places.iter().filter(|&&place| is_free(place)).count();
-            (free, bucket, places.iter().position(|&place| is_free(place)))
+            let slots = self.table.0[bucket].0;
+            let free = slots.iter().filter(|&&slot| is_free(slot)).count();
+            (free, bucket, slots.iter().position(|&slot| is_free(slot)))
         });
         let (_, bucket, free) = if other.0 > one.0 { other } else { one };
         match free.filter(|_| at < NUMBERED_MAX) {
-            Some(free) => self.table.0[bucket].0[free] = place,
+            Some(free) => self.table.0[bucket].0[free] = slot,
             None => {
                 self.spilled.insert(id_of(id), number);
             }
@@ -193,33 +193,33 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
     }
 
     /// Starts a table of twice the size, or the first table.
-    fn double(&mut self) {
-        self.move_some(usize::MAX);
+    fn grow(&mut self) {
+        self.migrate(usize::MAX);
         // The last entry is not indexed yet.
         let end = self.first + self.entries.len() as u64 - 1;
         let doubled = Table::new(2 * self.table.0.len().max(1));
-        let before = std::mem::replace(&mut self.table, doubled);
-        self.before = Some((before, self.first, end));
+        let old_table = std::mem::replace(&mut self.table, doubled);
+        self.old_table = Some((old_table, self.first, end));
         if self.entries.len() <= 2 * SCANNED_MAX {
             // There was no previous table.
-            self.move_some(usize::MAX);
+            self.migrate(usize::MAX);
         }
     }
 
     /// Migrates up to `count_max` entries from the previous table.
-    fn move_some(&mut self, count_max: usize) {
-        let Some((_, from, end)) = self.before else { return };
+    fn migrate(&mut self, count_max: usize) {
+        let Some((_, from, end)) = self.old_table else { return };
         let from = from.max(self.first);
         let until = from.saturating_add(count_max as u64).min(end);
         for number in from..until {
             let id = id_of(self.entries[(number - self.first) as usize].id);
             if !self.spilled.contains_key(&id) {
-                self.place(number);
+                self.index_entry(number);
             }
         }
         if until >= end {
-            self.before = None;
-        } else if let Some((_, from, _)) = &mut self.before {
+            self.old_table = None;
+        } else if let Some((_, from, _)) = &mut self.old_table {
             *from = until;
         }
     }
@@ -228,19 +228,19 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
     fn shrink(&mut self) {
         let len = self.entries.len();
         self.entries.shrink_to((2 * len).max(KEPT));
-        self.before = None;
+        self.old_table = None;
         self.spilled = BTreeMap::new();
         self.table = Table::default();
         if len > SCANNED_MAX {
             self.table = Table::new((2 * len).div_ceil(BUCKET_IDS).next_power_of_two());
-            (0..len as u64).for_each(|at| self.place(self.first + at));
+            (0..len as u64).for_each(|at| self.index_entry(self.first + at));
         }
     }
 }
 
 impl Table {
     fn new(buckets: usize) -> Self {
-        Self(vec![Bucket([EMPTY; BUCKET_PLACES]); buckets])
+        Self(vec![Bucket([EMPTY; BUCKET_SLOTS]); buckets])
     }
 
     /// The number of ids that the table is sized for; at least `SCANNED_MAX`.
@@ -287,28 +287,32 @@ mod tests {
     }
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum Operation {
         /// Pushes a range of ids, given as start and count.
         Push(u64, u64),
         Pop(usize),
         PopIf(u64),
     }
 
-    fn steps() -> impl Strategy<Value = Vec<Step>> {
+    fn operations() -> impl Strategy<Value = Vec<Operation>> {
         let number = 0..3_000_u64;
         let step = prop_oneof![
-            4 => (number.clone(), 1..400_u64).prop_map(|(from, count)| Step::Push(from, count)),
-            3 => (1..300_usize).prop_map(Step::Pop),
-            1 => (2_000..4_000_usize).prop_map(Step::Pop),
-            1 => number.prop_map(Step::PopIf),
+            4 => (number.clone(), 1..400_u64).prop_map(|(from, count)| Operation::Push(from, count)),
+            3 => (1..300_usize).prop_map(Operation::Pop),
+            1 => (2_000..4_000_usize).prop_map(Operation::Pop),
+            1 => number.prop_map(Operation::PopIf),
         ];
         prop::collection::vec(step, 1..60)
     }
 
     /// Maps a number to an id: either a random hash, or one that collides in a few buckets.
-    fn id(number: u64, apart: bool) -> IdHash {
+    fn id(number: u64, is_random: bool) -> IdHash {
         let hash = IdHash::of(&number.to_le_bytes());
-        if apart { hash } else { IdHash(hash.0 & !u128::from(u64::MAX) | u128::from(number % 3)) }
+        if is_random {
+            hash
+        } else {
+            IdHash(hash.0 & !u128::from(u64::MAX) | u128::from(number % 3))
+        }
     }
 
     proptest! {
@@ -319,12 +323,12 @@ mod tests {
         })]
 
         #[test]
-        fn it_is_a_queue_and_a_map(steps in steps(), apart in any::<bool>()) {
+        fn behaves_as_a_queue_and_a_map(steps in operations(), is_random in any::<bool>()) {
             let (mut queue, mut model) = (IdQueue::<u64, 16>::default(), Model::default());
             for (value, step) in (0..).zip(steps) {
                 match step {
-                    Step::Push(from, count) => for number in from..from + count {
-                        let id = id(number, apart);
+                    Operation::Push(from, count) => for number in from..from + count {
+                        let id = id(number, is_random);
                         let known = queue.push(id, value).copied();
                         prop_assert_eq!(known, model.values.get(&id).copied());
                         if known.is_none() {
@@ -332,13 +336,13 @@ mod tests {
                             model.order.push_back(id);
                         }
                     },
-                    Step::Pop(count) => for _ in 0..count {
+                    Operation::Pop(count) => for _ in 0..count {
                         let first = model.order.pop_front();
                         let wanted = first.and_then(|id| model.values.remove(&id));
                         prop_assert_eq!(queue.pop(), wanted);
                     },
-                    Step::PopIf(number) => {
-                        let id = id(number, apart);
+                    Operation::PopIf(number) => {
+                        let id = id(number, is_random);
                         let first = model.order.pop_front_if(|first| *first == id);
                         let wanted = first.and_then(|id| model.values.remove(&id));
                         prop_assert_eq!(queue.pop_if(id), wanted);
@@ -348,7 +352,7 @@ mod tests {
                 let first = model.order.front().map(|id| &model.values[id]);
                 prop_assert_eq!(queue.front(), first);
                 for number in 0..3_400 {
-                    let id = id(number, apart);
+                    let id = id(number, is_random);
                     prop_assert_eq!(queue.find(id), model.values.get(&id), "{}", number);
                 }
                 prop_assert_eq!(queue.check(), Ok(()));
@@ -357,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_round_and_every_id_is_found() {
+    fn ids_are_found_after_numbers_wrap_around() {
         let mut queue = IdQueue::<u64, 16>::default();
         let id = |number: u64| IdHash(u128::from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)) << 3);
         for number in 0..3 * NUMBERED_MAX as u64 {
@@ -375,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_collide_cost_a_tree_and_random_ones_none() {
+    fn only_colliding_ids_spill_into_the_tree() {
         let mut queue = IdQueue::<u64, 16>::default();
         (0..100_000).for_each(|number| assert!(queue.push(id(number, true), number).is_none()));
         assert!(queue.spilled.len() < 10, "{} spilled", queue.spilled.len());
@@ -385,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_long_gives_its_room_back() {
+    fn drained_queue_releases_capacity() {
         let mut queue = IdQueue::<u64, 16>::default();
         (0..100_000).for_each(|number| assert!(queue.push(id(number, true), number).is_none()));
         (0..99_990).for_each(|number| assert_eq!(queue.pop(), Some(number)));

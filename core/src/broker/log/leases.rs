@@ -80,13 +80,14 @@ mod tests {
         state.cursors.insert(id.clone(), cursor);
         let checkpoint = state.checkpoint(partition);
         assert_eq!(checkpoint.level(), SETTINGS_LEVEL);
-        let (mut opened, _) = State::open(partition, &checkpoint.bytes).expect("a valid checkpoint");
+        let (mut opened, _) =
+            State::open(partition, &checkpoint.bytes).expect("a valid checkpoint");
         assert_eq!(opened.cursors, state.cursors);
 
         let cursor = opened.cursors.get_mut(&id).expect("a cursor");
         assert_eq!(cursor.leases().count(), 2);
         cursor.acknowledge(Offset(0));
-        cursor.attempt(&Attempt { offset: Offset(1), number: 2, due: WallTime(0) });
+        cursor.record_attempt(&Attempt { offset: Offset(1), number: 2, due: WallTime(0) });
         assert_eq!(opened.checkpoint(partition).level(), BASE_LEVEL);
     }
 }

@@ -1,8 +1,8 @@
 //! A read-only view of a replica's tiered storage state, for external checkers.
 
 use super::state::State;
-use super::{Replica, Seam, Segment};
-use crate::cluster::origin::Home;
+use super::{LocalLogStart, Replica, Segment};
+use crate::cluster::remote::RemotePartition;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId};
 
 /// A partition's manifest as of one committed entry, without its segments.
@@ -19,7 +19,7 @@ pub struct Manifest {
     /// The first retained offset.
     pub start: Offset,
     /// The local log start, if older entries are only in the object store.
-    pub seam: Option<Seam>,
+    pub seam: Option<LocalLogStart>,
 }
 
 impl Replica {
@@ -27,12 +27,12 @@ impl Replica {
     #[must_use]
     pub fn manifest(&self) -> Manifest {
         let State { applied, epoch, start, ref archive, .. } = self.state;
-        let (version, seam) = (archive.version(), archive.seam());
+        let (version, seam) = (archive.version(), archive.local_start());
         Manifest { partition: self.id(), applied, epoch, version, start, seam }
     }
 
     /// The manifest's segments, oldest first. An inherited segment comes with its location.
-    pub fn segments(&self) -> impl Iterator<Item = (Segment, Option<Home>)> + Clone {
+    pub fn segments(&self) -> impl Iterator<Item = (Segment, Option<RemotePartition>)> + Clone {
         let archive = &self.state.archive;
         archive.segments().map(|segment| (*segment, archive.home(segment)))
     }

@@ -15,9 +15,9 @@ mod dedup;
 mod delta;
 mod entry;
 mod epoch_cache;
+mod follower_log;
 mod id_queue;
 mod leases;
-mod log;
 mod manifest;
 mod producers;
 mod range_set;
@@ -32,42 +32,43 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use backfill::Filling;
-pub(crate) use cache::{Evicted, Found, Memory};
+use backfill::BackfillState;
+pub(crate) use cache::{CacheRead, EntryCache, EvictOutcome};
 pub use carried::{CARRIED_BYTES_MAX, CarriedMessage};
 pub use checkpoint::Checkpoint;
-pub use compaction::{Compaction, CompactionTerms};
+pub use compaction::{Compaction, CompactionOptions};
 pub use cursor::CURSOR_RUNS_MAX;
 pub(crate) use cursor::Cursor;
-pub(crate) use dedup::Window;
+pub(crate) use dedup::DedupWindow;
 pub use dedup::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
-pub(crate) use delta::{Step, What};
+pub(crate) use delta::{DeltaKind, StateDelta};
 pub use entry::{
-    Attempt, BadEntry, Body, Draft, Envelope, HEADER_BYTES, Header, Note, PAYLOAD_BYTES_MAX,
-    RECORD_BYTES_MAX, Record, Submission, Terms, Timing, peek_offset,
+    Attempt, BadEntry, Body, ControlRecord, Draft, Envelope, HEADER_BYTES, Header,
+    PAYLOAD_BYTES_MAX, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record, Timing,
+    peek_offset,
 };
 pub use epoch_cache::EPOCHS_MAX;
-pub(crate) use epoch_cache::{Common, common};
+pub(crate) use epoch_cache::{Divergence, find_divergence};
 use id_queue::IdQueue;
 pub use leases::{LeaseChange, LeaseState};
 pub use manifest::Manifest;
 pub use producers::PRODUCERS_MAX;
-use producers::{Newest, Producers};
-pub(crate) use range_set::Runs;
+use producers::{LatestSequence, Producers};
+pub(crate) use range_set::RangeSet;
 pub use recovery::Recovery;
-pub use remote::{SEGMENTS_MAX, Seam};
+pub use remote::{LocalLogStart, SEGMENTS_MAX};
 pub use segment::Segment;
 pub(crate) use state::State;
 pub use state::{DELAYED_MAX, DUE_KEPT, RANKED_MAX};
 pub use time_index::BLOCKS_MAX;
-pub(crate) use time_index::Blocks;
-pub use write_batch::Store;
+pub(crate) use time_index::TimeIndex;
+pub use write_batch::WriteBatch;
 
 use bytes::BytesMut;
 
 use crate::cluster::metadata::Partition;
 use crate::digest::Digest;
-use crate::error::Unreadable;
+use crate::error::ReadFailure;
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, PartitionId, Sequence};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
@@ -83,11 +84,11 @@ pub(crate) enum Role {
 
 /// The result of a duplicate check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum DedupStatus {
     /// Committed at this offset.
     Committed(Offset),
     /// Appended at this offset, but not committed yet.
-    UnderWay(Offset),
+    Uncommitted(Offset),
     /// Never seen, or no longer in the dedup window.
     New,
 }
@@ -102,32 +103,32 @@ pub struct Replica {
     pub(crate) id: PartitionId,
     pub(crate) role: Role,
     pub(crate) state: State,
-    pub(crate) memory: Memory,
-    pub(crate) damaged: Option<Unreadable>,
+    pub(crate) cache: EntryCache,
+    pub(crate) damaged: Option<ReadFailure>,
     /// Corruption found while leading. The leader continues, since there may be no successor, and
     /// the replica is marked corrupt when it steps down.
-    found_damaged: Option<Unreadable>,
+    deferred_corruption: Option<ReadFailure>,
     /// The last entry that is durable on this node.
     persisted: EntryIndex,
     /// The next entry's index, offset and minimum time.
     next: (EntryIndex, Offset, WallTime),
     last_epoch: Epoch,
-    steps: VecDeque<Step>,
-    overlay: IdQueue<Offset, OVERLAY_ROOM_KEPT>,
+    uncommitted: VecDeque<StateDelta>,
+    uncommitted_ids: IdQueue<Offset, UNCOMMITTED_CAPACITY>,
     /// Producer sequence numbers of the uncommitted messages.
-    numbered: Producers,
-    checkpointed: Checkpointed,
+    uncommitted_sequences: Producers,
+    checkpointed: CheckpointTracker,
     /// Entries below this index were deleted from disk.
-    pub(crate) cut: EntryIndex,
+    pub(crate) deleted_below: EntryIndex,
     /// The first entry that a catching-up follower needs. The log is kept from here on.
-    wanted: Option<EntryIndex>,
+    pinned_from: Option<EntryIndex>,
     /// Set while the entries below an installed snapshot are being backfilled.
-    filling: Option<Filling>,
+    backfill: Option<BackfillState>,
 }
 
 /// Tracks when the next checkpoint is due.
 #[derive(Clone, Copy, Debug, Default)]
-struct Checkpointed {
+struct CheckpointTracker {
     at: EntryIndex,
     bytes_since: usize,
     /// The size of the last checkpoint that this process wrote.
@@ -137,7 +138,7 @@ struct Checkpointed {
 }
 
 /// Capacity that `uncommitted_ids` keeps when it shrinks.
-const OVERLAY_ROOM_KEPT: usize = 2_048;
+const UNCOMMITTED_CAPACITY: usize = 2_048;
 /// Bytes of entries after which a checkpoint is due.
 const CHECKPOINT_BYTES: usize = 16 << 20;
 /// A state above this size is checkpointed only after about its own size in entries.
@@ -156,44 +157,44 @@ impl Replica {
     fn recovered(
         id: PartitionId,
         state: State,
-        steps: Vec<Step>,
-        damaged: Option<Unreadable>,
-        filling: Option<Filling>,
+        deltas: Vec<StateDelta>,
+        damaged: Option<ReadFailure>,
+        backfill: Option<BackfillState>,
     ) -> Self {
         let mut next = (state.applied.next(), state.end, state.time);
         let mut last_epoch = state.epoch;
-        let (mut overlay, mut numbered) = (IdQueue::default(), Producers::default());
-        for step in &steps {
-            next = (step.index.next(), step.offset, step.time);
-            last_epoch = step.epoch;
-            if let What::Message(id, _, sequence) = &step.what {
-                if let Some(known) = overlay.push(*id, step.offset) {
-                    *known = step.offset;
+        let (mut ids, mut sequences) = (IdQueue::default(), Producers::default());
+        for delta in &deltas {
+            next = (delta.index.next(), delta.offset, delta.time);
+            last_epoch = delta.epoch;
+            if let DeltaKind::Message(id, _, sequence) = &delta.kind {
+                if let Some(known) = ids.push(*id, delta.offset) {
+                    *known = delta.offset;
                 }
-                sequence.iter().for_each(|sequence| numbered.insert(sequence, step.offset));
-                next.1 = step.offset.next();
+                sequence.iter().for_each(|sequence| sequences.insert(sequence, delta.offset));
+                next.1 = delta.offset.next();
             }
         }
         let last = EntryIndex(next.0.0 - 1);
-        let checkpointed = Checkpointed { at: state.applied, ..Checkpointed::default() };
-        let (role, memory, steps) = (Role::Idle, Memory::default(), steps.into());
+        let checkpointed = CheckpointTracker { at: state.applied, ..CheckpointTracker::default() };
+        let (role, cache, deltas) = (Role::Idle, EntryCache::default(), deltas.into());
         Self {
             id,
             role,
             state,
-            memory,
+            cache,
             damaged,
-            found_damaged: None,
+            deferred_corruption: None,
             persisted: last,
             next,
             last_epoch,
-            steps,
-            overlay,
-            numbered,
+            uncommitted: deltas,
+            uncommitted_ids: ids,
+            uncommitted_sequences: sequences,
             checkpointed,
-            cut: EntryIndex(0),
-            wanted: None,
-            filling,
+            deleted_below: EntryIndex(0),
+            pinned_from: None,
+            backfill,
         }
     }
 
@@ -205,19 +206,19 @@ impl Replica {
 
     /// The corruption in the log, if any. A corrupt replica neither leads nor serves.
     #[must_use]
-    pub fn damaged(&self) -> Option<&Unreadable> {
+    pub fn damaged(&self) -> Option<&ReadFailure> {
         self.damaged.as_ref()
     }
 
     /// A known unreadable entry, including one found while this replica still leads.
     #[must_use]
-    pub(crate) fn damage(&self) -> Option<&Unreadable> {
-        self.damaged.as_ref().or(self.found_damaged.as_ref())
+    pub(crate) fn corruption(&self) -> Option<&ReadFailure> {
+        self.damaged.as_ref().or(self.deferred_corruption.as_ref())
     }
 
     /// Records corruption found while leading.
-    pub(crate) fn finds_damage(&mut self, damage: Unreadable) {
-        self.found_damaged.get_or_insert(damage);
+    pub(crate) fn record_corruption(&mut self, corruption: ReadFailure) {
+        self.deferred_corruption.get_or_insert(corruption);
     }
 
     /// The last entry of the log, committed or not.
@@ -262,7 +263,12 @@ impl Replica {
     }
 
     /// Becomes the leader and appends the `Start` entry.
-    pub(crate) fn lead(&mut self, partition: &Partition, note: Note, now: WallTime) -> Record {
+    pub(crate) fn lead(
+        &mut self,
+        partition: &Partition,
+        note: ControlRecord,
+        now: WallTime,
+    ) -> Record {
         assert!(self.damaged.is_none(), "a corrupt replica cannot lead: {:?}", self.damaged);
         assert!(
             partition.epoch > self.last_epoch || planted(Bug::EpochResumed),
@@ -276,17 +282,19 @@ impl Replica {
     }
 
     /// Looks up a message id in the dedup window and the uncommitted entries.
-    pub(crate) fn find(&self, id: IdHash) -> Known {
-        if let Some(offset) = self.state.window.find(id) {
-            return Known::Committed(offset);
+    pub(crate) fn find(&self, id: IdHash) -> DedupStatus {
+        if let Some(offset) = self.state.dedup.find(id) {
+            return DedupStatus::Committed(offset);
         }
-        self.overlay.find(id).map_or(Known::New, |&offset| Known::UnderWay(offset))
+        self.uncommitted_ids
+            .find(id)
+            .map_or(DedupStatus::New, |&offset| DedupStatus::Uncommitted(offset))
     }
 
     /// Whether a message with this id would be a duplicate.
     #[must_use]
     pub fn remembers(&self, id: IdHash) -> bool {
-        self.find(id) != Known::New
+        self.find(id) != DedupStatus::New
     }
 
     /// Looks up a sequence number: the producer's latest is a duplicate, and a higher one is new.
@@ -295,18 +303,21 @@ impl Replica {
     ///
     /// Returns the producer's latest number if this one is lower. It is then unknown whether the
     /// message was stored or skipped.
-    pub(crate) fn find_numbered(&self, sequence: &Sequence) -> Result<Known, u64> {
+    pub(crate) fn find_sequence(&self, sequence: &Sequence) -> Result<DedupStatus, u64> {
         let Sequence { producer, number } = sequence;
-        let known = |newest: Newest, known: fn(Offset) -> Known| match newest.number.cmp(number) {
-            Ordering::Less => Ok(Known::New),
+        let known = |newest: LatestSequence, known: fn(Offset) -> DedupStatus| match newest
+            .number
+            .cmp(number)
+        {
+            Ordering::Less => Ok(DedupStatus::New),
             Ordering::Equal => Ok(known(newest.offset)),
             Ordering::Greater => Err(newest.number),
         };
-        if let Some(newest) = self.numbered.find(producer) {
-            return known(newest, Known::UnderWay);
+        if let Some(newest) = self.uncommitted_sequences.find(producer) {
+            return known(newest, DedupStatus::Uncommitted);
         }
         let newest = self.state.producers.find(producer);
-        newest.map_or(Ok(Known::New), |newest| known(newest, Known::Committed))
+        newest.map_or(Ok(DedupStatus::New), |newest| known(newest, DedupStatus::Committed))
     }
 
     /// Appends a message in memory; it is not durable yet. `id` is the hash of its id, and `buffer`
@@ -319,10 +330,10 @@ impl Replica {
         &mut self,
         draft: Draft,
         id: IdHash,
-        terms: &Terms,
+        options: &PublishOptions,
         topic_ttl: Option<Duration>,
         now: WallTime,
-        room: &mut BytesMut,
+        buffer: &mut BytesMut,
     ) -> Record {
         if planted(Bug::OffsetsByCommit) {
             self.next.1 = self.state.end;
@@ -331,13 +342,13 @@ impl Replica {
         // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T6).
         let is_ahead = crate::cluster::time::is_far_ahead(self.next.2, now);
         let timing =
-            Timing::of(terms, topic_ttl, if is_ahead { now } else { self.next.2.max(now) });
+            Timing::of(options, topic_ttl, if is_ahead { now } else { self.next.2.max(now) });
         let sequence = draft.envelope.sequence.clone();
-        sequence.iter().for_each(|sequence| self.numbered.insert(sequence, offset));
-        let what = What::Message(id, timing, sequence);
-        let record = self.append(&Body::Message(draft), what, now, room);
+        sequence.iter().for_each(|sequence| self.uncommitted_sequences.insert(sequence, offset));
+        let kind = DeltaKind::Message(id, timing, sequence);
+        let record = self.append(&Body::Message(draft), kind, now, buffer);
         self.next.1 = offset.next();
-        self.overlay.push(id, offset);
+        self.uncommitted_ids.push(id, offset);
         record
     }
 
@@ -346,69 +357,89 @@ impl Replica {
     /// # Panics
     ///
     /// Panics if this replica is not the leader.
-    pub fn append_note(&mut self, note: Note, now: WallTime) -> Record {
-        let what = What::Note(note.clone());
-        self.append(&Body::Note(note), what, now, &mut BytesMut::new())
+    pub fn append_note(&mut self, note: ControlRecord, now: WallTime) -> Record {
+        let kind = DeltaKind::Control(note.clone());
+        self.append(&Body::Note(note), kind, now, &mut BytesMut::new())
     }
 
-    fn append(&mut self, body: &Body, what: What, now: WallTime, room: &mut BytesMut) -> Record {
+    fn append(
+        &mut self,
+        body: &Body,
+        kind: DeltaKind,
+        now: WallTime,
+        buffer: &mut BytesMut,
+    ) -> Record {
         let Role::Leading { epoch, .. } = self.role else {
             panic!("only the leader may append to partition {}", self.id);
         };
         let (index, offset, least) = self.next;
         let time = least.max(now);
-        let (is_message, timing) = match what {
-            What::Message(_, timing, _) => (true, timing),
-            What::Note(_) => (false, Timing::default()),
+        let (is_message, timing) = match kind {
+            DeltaKind::Message(_, timing, _) => (true, timing),
+            DeltaKind::Control(_) => (false, Timing::default()),
         };
         let header = Header { epoch, index, offset, time, is_message, timing };
-        let record = Record::seal_in(room, self.id, header, body);
+        let record = Record::seal_in(buffer, self.id, header, body);
         self.next = (index.next(), offset, time);
         self.last_epoch = epoch;
         self.checkpointed.bytes_since += record.len();
-        self.steps.push_back(Step::of(&record, what));
-        self.memory.push(record.clone());
+        self.uncommitted.push_back(StateDelta::of(&record, kind));
+        self.cache.push(record.clone());
         record
     }
 
     /// Records that the log is durable on this node up to `index`.
     pub(crate) fn persist(&mut self, index: EntryIndex) {
-        assert!(index <= self.last(), "persisted index {index} is beyond the last entry {}", self.last());
-        assert!(index >= self.persisted, "persisted index {index} is below the previous one, {}", self.persisted);
+        assert!(
+            index <= self.last(),
+            "persisted index {index} is beyond the last entry {}",
+            self.last()
+        );
+        assert!(
+            index >= self.persisted,
+            "persisted index {index} is below the previous one, {}",
+            self.persisted
+        );
         self.persisted = index;
     }
 
     /// Applies and returns the next entry, if it is at or below `commit`.
-    pub(crate) fn advance_to(&mut self, commit: EntryIndex) -> Option<Step> {
-        let step = self.steps.pop_front_if(|step| step.index <= commit)?;
-        self.state.apply(&step);
-        match &step.what {
-            What::Message(id, _, sequence) => {
-                let known = self.overlay.pop_if(*id);
-                sequence.iter().for_each(|one| self.numbered.remove(one, step.offset));
-                if known.is_some_and(|last| last != step.offset) {
+    pub(crate) fn apply_next(&mut self, commit: EntryIndex) -> Option<StateDelta> {
+        let delta = self.uncommitted.pop_front_if(|delta| delta.index <= commit)?;
+        self.state.apply(&delta);
+        match &delta.kind {
+            DeltaKind::Message(id, _, sequence) => {
+                let known = self.uncommitted_ids.pop_if(*id);
+                sequence
+                    .iter()
+                    .for_each(|one| self.uncommitted_sequences.remove(one, delta.offset));
+                if known.is_some_and(|last| last != delta.offset) {
                     // The id was reused after it left the dedup window, and is still uncommitted.
-                    self.note_ways();
+                    self.rebuild_uncommitted();
                 }
             }
-            What::Note(note) if *note == Note::NO_OP => {}
+            DeltaKind::Control(note) if *note == ControlRecord::NO_OP => {}
             // Checkpoint soon, so that the removed entries can be deleted from disk.
-            What::Note(Note::Trim { .. } | Note::TrimCarrying { .. } | Note::Released { .. }) => {
+            DeltaKind::Control(
+                ControlRecord::Trim { .. }
+                | ControlRecord::TrimCarrying { .. }
+                | ControlRecord::Released { .. },
+            ) => {
                 self.checkpointed.due = true;
             }
-            What::Note(_) => {}
+            DeltaKind::Control(_) => {}
         }
-        self.outlive();
-        if self.owes_cut() && !self.is_held() && self.wanted.is_none() {
+        self.end_obsolete_backfill();
+        if self.has_pending_deletion() && !self.is_pinned_by_dedup() && self.pinned_from.is_none() {
             // The dedup window no longer needs the removed entries.
             self.checkpointed.due = true;
         }
-        Some(step)
+        Some(delta)
     }
 
     /// Returns a checkpoint to write with the next entries, if one is due.
     fn checkpoint(&mut self, entries_max: u64) -> Option<Checkpoint> {
-        let Checkpointed { at, bytes_since, state_bytes, due } = self.checkpointed;
+        let CheckpointTracker { at, bytes_since, state_bytes, due } = self.checkpointed;
         let entries = self.commit().0 - at.0;
         let enough = entries >= entries_max || bytes_since >= CHECKPOINT_BYTES;
         let enough = enough && bytes_since + SMALL_STATE_BYTES >= state_bytes;
@@ -417,7 +448,7 @@ impl Replica {
         }
         let checkpoint = self.state.checkpoint(self.id);
         let (at, state_bytes) = (self.commit(), checkpoint.bytes.len());
-        self.checkpointed = Checkpointed { at, state_bytes, ..Checkpointed::default() };
+        self.checkpointed = CheckpointTracker { at, state_bytes, ..CheckpointTracker::default() };
         Some(checkpoint)
     }
 
@@ -432,52 +463,52 @@ impl Replica {
     }
 
     /// Builds a write batch of these entries, with a checkpoint if one is due.
-    pub(crate) fn write(&mut self, records: Vec<Record>, checkpoint_entries: u64) -> Store {
+    pub(crate) fn write(&mut self, records: Vec<Record>, checkpoint_entries: u64) -> WriteBatch {
         let checkpoint = self.checkpoint(checkpoint_entries);
-        let cut = checkpoint.as_ref().and_then(|checkpoint| self.cut_at(checkpoint));
-        Store { records, checkpoint, cut, ..Store::of(self.id) }
+        let cut = checkpoint.as_ref().and_then(|checkpoint| self.advance_deletion(checkpoint));
+        WriteBatch { records, checkpoint, cut, ..WriteBatch::of(self.id) }
     }
 
     /// Advances the index below which `checkpoint` lets entries be deleted; `None` if unchanged.
-    fn cut_at(&mut self, checkpoint: &Checkpoint) -> Option<EntryIndex> {
+    fn advance_deletion(&mut self, checkpoint: &Checkpoint) -> Option<EntryIndex> {
         let cut = self.first().min(checkpoint.from);
-        let cut = self.wanted.map_or(cut, |wanted| cut.min(wanted));
-        if cut <= self.cut.max(EntryIndex(1)) {
+        let cut = self.pinned_from.map_or(cut, |pinned| cut.min(pinned));
+        if cut <= self.deleted_below.max(EntryIndex(1)) {
             return None;
         }
-        self.cut = cut;
+        self.deleted_below = cut;
         Some(cut)
     }
 
     /// Keeps the log from this entry on for a catching-up follower; `None` releases it.
-    pub(crate) fn want(&mut self, wanted: Option<EntryIndex>) {
-        self.wanted = wanted;
+    pub(crate) fn pin_from(&mut self, pinned: Option<EntryIndex>) {
+        self.pinned_from = pinned;
     }
 
     /// Whether trimmed or evicted entries still take up disk space.
-    pub(crate) fn owes_cut(&self) -> bool {
-        self.first() > self.cut.max(EntryIndex(1))
+    pub(crate) fn has_pending_deletion(&self) -> bool {
+        self.first() > self.deleted_below.max(EntryIndex(1))
     }
 
     /// Whether recovery still needs trimmed or evicted entries to rebuild the dedup window.
-    pub(crate) fn is_held(&self) -> bool {
-        self.state.window.first().is_some_and(|first| first < self.first())
+    pub(crate) fn is_pinned_by_dedup(&self) -> bool {
+        self.state.dedup.first().is_some_and(|first| first < self.first())
     }
 
     /// Requests a checkpoint with the next write. Returns whether one was already requested.
-    pub(crate) fn store_soon(&mut self) -> bool {
+    pub(crate) fn request_checkpoint(&mut self) -> bool {
         std::mem::replace(&mut self.checkpointed.due, true)
     }
 
     /// Whether a checkpoint is requested and can be written.
-    pub(crate) fn store_due(&self) -> bool {
+    pub(crate) fn is_checkpoint_due(&self) -> bool {
         self.checkpointed.due && !self.is_partial()
     }
 
     /// Classifies an entry that is not on disk: it is corruption unless the entry was removed.
-    pub(crate) fn missing(&self, index: EntryIndex) -> Option<Unreadable> {
+    pub(crate) fn missing(&self, index: EntryIndex) -> Option<ReadFailure> {
         let is_kept = (self.begins()..=self.persisted).contains(&index);
-        (is_kept && !self.takes_itself_for_whole()).then(|| Unreadable {
+        (is_kept && !self.ignores_backfill()).then(|| ReadFailure {
             partition: self.id,
             index,
             reason: "the entry is missing".to_owned(),
@@ -485,39 +516,39 @@ impl Replica {
     }
 
     /// Whether a backfilling replica treats its missing entries as removed (a planted bug).
-    pub(crate) fn takes_itself_for_whole(&self) -> bool {
+    pub(crate) fn ignores_backfill(&self) -> bool {
         self.is_filling() && planted(Bug::TailMayLead)
     }
 
     /// The first entry that is retained on disk.
     pub(crate) fn first(&self) -> EntryIndex {
-        self.state.first_kept().unwrap_or(EntryIndex(1))
+        self.state.first_local().unwrap_or(EntryIndex(1))
     }
 
     /// The next entry to upload to the object store.
     pub(crate) fn next_archived(&self) -> EntryIndex {
-        self.state.archive.next(self.state.blocks.first().unwrap_or(EntryIndex(1)))
+        self.state.archive.next(self.state.time_index.first().unwrap_or(EntryIndex(1)))
     }
 
     /// Approximate bytes of entries retained on disk.
-    pub(crate) fn kept_bytes(&self) -> u64 {
-        self.state.blocks.bytes_from(self.first())
+    pub(crate) fn local_bytes(&self) -> u64 {
+        self.state.time_index.bytes_from(self.first())
     }
 
     /// Whether no retained entry is older than `at`.
     pub(crate) fn begins_at_or_after(&self, at: WallTime) -> bool {
-        self.state.blocks.begins().is_none_or(|begins| at <= begins)
+        self.state.time_index.first_time().is_none_or(|begins| at <= begins)
     }
 
     /// Reads committed messages from `from` on, if they are in memory.
-    pub(crate) fn read(&self, from: Offset, count_max: usize, bytes_max: usize) -> Found {
+    pub(crate) fn read(&self, from: Offset, count_max: usize, bytes_max: usize) -> CacheRead {
         if from >= self.state.end {
-            return Found::Here(Vec::new());
+            return CacheRead::Hit(Vec::new());
         }
         if self.state.carried.contains(from) {
-            return Found::Here(self.state.carried.read(self.id, from, count_max, bytes_max));
+            return CacheRead::Hit(self.state.carried.read(self.id, from, count_max, bytes_max));
         }
-        self.memory.read(from, self.commit(), count_max, bytes_max)
+        self.cache.read(from, self.commit(), count_max, bytes_max)
     }
 
     /// A hash of the state, equal on all replicas with the same commit index.
@@ -531,28 +562,31 @@ impl Replica {
 
     pub(crate) fn digest(&self, hash: &mut Digest) {
         use std::hash::Hash;
-        (self.id, self.persisted, self.next, self.last_epoch, self.steps.len()).hash(hash);
+        (self.id, self.persisted, self.next, self.last_epoch, self.uncommitted.len()).hash(hash);
         self.state.digest(hash);
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        if let Some(filling) = &self.filling {
-            filling.check().map_err(|what| format!("(5) {what}"))?;
+        if let Some(backfill) = &self.backfill {
+            backfill.check().map_err(|kind| format!("(5) {kind}"))?;
         }
         if self.commit() > self.persisted {
             return Err(format!("commit {} above persisted {}", self.commit(), self.persisted));
         }
         let above = self.last().0 - self.commit().0;
-        if self.steps.len() as u64 != above {
-            return Err(format!("{} deltas for {above} uncommitted entries", self.steps.len()));
+        if self.uncommitted.len() as u64 != above {
+            return Err(format!(
+                "{} deltas for {above} uncommitted entries",
+                self.uncommitted.len()
+            ));
         }
-        if self.steps.front().is_some_and(|step| step.index != self.commit().next()) {
+        if self.uncommitted.front().is_some_and(|delta| delta.index != self.commit().next()) {
             return Err(format!("uncommitted entries do not follow commit {}", self.commit()));
         }
-        self.overlay.check()?;
-        self.state.window.check()?;
+        self.uncommitted_ids.check()?;
+        self.state.dedup.check()?;
         self.state.producers.check()?;
-        self.state.blocks.check()?;
+        self.state.time_index.check()?;
         self.state.check_carried()?;
         self.state.cursors.values().try_for_each(Cursor::check)
     }

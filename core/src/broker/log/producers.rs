@@ -16,7 +16,7 @@ pub const PRODUCERS_MAX: usize = 10_000;
 
 /// The sequence number and offset of a producer's latest message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Newest {
+pub(crate) struct LatestSequence {
     pub(crate) number: u64,
     pub(crate) offset: Offset,
 }
@@ -27,25 +27,26 @@ pub(crate) struct Newest {
 /// once. A state holds at most [`PRODUCERS_MAX`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
-    newest: BTreeMap<ProducerId, Newest>,
+    newest: BTreeMap<ProducerId, LatestSequence>,
     order: BTreeMap<Offset, ProducerId>,
 }
 
 impl Producers {
     /// Rebuilds the table from its checkpoint form.
-    pub(crate) fn from_stored(newest: BTreeMap<ProducerId, Newest>) -> Self {
-        let of = |(producer, newest): (&ProducerId, &Newest)| (newest.offset, producer.clone());
+    pub(crate) fn from_stored(newest: BTreeMap<ProducerId, LatestSequence>) -> Self {
+        let of =
+            |(producer, newest): (&ProducerId, &LatestSequence)| (newest.offset, producer.clone());
         let order = newest.iter().map(of).collect();
         Self { newest, order }
     }
 
     /// The checkpoint form.
-    pub(crate) fn to_stored(&self) -> BTreeMap<ProducerId, Newest> {
+    pub(crate) fn to_stored(&self) -> BTreeMap<ProducerId, LatestSequence> {
         self.newest.clone()
     }
 
     /// A producer's latest message.
-    pub(crate) fn find(&self, producer: &ProducerId) -> Option<Newest> {
+    pub(crate) fn find(&self, producer: &ProducerId) -> Option<LatestSequence> {
         self.newest.get(producer).copied()
     }
 
@@ -59,12 +60,12 @@ impl Producers {
         if let Some(before) = before {
             self.order.remove(&before.offset);
         }
-        self.newest.insert(producer.clone(), Newest { number: *number, offset });
+        self.newest.insert(producer.clone(), LatestSequence { number: *number, offset });
         self.order.insert(offset, producer.clone());
     }
 
     /// Drops the least recently active producers beyond [`PRODUCERS_MAX`].
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn evict_excess(&mut self) {
         while self.newest.len() > PRODUCERS_MAX
             && let Some((_, oldest)) = self.order.pop_first()
         {
@@ -80,9 +81,9 @@ impl Producers {
     }
 
     /// Removes the producers whose latest message is at or above `end`.
-    pub(crate) fn cut(&mut self, end: Offset) {
-        for gone in self.order.split_off(&end).into_values() {
-            self.newest.remove(&gone);
+    pub(crate) fn truncate(&mut self, end: Offset) {
+        for producer in self.order.split_off(&end).into_values() {
+            self.newest.remove(&producer);
         }
     }
 
@@ -93,7 +94,11 @@ impl Producers {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.newest.len() != self.order.len() {
-            return Err(format!("{} producers, but {} in the eviction order", self.newest.len(), self.order.len()));
+            return Err(format!(
+                "{} producers, but {} in the eviction order",
+                self.newest.len(),
+                self.order.len()
+            ));
         }
         Ok(())
     }
@@ -108,28 +113,28 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_number_counts_and_only_that() {
+    fn only_the_highest_sequence_number_is_kept() {
         let mut producers = Producers::default();
         producers.insert(&sequence(1, 5), Offset(0));
         producers.insert(&sequence(1, 9), Offset(1));
         producers.insert(&sequence(1, 7), Offset(2));
         let found = producers.find(&sequence(1, 0).producer);
-        assert_eq!(found, Some(Newest { number: 9, offset: Offset(1) }));
+        assert_eq!(found, Some(LatestSequence { number: 9, offset: Offset(1) }));
         producers.remove(&sequence(1, 7), Offset(2));
         assert_eq!(producers.len(), 1);
         assert_eq!(producers.check(), Ok(()));
     }
 
     #[test]
-    fn the_one_that_stored_least_lately_is_forgotten() {
+    fn least_recently_active_producer_is_evicted() {
         let mut producers = Producers::default();
         for number in 0..PRODUCERS_MAX {
             producers.insert(&sequence(number, 1), Offset(number as u64));
-            producers.forget();
+            producers.evict_excess();
         }
         producers.insert(&sequence(0, 2), Offset(PRODUCERS_MAX as u64));
         producers.insert(&sequence(PRODUCERS_MAX, 1), Offset(PRODUCERS_MAX as u64 + 1));
-        producers.forget();
+        producers.evict_excess();
         assert_eq!(producers.find(&sequence(1, 0).producer), None);
         assert!(producers.find(&sequence(0, 0).producer).is_some());
         assert_eq!(producers.check(), Ok(()));

@@ -11,9 +11,9 @@ use crate::ids::Offset;
 ///
 /// Invariant, checked by [`RangeSet::check`]: no range is empty, and no two touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Runs(BTreeMap<Offset, Offset>);
+pub(crate) struct RangeSet(BTreeMap<Offset, Offset>);
 
-impl Runs {
+impl RangeSet {
     /// The number of ranges.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
@@ -26,25 +26,25 @@ impl Runs {
     }
 
     /// Adds `first..end`, merging it with overlapping and adjacent ranges.
-    pub(crate) fn cover(&mut self, mut first: Offset, mut end: Offset) {
+    pub(crate) fn insert(&mut self, mut first: Offset, mut end: Offset) {
         if first >= end {
             return;
         }
-        if let Some((&before, &its_end)) = self.0.range(..=first).next_back()
-            && its_end >= first
+        if let Some((&before, &range_end)) = self.0.range(..=first).next_back()
+            && range_end >= first
         {
             first = before;
-            end = end.max(its_end);
+            end = end.max(range_end);
         }
-        while let Some((&next, &its_end)) = self.0.range(first..=end).next() {
+        while let Some((&next, &range_end)) = self.0.range(first..=end).next() {
             self.0.remove(&next);
-            end = end.max(its_end);
+            end = end.max(range_end);
         }
         self.0.insert(first, end);
     }
 
     /// Removes the lowest range if it starts at or below `offset`, and returns its end.
-    pub(crate) fn take_from(&mut self, offset: Offset) -> Option<Offset> {
+    pub(crate) fn pop_first_at(&mut self, offset: Offset) -> Option<Offset> {
         let first = self.0.first_entry()?;
         (*first.key() <= offset).then(|| first.remove())
     }
@@ -58,7 +58,9 @@ impl Runs {
         let mut last = None;
         for (first, end) in self.iter() {
             if last.is_some_and(|last| first <= last) || end <= first {
-                return Err(format!("range {first}..{end} is empty or touches the previous end {last:?}"));
+                return Err(format!(
+                    "range {first}..{end} is empty or touches the previous end {last:?}"
+                ));
             }
             last = Some(end);
         }

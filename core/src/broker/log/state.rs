@@ -7,14 +7,14 @@ use std::time::Duration;
 use super::carried::{Carried, CarriedMessage};
 use super::checkpoint::Parts;
 use super::cursor::Cursor;
-use super::dedup::Window;
-use super::delta::{Step, What};
-use super::entry::{Note, Timing};
-use super::epoch_cache::Epochs;
+use super::dedup::DedupWindow;
+use super::delta::{DeltaKind, StateDelta};
+use super::entry::{ControlRecord, Timing};
+use super::epoch_cache::LeaderEpochCache;
 use super::producers::Producers;
-use super::range_set::Runs;
-use super::remote::{Archive, Seam};
-use super::time_index::Blocks;
+use super::range_set::RangeSet;
+use super::remote::{LocalLogStart, RemoteLog};
+use super::time_index::TimeIndex;
 use crate::digest::Digest;
 use crate::ids::{EntryIndex, Epoch, Offset, Priority, SubscriptionId};
 use crate::time::WallTime;
@@ -26,7 +26,7 @@ pub const DELAYED_MAX: usize = 1_000_000;
 /// still receive it.
 pub const DUE_KEPT: Duration = Duration::from_secs(600);
 /// Maximum number of recently due messages that a partition tracks; the newest are kept.
-const LATELY_MAX: usize = DELAYED_MAX;
+const RECENTLY_DUE_MAX: usize = DELAYED_MAX;
 /// Maximum number of message priorities that a partition tracks. Beyond it, the oldest messages get
 /// normal priority.
 pub const RANKED_MAX: usize = 1_000_000;
@@ -39,7 +39,7 @@ pub(crate) struct State {
     pub(crate) applied: EntryIndex,
     pub(crate) epoch: Epoch,
     /// The first entry of each leader epoch, up to `applied`.
-    pub(crate) epochs: Epochs,
+    pub(crate) epochs: LeaderEpochCache,
     pub(crate) time: WallTime,
     /// The first retained offset.
     pub(crate) start: Offset,
@@ -48,71 +48,71 @@ pub(crate) struct State {
     /// The hash chain over all entries up to `applied`.
     pub(crate) chain: u64,
     pub(crate) cursors: BTreeMap<SubscriptionId, Cursor>,
-    pub(crate) window: Window,
+    pub(crate) dedup: DedupWindow,
     pub(crate) producers: Producers,
     /// Messages that are not due at `time`, ordered by due time.
     pub(crate) delayed: BTreeSet<(WallTime, Offset)>,
     /// Messages that became due shortly before `time`, in that order.
-    pub(crate) lately: VecDeque<(WallTime, Offset)>,
+    pub(crate) recently_due: VecDeque<(WallTime, Offset)>,
     /// Delayed messages below `start` that subscriptions still receive.
     pub(crate) carried: Carried,
     /// Priorities other than normal, for messages that some cursor has yet to pass.
-    pub(crate) ranked: BTreeMap<Offset, Priority>,
-    pub(crate) blocks: Blocks,
-    pub(crate) archive: Archive,
+    pub(crate) priorities: BTreeMap<Offset, Priority>,
+    pub(crate) time_index: TimeIndex,
+    pub(crate) archive: RemoteLog,
     /// Whether the state came from a snapshot and the entries below it are still missing.
-    pub(crate) is_hollow: bool,
+    pub(crate) needs_backfill: bool,
     /// State of features above the base level. It is empty until the cluster allows them.
     pub(crate) parts: Parts,
 }
 
 impl State {
     /// Applies the next committed entry.
-    pub(crate) fn apply(&mut self, step: &Step) {
-        assert_eq!(step.index, self.applied.next(), "entries must be applied in order");
-        assert!(step.epoch >= self.epoch, "epoch of {step:?} is below {}", self.epoch);
-        assert_eq!(step.offset, self.end, "offsets must have no gaps: {step:?}");
-        self.applied = step.index;
-        if step.epoch > self.epoch {
-            self.epoch = step.epoch;
-            self.epochs.push(step.epoch, step.index);
+    pub(crate) fn apply(&mut self, delta: &StateDelta) {
+        assert_eq!(delta.index, self.applied.next(), "entries must be applied in order");
+        assert!(delta.epoch >= self.epoch, "epoch of {delta:?} is below {}", self.epoch);
+        assert_eq!(delta.offset, self.end, "offsets must have no gaps: {delta:?}");
+        self.applied = delta.index;
+        if delta.epoch > self.epoch {
+            self.epoch = delta.epoch;
+            self.epochs.push(delta.epoch, delta.index);
         }
         // Entry times repeat while they are ahead of cluster time, and then make nothing due.
-        let has_advanced = step.time > self.time;
-        self.time = step.time;
+        let has_advanced = delta.time > self.time;
+        self.time = delta.time;
         let mut chain = Digest::default();
         // The chain is stored and compared between nodes, so it does not go through `Hash`.
-        for word in [self.chain, step.epoch.0, step.index.0, step.checksum.into()] {
+        for word in [self.chain, delta.epoch.0, delta.index.0, delta.checksum.into()] {
             chain.write_u64(word);
         }
         self.chain = chain.finish();
-        self.blocks.add(step.index, step.offset, step.time, step.bytes.into());
-        self.archive.committed(step.bytes.into());
-        self.window.remember(step);
-        match &step.what {
-            What::Message(_, timing, sequence) => {
-                self.end = step.offset.next();
-                self.blocks.has_message(step.time);
-                sequence.iter().for_each(|one| self.producers.insert(one, step.offset));
-                self.producers.forget();
-                self.schedule(step.offset, timing);
+        self.time_index.add(delta.index, delta.offset, delta.time, delta.bytes.into());
+        self.archive.on_commit(delta.bytes.into());
+        self.dedup.apply(delta);
+        match &delta.kind {
+            DeltaKind::Message(_, timing, sequence) => {
+                self.end = delta.offset.next();
+                self.time_index.on_message(delta.time);
+                sequence.iter().for_each(|one| self.producers.insert(one, delta.offset));
+                self.producers.evict_excess();
+                self.schedule(delta.offset, timing);
             }
-            What::Note(note) => self.note(note),
+            DeltaKind::Control(note) => self.apply_control(note),
         }
         while let Some(&(due, offset)) = self.delayed.first()
-            && due <= step.time
+            && due <= delta.time
             && has_advanced
         {
             self.delayed.pop_first();
-            self.lately.push_back((due, offset));
+            self.recently_due.push_back((due, offset));
         }
-        let kept = step.time.0.saturating_sub(DUE_KEPT.as_millis() as u64);
-        let is_over = |lately: &VecDeque<_>| match lately.front() {
-            Some(&(due, _)) => lately.len() > LATELY_MAX || due <= WallTime(kept),
+        let kept = delta.time.0.saturating_sub(DUE_KEPT.as_millis() as u64);
+        let is_expired = |recently_due: &VecDeque<_>| match recently_due.front() {
+            Some(&(due, _)) => recently_due.len() > RECENTLY_DUE_MAX || due <= WallTime(kept),
             None => false,
         };
-        while is_over(&self.lately) {
-            self.lately.pop_front();
+        while is_expired(&self.recently_due) {
+            self.recently_due.pop_front();
         }
     }
 
@@ -122,8 +122,8 @@ impl State {
         since: WallTime,
         now: WallTime,
     ) -> impl Iterator<Item = Offset> {
-        let not_noted = self.delayed.range(..=(now, Offset(u64::MAX)));
-        let all = self.lately.iter().chain(not_noted);
+        let still_delayed = self.delayed.range(..=(now, Offset(u64::MAX)));
+        let all = self.recently_due.iter().chain(still_delayed);
         all.filter(move |(due, _)| *due > since).map(|&(_, offset)| offset)
     }
 
@@ -134,9 +134,9 @@ impl State {
 
     /// The offsets that a trim removed, given the log's start before it and the carried messages
     /// that it dropped.
-    pub(crate) fn removed_since(&self, start: Offset, dropped: &[Offset]) -> Runs {
+    pub(crate) fn removed_since(&self, start: Offset, dropped: &[Offset]) -> RangeSet {
         let mut removed = self.carried.gaps(start, self.start);
-        dropped.iter().for_each(|offset| removed.cover(*offset, offset.next()));
+        dropped.iter().for_each(|offset| removed.insert(*offset, offset.next()));
         removed
     }
 
@@ -145,24 +145,24 @@ impl State {
             self.delayed.insert((timing.due, offset));
         }
         if timing.priority != Priority::NORMAL {
-            self.ranked.insert(offset, timing.priority);
-            if self.ranked.len() > RANKED_MAX {
-                self.ranked.pop_first();
+            self.priorities.insert(offset, timing.priority);
+            if self.priorities.len() > RANKED_MAX {
+                self.priorities.pop_first();
             }
         }
     }
 
-    fn note(&mut self, note: &Note) {
+    fn apply_control(&mut self, note: &ControlRecord) {
         match note {
-            Note::Start { .. } => {}
-            Note::CursorFixed { subscription, created, at } => {
+            ControlRecord::Start { .. } => {}
+            ControlRecord::CursorFixed { subscription, created, at } => {
                 // The start offset may have been trimmed before this record was committed. The
                 // leader decides which subscription is current: after an unsafe recovery it may be
                 // an older one.
                 let fixed = || {
                     let mut cursor = Cursor::at(*created, *at);
                     let removed = self.carried.gaps(*at, self.start);
-                    removed.iter().for_each(|(first, end)| cursor.cover(first, end));
+                    removed.iter().for_each(|(first, end)| cursor.acknowledge_range(first, end));
                     cursor
                 };
                 let cursor = self.cursors.entry(subscription.clone()).or_insert_with(fixed);
@@ -170,47 +170,49 @@ impl State {
                     *cursor = fixed();
                 }
             }
-            Note::CursorDropped { subscription } => {
+            ControlRecord::CursorDropped { subscription } => {
                 self.cursors.remove(subscription);
             }
-            Note::Progress { subscription, acked } => {
+            ControlRecord::Progress { subscription, acked } => {
                 if let Some(cursor) = self.cursors.get_mut(subscription) {
-                    acked.iter().for_each(|&(first, end)| cursor.cover(first, end));
+                    acked.iter().for_each(|&(first, end)| cursor.acknowledge_range(first, end));
                 }
-                self.unrank();
+                self.prune_priorities();
             }
-            Note::Attempts { subscription, attempts } => {
+            ControlRecord::Attempts { subscription, attempts } => {
                 if let Some(cursor) = self.cursors.get_mut(subscription) {
-                    attempts.iter().for_each(|attempt| cursor.attempt(attempt));
+                    attempts.iter().for_each(|attempt| cursor.record_attempt(attempt));
                 }
             }
-            Note::Leases { subscription, changes } => {
+            ControlRecord::Leases { subscription, changes } => {
                 if let Some(cursor) = self.cursors.get_mut(subscription) {
                     changes.iter().for_each(|change| cursor.change_lease(change));
                 }
             }
-            Note::Trim { below } if *below >= self.end && planted(Bug::EmptiedLogBeginsAnew) => {
+            ControlRecord::Trim { below }
+                if *below >= self.end && planted(Bug::EmptiedLogBeginsAnew) =>
+            {
                 self.applied = EntryIndex(0);
             }
-            Note::Trim { below } => self.trim(*below),
-            Note::TrimCarrying { below, carried, dropped } => {
+            ControlRecord::Trim { below } => self.trim(*below),
+            ControlRecord::TrimCarrying { below, carried, dropped } => {
                 self.trim_carrying(*below, carried, dropped);
             }
             // The segment's messages may have been trimmed during the upload.
-            Note::Archived { segment } => {
-                let retained = self.blocks.first().unwrap_or(EntryIndex(1));
+            ControlRecord::Archived { segment } => {
+                let retained = self.time_index.first().unwrap_or(EntryIndex(1));
                 self.archive.add(segment, self.epoch, retained);
-                self.archive.trim(self.start, self.time, self.blocks.bytes());
+                self.archive.trim(self.start, self.time, self.time_index.bytes());
             }
-            Note::Released { .. } if planted(Bug::ReleasesWhatIsOld) => {
+            ControlRecord::Released { .. } if planted(Bug::ReleasesWhatIsOld) => {
                 let (first, offset, time) = (self.applied.next(), self.end, self.time);
-                self.archive.begin_at(Seam { first, offset, time });
+                self.archive.advance_local_start(LocalLogStart { first, offset, time });
             }
-            Note::Released { below } => self.archive.release(*below),
-            Note::Forgotten { until } => self.archive.forget(*until),
-            Note::Compacted { segments } => {
+            ControlRecord::Released { below } => self.archive.evict_below(*below),
+            ControlRecord::Forgotten { until } => self.archive.drop_retired(*until),
+            ControlRecord::Compacted { segments } => {
                 self.archive.replace(segments, self.epoch, self.time);
-                self.archive.trim(self.start, self.time, self.blocks.bytes());
+                self.archive.trim(self.start, self.time, self.time_index.bytes());
             }
         }
     }
@@ -223,9 +225,9 @@ impl State {
         self.advance_start(below);
         self.carried.remove_below(below);
         self.delayed.retain(|&(_, offset)| offset >= below);
-        self.lately.retain(|&(_, offset)| offset >= below);
-        self.cursors.values_mut().for_each(|cursor| cursor.cover(Offset(0), below));
-        self.ranked = self.ranked.split_off(&below);
+        self.recently_due.retain(|&(_, offset)| offset >= below);
+        self.cursors.values_mut().for_each(|cursor| cursor.acknowledge_range(Offset(0), below));
+        self.priorities = self.priorities.split_off(&below);
     }
 
     pub(crate) fn trim_carrying(
@@ -242,22 +244,22 @@ impl State {
         self.advance_start(below);
         let removed = self.removed_since(start, dropped);
         for cursor in self.cursors.values_mut() {
-            removed.iter().for_each(|(first, end)| cursor.cover(first, end));
+            removed.iter().for_each(|(first, end)| cursor.acknowledge_range(first, end));
         }
         // Only named messages leave `delayed`, so `check_carried` notices one that was left behind.
         if !dropped.is_empty() {
             let dropped: BTreeSet<&Offset> = dropped.iter().collect();
             self.delayed.retain(|(_, offset)| !dropped.contains(offset));
         }
-        self.lately.retain(|(_, offset)| removed.at(*offset).is_none());
-        self.ranked.retain(|offset, _| removed.at(*offset).is_none());
+        self.recently_due.retain(|(_, offset)| removed.at(*offset).is_none());
+        self.priorities.retain(|offset, _| removed.at(*offset).is_none());
     }
 
     fn advance_start(&mut self, below: Offset) {
         if below > self.start {
             self.start = below;
-            self.blocks.trim(below);
-            self.archive.trim(below, self.time, self.blocks.bytes());
+            self.time_index.trim(below);
+            self.archive.trim(below, self.time, self.time_index.bytes());
         }
     }
 
@@ -272,20 +274,21 @@ impl State {
 
     /// An upper estimate of the checkpoint's size, counting the parts that can grow large.
     pub(super) fn bytes_estimate(&self) -> usize {
-        let items = |cursor: &Cursor| 16 + cursor.runs_len() + cursor.tried().size_hint().0;
+        let items =
+            |cursor: &Cursor| 16 + cursor.range_count() + cursor.redeliveries().size_hint().0;
         let cursors: usize = self.cursors.values().map(items).sum();
-        let items = cursors + self.delayed.len() + self.lately.len() + self.ranked.len();
+        let items = cursors + self.delayed.len() + self.recently_due.len() + self.priorities.len();
         items * ITEM_BYTES_MAX + self.carried.bytes()
     }
 
     /// Drops the priorities of messages that every cursor has passed.
-    fn unrank(&mut self) {
-        let Some(&first) = self.ranked.keys().next() else { return };
+    fn prune_priorities(&mut self) {
+        let Some(&first) = self.priorities.keys().next() else { return };
         // Progress is written in the order of the ids, so the last cursor is the last to move.
         if self.cursors.values().rev().all(|cursor| cursor.floor() > first)
             && let Some(floor) = self.cursors.values().map(Cursor::floor).min()
         {
-            self.ranked = self.ranked.split_off(&floor);
+            self.priorities = self.priorities.split_off(&floor);
         }
     }
 
@@ -294,40 +297,42 @@ impl State {
         if self.archive.compacted() == EntryIndex(0) {
             return 0;
         }
-        self.blocks.bytes().saturating_sub(self.archive.retained_bytes(self.start))
+        self.time_index.bytes().saturating_sub(self.archive.retained_bytes(self.start))
     }
 
     /// The first entry that is retained on disk.
-    pub(crate) fn first_kept(&self) -> Option<EntryIndex> {
-        first_kept(&self.blocks, &self.archive)
+    pub(crate) fn first_local(&self) -> Option<EntryIndex> {
+        first_local(&self.time_index, &self.archive)
     }
 
     /// The offset of the first message retained on disk, or of the next message if there is none.
-    pub(crate) fn start_kept(&self) -> Offset {
-        self.archive.seam().map_or(self.start, |seam| seam.offset.max(self.start))
+    pub(crate) fn first_local_offset(&self) -> Offset {
+        self.archive
+            .local_start()
+            .map_or(self.start, |local_start| local_start.offset.max(self.start))
     }
 
     /// The first entry that a complete replica has: the first one that is retained on disk or
     /// needed to rebuild the dedup window.
-    pub(crate) fn begins(&self) -> EntryIndex {
-        let first = [self.first_kept(), self.window.first()].into_iter().flatten().min();
+    pub(crate) fn first_required(&self) -> EntryIndex {
+        let first = [self.first_local(), self.dedup.first()].into_iter().flatten().min();
         first.unwrap_or(self.applied.next())
     }
 
     pub(crate) fn digest(&self, hash: &mut Digest) {
         (self.applied, self.epoch, self.time, self.start, self.end, self.chain).hash(hash);
         self.cursors.hash(hash);
-        (self.delayed.len(), self.lately.len(), self.ranked.len()).hash(hash);
-        self.blocks.bytes().hash(hash);
-        (self.window.len(), self.producers.len()).hash(hash);
+        (self.delayed.len(), self.recently_due.len(), self.priorities.len()).hash(hash);
+        self.time_index.bytes().hash(hash);
+        (self.dedup.len(), self.producers.len()).hash(hash);
         self.archive.hash(hash);
         self.carried.messages().for_each(|message| message.offset().hash(hash));
     }
 }
 
 /// The first retained entry that has not been evicted from disk.
-pub(super) fn first_kept(blocks: &Blocks, archive: &Archive) -> Option<EntryIndex> {
-    blocks.first().max(archive.seam().map(|seam| seam.first))
+pub(super) fn first_local(blocks: &TimeIndex, archive: &RemoteLog) -> Option<EntryIndex> {
+    blocks.first().max(archive.local_start().map(|local_start| local_start.first))
 }
 
 #[cfg(test)]
@@ -337,22 +342,22 @@ mod tests {
     use crate::ids::ChangeIndex;
 
     #[test]
-    fn a_subscription_begins_at_nothing_that_was_removed_meanwhile() {
+    fn new_cursor_skips_messages_trimmed_meanwhile() {
         let subscription: SubscriptionId = "s".parse().expect("a name");
         let mut state = State { start: Offset(3), end: Offset(9), ..State::default() };
-        let at = |at| Note::CursorFixed {
+        let at = |at| ControlRecord::CursorFixed {
             subscription: subscription.clone(),
             created: ChangeIndex(at),
             at: Offset(at),
         };
-        for (asked, floor) in [(2, 3), (5, 5)] {
-            state.note(&at(asked));
+        for (requested, floor) in [(2, 3), (5, 5)] {
+            state.apply_control(&at(requested));
             assert_eq!(state.cursors[&subscription].floor(), Offset(floor));
         }
     }
 
     #[test]
-    fn what_is_compacted_to_smaller_segments_ends_where_messages_are_retained() {
+    fn compacted_segments_below_the_log_start_are_dropped() {
         let (epoch, time) = (Epoch(1), WallTime(1));
         let segment = |from: u64, until: u64, compaction| Segment {
             epoch,
@@ -369,9 +374,11 @@ mod tests {
         };
         let (start, end) = (Offset(15), Offset(30));
         let mut state = State { epoch, start, end, ..State::default() };
-        state.note(&Note::Archived { segment: segment(0, 30, 0).into() });
-        state.note(&Note::Compacted { segments: vec![segment(0, 10, 5), segment(10, 30, 5)] });
+        state.apply_control(&ControlRecord::Archived { segment: segment(0, 30, 0).into() });
+        state.apply_control(&ControlRecord::Compacted {
+            segments: vec![segment(0, 10, 5), segment(10, 30, 5)],
+        });
         assert_eq!(state.archive.segments().collect::<Vec<_>>(), [&segment(10, 30, 5)]);
-        assert_eq!((state.archive.held(start).messages, state.archive.superseded(start)), (15, 0));
+        assert_eq!((state.archive.usage(start).messages, state.archive.superseded(start)), (15, 0));
     }
 }

@@ -33,14 +33,14 @@ struct Block {
 /// one block to the next; (2) `bytes` is the sum over the blocks; (3) there are at most
 /// [`BLOCKS_MAX`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Blocks {
+pub(crate) struct TimeIndex {
     blocks: VecDeque<Block>,
     bytes: u64,
     /// The time of the latest message, even if it was trimmed.
     newest: Option<WallTime>,
 }
 
-impl Blocks {
+impl TimeIndex {
     /// Adds a committed entry. For a control record, `offset` is that of the next message.
     pub(crate) fn add(&mut self, index: EntryIndex, offset: Offset, time: WallTime, bytes: u64) {
         self.bytes += bytes;
@@ -54,13 +54,13 @@ impl Blocks {
         }
         self.blocks.push_back(Block { first: index, offset, from: time, to: time, bytes });
         if self.blocks.len() > BLOCKS_MAX {
-            self.join();
+            self.merge_blocks();
         }
     }
 
     /// Merges small neighbours until a quarter of the capacity is free. The size limit doubles only
     /// when necessary, to keep blocks even: retention removes whole blocks only.
-    fn join(&mut self) {
+    fn merge_blocks(&mut self) {
         for grain in (1..u64::BITS).map(|doubled| 1 << doubled) {
             let bytes_max = BLOCK_BYTES.saturating_mul(grain);
             let millis_max = BLOCK_MILLIS.saturating_mul(grain);
@@ -92,8 +92,8 @@ impl Blocks {
     /// Approximate bytes from entry `first` on, counting the whole block that contains it.
     pub(crate) fn bytes_from(&self, first: EntryIndex) -> u64 {
         let before = self.blocks.partition_point(|block| block.first <= first).saturating_sub(1);
-        let gone: u64 = self.blocks.iter().take(before).map(|block| block.bytes).sum();
-        self.bytes - gone
+        let removed: u64 = self.blocks.iter().take(before).map(|block| block.bytes).sum();
+        self.bytes - removed
     }
 
     /// The start time of the block that contains this entry.
@@ -108,12 +108,12 @@ impl Blocks {
     }
 
     /// The time of the first retained entry, if any.
-    pub(crate) fn begins(&self) -> Option<WallTime> {
+    pub(crate) fn first_time(&self) -> Option<WallTime> {
         self.blocks.front().map(|block| block.from)
     }
 
     /// Records the time of a committed message.
-    pub(crate) fn has_message(&mut self, time: WallTime) {
+    pub(crate) fn on_message(&mut self, time: WallTime) {
         self.newest = Some(time);
     }
 
@@ -132,25 +132,25 @@ impl Blocks {
         end: Offset,
     ) -> Option<Offset> {
         let mut bytes = self.bytes;
-        let mut gone = 0;
+        let mut removed = 0;
         for (at, block) in self.blocks.iter().enumerate() {
             let old = oldest.is_some_and(|oldest| block.to < oldest);
-            let others = self.blocks.get(at + 1).is_some_and(|next| next.offset < end);
-            let heavy = bytes_max.is_some_and(|max| bytes > max) && others;
-            if !old && !heavy {
+            let has_later_messages = self.blocks.get(at + 1).is_some_and(|next| next.offset < end);
+            let is_too_large = bytes_max.is_some_and(|max| bytes > max) && has_later_messages;
+            if !old && !is_too_large {
                 break;
             }
             bytes -= block.bytes;
-            gone = at + 1;
+            removed = at + 1;
         }
-        if gone == 0 {
+        if removed == 0 {
             return None;
         }
-        Some(self.blocks.get(gone).map_or(end, |block| block.offset))
+        Some(self.blocks.get(removed).map_or(end, |block| block.offset))
     }
 
     /// The earliest time at which the oldest block is older than `age_millis`.
-    pub(crate) fn oldest_until(&self, age_millis: u64) -> Option<WallTime> {
+    pub(crate) fn next_expiry(&self, age_millis: u64) -> Option<WallTime> {
         let to = self.blocks.front()?.to;
         Some(WallTime(to.0.saturating_add(age_millis).saturating_add(1)))
     }
@@ -160,15 +160,15 @@ impl Blocks {
         while let Some(next) = self.blocks.get(1)
             && next.offset <= below
         {
-            let gone = self.blocks.pop_front().expect("there are at least two blocks");
-            self.bytes -= gone.bytes;
+            let removed = self.blocks.pop_front().expect("there are at least two blocks");
+            self.bytes -= removed.bytes;
         }
     }
 
     /// Truncates the index after entry `last`, whose time is `time`.
-    pub(crate) fn cut_after(&mut self, last: EntryIndex, time: WallTime) {
-        while let Some(gone) = self.blocks.pop_back_if(|block| block.first > last) {
-            self.bytes -= gone.bytes;
+    pub(crate) fn truncate_after(&mut self, last: EntryIndex, time: WallTime) {
+        while let Some(removed) = self.blocks.pop_back_if(|block| block.first > last) {
+            self.bytes -= removed.bytes;
         }
         if let Some(block) = self.blocks.back_mut() {
             block.to = block.to.min(time);
@@ -182,7 +182,11 @@ impl Blocks {
             || sum > NUMBER_MAX.into()
             || self.blocks.len() > BLOCKS_MAX
         {
-            return Err(format!("invalid time index: {} blocks, {} bytes recorded, {sum} in blocks", self.blocks.len(), self.bytes));
+            return Err(format!(
+                "invalid time index: {} blocks, {} bytes recorded, {sum} in blocks",
+                self.blocks.len(),
+                self.bytes
+            ));
         }
         let pairs = self.blocks.iter().zip(self.blocks.iter().skip(1));
         for (one, next) in pairs {
@@ -198,8 +202,8 @@ impl Blocks {
 mod tests {
     use super::*;
 
-    fn blocks(entries: u64, seconds_apart: u64) -> Blocks {
-        let mut blocks = Blocks::default();
+    fn blocks(entries: u64, seconds_apart: u64) -> TimeIndex {
+        let mut blocks = TimeIndex::default();
         for number in 0..entries {
             let time = WallTime(1_000 * seconds_apart * number);
             blocks.add(EntryIndex(number + 1), Offset(number), time, 100);
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_old_goes_and_nothing_younger() {
+    fn age_retention_removes_only_expired_blocks() {
         let blocks = blocks(100, 1);
         let keep = |seconds: u64| {
             blocks.keep_from(Some(WallTime(1_000 * seconds)), None, Offset(100)).map(|at| at.0)
@@ -219,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_goes_in_whole_blocks() {
+    fn size_retention_removes_whole_blocks() {
         let mut blocks = blocks(100, 1);
         assert_eq!(blocks.bytes(), 10_000);
         assert_eq!(blocks.keep_from(None, Some(10_000), Offset(100)), None);
@@ -227,12 +231,12 @@ mod tests {
         assert_eq!(blocks.keep_from(None, Some(1), Offset(100)), Some(Offset(90)));
         blocks.trim(Offset(25));
         assert_eq!((blocks.bytes(), blocks.first()), (8_000, Some(EntryIndex(21))));
-        assert_eq!(blocks.begins(), Some(WallTime(20_000)));
+        assert_eq!(blocks.first_time(), Some(WallTime(20_000)));
         assert_eq!(blocks.check(), Ok(()));
     }
 
     #[test]
-    fn the_newest_messages_stay_whatever_is_younger() {
+    fn size_retention_keeps_newest_messages_despite_later_control_records() {
         let mut blocks = blocks(15, 1);
         for number in 0..3 {
             // New epochs start, with no publishes.
@@ -243,10 +247,10 @@ mod tests {
     }
 
     #[test]
-    fn there_are_never_too_many_blocks_and_none_has_much_more_than_its_share() {
+    fn block_count_is_bounded_and_sizes_stay_even() {
         let all = 20 * BLOCKS_MAX as u64;
         for bytes in [100, 3 << 20] {
-            let mut blocks = Blocks::default();
+            let mut blocks = TimeIndex::default();
             for number in 0..all {
                 let time = WallTime(60_000 * number);
                 blocks.add(EntryIndex(number + 1), Offset(number), time, bytes);
@@ -259,8 +263,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_retained_goes_on_having_its_size_however_long_it_lasts() {
-        let (mut blocks, kept) = (Blocks::default(), 10_000);
+    fn retained_size_stays_stable_over_time() {
+        let (mut blocks, kept) = (TimeIndex::default(), 10_000);
         for number in 0..300_000 {
             let now = WallTime(10_000 * number);
             blocks.add(EntryIndex(number + 1), Offset(number), now, 1_000);

@@ -8,7 +8,7 @@ use crate::level::{BASE_LEVEL, Versioned};
 
 /// An atomic write for one partition. Its parts are applied in field order.
 #[derive(Clone, Debug, Hash)]
-pub struct Store {
+pub struct WriteBatch {
     /// The partition.
     pub partition: PartitionId,
     /// Increases by one with each batch of the partition. Batches become durable in this order.
@@ -28,7 +28,7 @@ pub struct Store {
     pub is_awaited: bool,
 }
 
-impl Store {
+impl WriteBatch {
     /// Creates an empty batch.
     #[must_use]
     pub fn of(partition: PartitionId) -> Self {
@@ -53,12 +53,12 @@ impl Store {
     /// Whether the batch frees disk space: it deletes entries and adds only a checkpoint.
     #[must_use]
     pub fn makes_room(&self) -> bool {
-        let cuts = self.cut.is_some() && self.checkpoint.is_some() && self.records.is_empty();
-        cuts || self.replaces_all()
+        let deletes = self.cut.is_some() && self.checkpoint.is_some() && self.records.is_empty();
+        deletes || self.replaces_all()
     }
 }
 
-impl Versioned for Store {
+impl Versioned for WriteBatch {
     fn level(&self) -> u32 {
         self.records.level().max(self.checkpoint.as_ref().map_or(BASE_LEVEL, Checkpoint::level))
     }

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::Partition;
-use crate::broker::context::Desk;
-use crate::broker::log::Note;
+use crate::broker::context::Context;
+use crate::broker::log::ControlRecord;
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::Refused;
 use crate::ids::EntryIndex;
@@ -22,7 +22,7 @@ const FENCED_MAX: usize = 16_384;
 
 /// Responses that wait for a commit, in arrival order.
 #[derive(Debug, Default)]
-pub(super) struct Fenced(VecDeque<FencedResponse>);
+pub(super) struct FencedResponses(VecDeque<FencedResponse>);
 
 #[derive(Debug)]
 struct FencedResponse {
@@ -33,7 +33,7 @@ struct FencedResponse {
     response: Response,
 }
 
-impl Fenced {
+impl FencedResponses {
     /// The next wake-up time, given the last entry of the log.
     pub(super) fn wakeup(&self, last: EntryIndex) -> Option<Time> {
         let first = self.0.front()?;
@@ -41,50 +41,56 @@ impl Fenced {
     }
 
     /// Refuses every waiting request: this node no longer leads the partition.
-    pub(super) fn abandon(&mut self, desk: &mut Desk<'_>) {
-        self.0.drain(..).for_each(|fenced| desk.refuse(fenced.reply, Refused::NotReady));
+    pub(super) fn abandon(&mut self, ctx: &mut Context<'_>) {
+        self.0.drain(..).for_each(|fenced| ctx.refuse(fenced.reply, Refused::NotReady));
     }
 }
 
 impl Partition {
     /// Sends a response once this node is confirmed to be the leader.
-    pub(super) fn answer_fenced(
+    pub(super) fn respond_fenced(
         &mut self,
         reply: ReplyTo,
         response: Response,
-        desk: &mut Desk<'_>,
+        ctx: &mut Context<'_>,
     ) {
         if self.view.replicas.len() <= 1 {
             // No other node can have taken over.
-            desk.answer(reply, response);
+            ctx.respond(reply, response);
         } else if self.view.frozen {
-            desk.refuse(reply, Refused::Frozen);
+            ctx.refuse(reply, Refused::Frozen);
         } else if self.fenced.0.len() >= FENCED_MAX {
-            desk.refuse(reply, Refused::Overloaded("16384 requests already wait for the partition's leader to be confirmed; retry later"));
+            ctx.refuse(
+                reply,
+                Refused::Overloaded(
+                    "16384 requests already wait for the partition's leader to be confirmed; retry \
+                 later",
+                ),
+            );
         } else {
-            let (index, since) = (self.replica.last().next(), desk.now.since_start);
+            let (index, since) = (self.replica.last().next(), ctx.now.since_start);
             self.fenced.0.push_back(FencedResponse { index, since, reply, response });
         }
     }
 
     /// Sends the responses whose entry is committed.
-    pub(super) fn release_fenced(&mut self, desk: &mut Desk<'_>) {
+    pub(super) fn release_fenced(&mut self, ctx: &mut Context<'_>) {
         let commit = self.replica.commit();
         while let Some(fenced) = self.fenced.0.pop_front_if(|fenced| fenced.index <= commit) {
-            desk.answer(fenced.reply, fenced.response);
+            ctx.respond(fenced.reply, fenced.response);
         }
     }
 
     /// Refuses requests that timed out, and appends an entry for the oldest one to wait for.
-    pub(super) fn wake_fenced(&mut self, desk: &mut Desk<'_>) {
-        let now = desk.now.since_start;
+    pub(super) fn on_fence_timer(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.since_start;
         while let Some(fenced) = self.fenced.0.pop_front_if(|one| one.since + FENCE_WAIT <= now) {
-            desk.refuse(fenced.reply, Refused::NotReady);
+            ctx.refuse(fenced.reply, Refused::NotReady);
         }
         if !self.replica.leading() {
-            self.fenced.abandon(desk);
+            self.fenced.abandon(ctx);
         } else if self.fenced.0.front().is_some_and(|first| first.index > self.replica.last()) {
-            self.write_notes(vec![Note::NO_OP], desk);
+            self.write_control_records(vec![ControlRecord::NO_OP], ctx);
         }
     }
 }

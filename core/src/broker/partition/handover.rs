@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::Partition;
-use crate::broker::context::Desk;
+use crate::broker::context::Context;
 use crate::ids::{EntryIndex, RequestId};
 use crate::level::SETTINGS_LEVEL;
 use crate::time::Time;
@@ -40,8 +40,8 @@ impl Partition {
     }
 
     /// Starts a handover, or prolongs the current one.
-    pub(in crate::broker) fn begin_handover(&mut self, is_shutdown: bool, desk: &mut Desk<'_>) {
-        let until = desk.now.since_start + HANDOVER_TIMEOUT;
+    pub(in crate::broker) fn begin_handover(&mut self, is_shutdown: bool, ctx: &mut Context<'_>) {
+        let until = ctx.now.since_start + HANDOVER_TIMEOUT;
         let handover = self.handover.get_or_insert_with(|| {
             self.deliveries.begin_handover();
             let written = self.replica.last();
@@ -51,7 +51,7 @@ impl Partition {
         if is_shutdown {
             self.deliveries.pause();
         }
-        self.write_delivery_state(desk);
+        self.write_delivery_state(ctx);
     }
 
     /// Whether all delivery state that was written for the next leader is committed.
@@ -60,17 +60,17 @@ impl Partition {
     }
 
     /// Writes the acknowledgements and leases that are only in memory, during a handover.
-    pub(super) fn write_delivery_state(&mut self, desk: &mut Desk<'_>) {
-        if self.handover.is_none() || !desk.may_write() {
+    pub(super) fn write_delivery_state(&mut self, ctx: &mut Context<'_>) {
+        if self.handover.is_none() || !ctx.may_write() {
             return;
         }
-        let mut notes = self.deliveries.flush_now();
-        let leases = self.deliveries.flush_leases(desk.moment());
-        if desk.bench.view.level >= SETTINGS_LEVEL {
-            notes.extend(leases);
+        let mut records = self.deliveries.flush_now();
+        let leases = self.deliveries.flush_leases(ctx.input_time());
+        if ctx.resources.view.level >= SETTINGS_LEVEL {
+            records.extend(leases);
         }
-        if !notes.is_empty() {
-            self.write_notes(notes, desk);
+        if !records.is_empty() {
+            self.write_control_records(records, ctx);
             let last = self.replica.last();
             self.handover.iter_mut().for_each(|handover| handover.written = last);
         }
@@ -81,28 +81,28 @@ impl Partition {
     pub(in crate::broker) fn hold_settlement(
         &mut self,
         request: RequestId,
-        desk: &mut Desk<'_>,
+        ctx: &mut Context<'_>,
     ) -> bool {
-        self.write_delivery_state(desk);
+        self.write_delivery_state(ctx);
         let last = self.replica.last();
         let is_pending = last > self.replica.commit();
         let Some(handover) = self.handover.as_mut().filter(|_| is_pending) else { return false };
         handover.written = last;
-        handover.held.push_back((last, desk.now.since_start + HANDOVER_TIMEOUT, request));
+        handover.held.push_back((last, ctx.now.since_start + HANDOVER_TIMEOUT, request));
         true
     }
 
     /// Confirms the settlements that are committed. After the timeout no move has happened, so
     /// they are confirmed without a commit, as at any other time (rule S3).
-    pub(super) fn advance_handover(&mut self, desk: &mut Desk<'_>) {
+    pub(super) fn advance_handover(&mut self, ctx: &mut Context<'_>) {
         let Some(handover) = &mut self.handover else { return };
-        let (now, commit) = (desk.now.since_start, self.replica.commit());
+        let (now, commit) = (ctx.now.since_start, self.replica.commit());
         let is_over = handover.until.is_some_and(|until| until <= now);
         let times_out = handover.until.is_some();
         while let Some((.., request)) = handover.held.pop_front_if(|(index, deadline, _)| {
             *index <= commit || is_over || times_out && *deadline <= now
         }) {
-            desk.bench.settlements.push_back((request, true));
+            ctx.resources.settlements.push_back((request, true));
         }
         if is_over {
             self.handover = None;
@@ -112,9 +112,9 @@ impl Partition {
 
     /// Ends the handover because this replica no longer leads. The outcome of the settlements
     /// that still wait is unknown.
-    pub(super) fn abandon_handover(&mut self, desk: &mut Desk<'_>) {
+    pub(super) fn abandon_handover(&mut self, ctx: &mut Context<'_>) {
         for (.., request) in self.handover.take().unwrap_or_default().held {
-            desk.bench.settlements.push_back((request, false));
+            ctx.resources.settlements.push_back((request, false));
         }
     }
 }

@@ -3,32 +3,34 @@
 //! Each submodule adds one area of behaviour to `Partition`. The shard calls it with a `Context`,
 //! through which it emits effects and responses.
 
-mod archiving;
-mod burying;
-mod carrying;
+mod archive;
+mod carry;
+mod dead_letter;
 mod fencing;
 mod handover;
-mod publishing;
-mod pulling;
-mod reading;
-mod replicating;
+mod publish;
+mod pull;
+mod read;
+mod replicate;
 mod retention;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-pub(super) use self::burying::BURIALS_MAX;
-pub(super) use self::publishing::PUBLISH_WAIT;
-use self::publishing::Publishes;
-pub(super) use self::reading::FETCHES_MAX;
-use super::context::{Desk, Fetch, Reading};
+use super::context::{Context, Fetch, ReadPurpose};
+pub(super) use dead_letter::DEAD_LETTERS_MAX;
+pub(super) use publish::PUBLISH_WAIT;
+use publish::PendingPublishes;
+pub(super) use read::FETCHES_MAX;
 
-use super::delivery::{Deliveries, attempt_notes};
+use super::delivery::{Deliveries, attempt_records};
 use super::event::ShardEffect;
-use super::log::{Evicted, LeaseChange, LeaseState, Note, Replica, Step, What};
+use super::log::{
+    ControlRecord, DeltaKind, EvictOutcome, LeaseChange, LeaseState, Replica, StateDelta,
+};
 use super::replication::Replication;
-use super::request::{AckToken, ReplyTo, Verdict};
-use super::status::{Held, PartitionStatus};
+use super::request::{AckToken, ReplyTo, Settlement};
+use super::status::{PartitionStatus, TierUsage};
 use crate::cluster::event::Report;
 use crate::cluster::metadata;
 use crate::cluster::subscription::{StartFrom, Subscription};
@@ -48,7 +50,7 @@ pub(crate) struct Partition {
     pub(super) replica: Replica,
     deliveries: Deliveries,
     handover: Option<handover::Handover>,
-    publishes: Publishes,
+    publishes: PendingPublishes,
     /// Waiting fetches, keyed by the deadline at which they get an empty response.
     fetches: BTreeMap<(Time, ReplyTo), Fetch>,
     replication: Replication,
@@ -58,11 +60,11 @@ pub(crate) struct Partition {
     uncommitted: VecDeque<(EntryIndex, usize)>,
     uncommitted_bytes: usize,
     retention: retention::Retention,
-    carrying: carrying::Carrying,
-    fenced: fencing::Fenced,
-    archiving: archiving::Archiving,
+    carrying: carry::CarryState,
+    fenced: fencing::FencedResponses,
+    archiving: archive::ArchiveState,
     /// The time at which to retry a failed seek for the start of a subscription.
-    seeks_again: Option<Time>,
+    seek_retry_at: Option<Time>,
     /// The time for which the shard has set this partition's timer; never later than `wakeup`.
     pub(super) timer: Option<Time>,
 }
@@ -79,44 +81,44 @@ impl Partition {
             replica,
             deliveries: Deliveries::default(),
             handover: None,
-            publishes: Publishes::default(),
+            publishes: PendingPublishes::default(),
             fetches: BTreeMap::new(),
             unsynced: VecDeque::new(),
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
             retention: retention::Retention::default(),
-            carrying: carrying::Carrying::default(),
-            fenced: fencing::Fenced::default(),
-            archiving: archiving::Archiving::default(),
-            seeks_again: None,
+            carrying: carry::CarryState::default(),
+            fenced: fencing::FencedResponses::default(),
+            archiving: archive::ArchiveState::default(),
+            seek_retry_at: None,
             timer: None,
         }
     }
 
     /// Applies new metadata for this partition.
-    pub(crate) fn adopt(
+    pub(crate) fn on_metadata(
         &mut self,
         view: Arc<metadata::Partition>,
         me: (DiskId, Boot),
-        desk: &mut Desk<'_>,
+        ctx: &mut Context<'_>,
     ) {
         self.view = view;
-        self.follow_view(me, desk);
-        self.fix_cursors(desk);
+        self.update_role(me, ctx);
+        self.ensure_cursors(ctx);
     }
 
     /// Creates the missing cursors of the topic's subscriptions.
-    fn fix_cursors(&mut self, desk: &mut Desk<'_>) {
-        let view = desk.bench.view.clone();
+    fn ensure_cursors(&mut self, ctx: &mut Context<'_>) {
+        let view = ctx.resources.view.clone();
         let ids = view.subscribers.get(&self.view.topic).into_iter().flat_map(|ids| ids.iter());
         for subscription in ids.filter_map(|id| view.subscriptions.get(id)) {
-            self.fix_cursor(subscription, desk);
+            self.ensure_cursor(subscription, ctx);
         }
     }
 
     /// Creates the subscription's cursor at its start position, unless the cursor exists.
-    pub(crate) fn fix_cursor(&mut self, subscription: &Subscription, desk: &mut Desk<'_>) {
-        if !self.replica.leading() || self.has_cursor(subscription) || !desk.may_write() {
+    pub(crate) fn ensure_cursor(&mut self, subscription: &Subscription, ctx: &mut Context<'_>) {
+        if !self.replica.leading() || self.has_cursor(subscription) || !ctx.may_write() {
             return;
         }
         // A restored partition never counts as later: its messages predate subscriptions that it
@@ -127,7 +129,7 @@ impl Partition {
             // of the requested start.
             _ if is_later => Offset(0),
             StartFrom::Latest if planted(Bug::LatestAtFirstPull) => {
-                return self.report_fixed(subscription, desk);
+                return self.report_cursor_created(subscription, ctx);
             }
             StartFrom::Latest => self.replica.log_end(),
             StartFrom::Earliest => Offset(0),
@@ -139,14 +141,14 @@ impl Partition {
             }
             StartFrom::Time(at) => {
                 let (id, end) = (subscription.id.clone(), self.replica.state.end);
-                let what = Reading::Begin(id.clone(), subscription.created, end, at);
-                if self.seek(at, what, desk).is_err() {
-                    desk.bench.put_off.insert((self.view.id, id));
+                let purpose = ReadPurpose::CursorSeek(id.clone(), subscription.created, end, at);
+                if self.seek(at, purpose, ctx).is_err() {
+                    ctx.resources.deferred_seeks.insert((self.view.id, id));
                 }
                 return;
             }
         };
-        self.begin_at(subscription, at, desk);
+        self.create_cursor(subscription, at, ctx);
     }
 
     fn has_cursor(&self, subscription: &Subscription) -> bool {
@@ -155,16 +157,23 @@ impl Partition {
     }
 
     /// Creates a missing cursor at the first pull. Only `Bug::LatestAtFirstPull` needs this.
-    pub(crate) fn begin_late(&mut self, subscription: &Subscription, desk: &mut Desk<'_>) {
-        if self.replica.serving() && !self.has_cursor(subscription) && desk.may_write() {
-            self.begin_at(subscription, self.replica.log_end(), desk);
+    pub(crate) fn create_cursor_on_pull(
+        &mut self,
+        subscription: &Subscription,
+        ctx: &mut Context<'_>,
+    ) {
+        if self.replica.serving() && !self.has_cursor(subscription) && ctx.may_write() {
+            self.create_cursor(subscription, self.replica.log_end(), ctx);
         }
     }
 
-    fn begin_at(&mut self, subscription: &Subscription, at: Offset, desk: &mut Desk<'_>) {
+    fn create_cursor(&mut self, subscription: &Subscription, at: Offset, ctx: &mut Context<'_>) {
         let at = at.clamp(self.replica.state.first_deliverable(), self.replica.log_end());
         let (subscription, created) = (subscription.id.clone(), subscription.created);
-        self.write_notes(vec![Note::CursorFixed { subscription, created, at }], desk);
+        self.write_control_records(
+            vec![ControlRecord::CursorFixed { subscription, created, at }],
+            ctx,
+        );
     }
 
     /// Applies changed delivery settings to a subscription that is served here.
@@ -173,80 +182,90 @@ impl Partition {
     }
 
     /// Removes the cursor of a deleted subscription.
-    pub(crate) fn drop_cursor(&mut self, id: &SubscriptionId, desk: &mut Desk<'_>) {
-        self.deliveries.forget(id);
+    pub(crate) fn drop_cursor(&mut self, id: &SubscriptionId, ctx: &mut Context<'_>) {
+        self.deliveries.remove_subscription(id);
         if self.replica.leading() {
-            self.write_notes(vec![Note::CursorDropped { subscription: id.clone() }], desk);
+            self.write_control_records(
+                vec![ControlRecord::CursorDropped { subscription: id.clone() }],
+                ctx,
+            );
         }
     }
 
-    fn committed(&mut self, step: &Step, desk: &mut Desk<'_>) {
+    fn on_entry_committed(&mut self, delta: &StateDelta, ctx: &mut Context<'_>) {
         let serving = self.replica.serving();
-        self.archiving.committed(step);
-        self.deliveries.trim_priorities(&self.replica.state.ranked);
-        match &step.what {
-            What::Message(_, timing, _) => {
-                self.answer_firsts(step.index, desk);
+        self.archiving.on_entry_committed(delta);
+        self.deliveries.trim_priorities(&self.replica.state.priorities);
+        match &delta.kind {
+            DeltaKind::Message(_, timing, _) => {
+                self.complete_publishes(delta.index, ctx);
                 if serving {
-                    let now = desk.cluster_time;
-                    self.deliveries.committed(step.offset, timing.due, timing.priority, now);
+                    let now = ctx.cluster_time;
+                    self.deliveries.on_message_committed(
+                        delta.offset,
+                        timing.due,
+                        timing.priority,
+                        now,
+                    );
                 }
             }
-            What::Note(Note::CursorFixed { subscription, .. }) if serving => {
-                self.serve(subscription, None, desk);
+            DeltaKind::Control(ControlRecord::CursorFixed { subscription, .. }) if serving => {
+                self.serve(subscription, None, ctx);
             }
-            What::Note(Note::Attempts { subscription, attempts }) => {
-                let now = desk.cluster_time;
-                self.deliveries.attempts_committed(subscription, attempts, now);
+            DeltaKind::Control(ControlRecord::Attempts { subscription, attempts }) => {
+                let now = ctx.cluster_time;
+                self.deliveries.on_attempts_committed(subscription, attempts, now);
             }
-            What::Note(Note::Trim { .. }) => self.trimmed(&[], desk),
-            What::Note(Note::TrimCarrying { dropped, .. }) => self.trimmed(dropped, desk),
-            What::Note(Note::Archived { .. }) => self.count_unarchived(),
-            What::Note(Note::Compacted { .. }) => self.drop_superseded(desk),
-            What::Note(
-                Note::Start { .. }
-                | Note::CursorFixed { .. }
-                | Note::CursorDropped { .. }
-                | Note::Progress { .. }
-                | Note::Leases { .. }
-                | Note::Released { .. }
-                | Note::Forgotten { .. },
+            DeltaKind::Control(ControlRecord::Trim { .. }) => self.on_trim_committed(&[], ctx),
+            DeltaKind::Control(ControlRecord::TrimCarrying { dropped, .. }) => {
+                self.on_trim_committed(dropped, ctx)
+            }
+            DeltaKind::Control(ControlRecord::Archived { .. }) => self.update_unarchived(),
+            DeltaKind::Control(ControlRecord::Compacted { .. }) => self.drop_superseded(ctx),
+            DeltaKind::Control(
+                ControlRecord::Start { .. }
+                | ControlRecord::CursorFixed { .. }
+                | ControlRecord::CursorDropped { .. }
+                | ControlRecord::Progress { .. }
+                | ControlRecord::Leases { .. }
+                | ControlRecord::Released { .. }
+                | ControlRecord::Forgotten { .. },
             ) => {}
         }
     }
 
     /// Evicts cached entries that compaction of the archive may have superseded, including
     /// compactions under another leader.
-    fn drop_superseded(&mut self, desk: &mut Desk<'_>) {
+    fn drop_superseded(&mut self, ctx: &mut Context<'_>) {
         let last = self.replica.state.archive.compacted();
-        while let Evicted::Entry(bytes) = self.replica.memory.evict(last) {
-            desk.bench.ledger.cached -= bytes;
+        while let EvictOutcome::Freed(bytes) = self.replica.cache.evict(last) {
+            ctx.resources.budget.cached -= bytes;
         }
     }
 
     /// Resumes all subscriptions from their cursors, once this epoch's `Start` record is committed.
-    fn begin_serving(&mut self, desk: &mut Desk<'_>) {
-        self.drop_superseded(desk);
+    fn begin_serving(&mut self, ctx: &mut Context<'_>) {
+        self.drop_superseded(ctx);
         self.begin_retention();
-        self.count_unarchived();
-        self.deliveries.index_priorities(&self.replica.state.ranked);
+        self.update_unarchived();
+        self.deliveries.index_priorities(&self.replica.state.priorities);
         for &(due, offset) in &self.replica.state.delayed {
-            let priority = self.replica.state.ranked.get(&offset).copied().unwrap_or_default();
-            self.deliveries.committed(offset, due, priority, desk.cluster_time);
+            let priority = self.replica.state.priorities.get(&offset).copied().unwrap_or_default();
+            self.deliveries.on_message_committed(offset, due, priority, ctx.cluster_time);
         }
         let ids: Vec<SubscriptionId> = self.replica.state.cursors.keys().cloned().collect();
         for id in &ids {
-            if desk.bench.view.subscriptions.contains_key(id) {
-                self.serve(id, Some(self.replica.state.end), desk);
+            if ctx.resources.view.subscriptions.contains_key(id) {
+                self.serve(id, Some(self.replica.state.end), ctx);
             } else {
-                self.drop_cursor(id, desk);
+                self.drop_cursor(id, ctx);
             }
         }
     }
 
-    fn serve(&mut self, id: &SubscriptionId, inherited_end: Option<Offset>, desk: &mut Desk<'_>) {
+    fn serve(&mut self, id: &SubscriptionId, inherited_end: Option<Offset>, ctx: &mut Context<'_>) {
         let (Some(cursor), Some(subscription)) =
-            (self.replica.state.cursors.get(id), desk.bench.view.subscriptions.get(id).cloned())
+            (self.replica.state.cursors.get(id), ctx.resources.view.subscriptions.get(id).cloned())
         else {
             return;
         };
@@ -255,18 +274,18 @@ impl Partition {
         }
         let served = self.deliveries.served(id);
         if served.is_some_and(|served| served.created != subscription.created) {
-            self.deliveries.forget(id);
+            self.deliveries.remove_subscription(id);
         }
-        let (buries, now) = (self.dead_letter_topic().is_some(), desk.moment());
-        self.deliveries.serve(&subscription, cursor, buries, inherited_end, now);
-        self.report_fixed(&subscription, desk);
+        let (can_dead_letter, now) = (self.dead_letter_topic().is_some(), ctx.input_time());
+        self.deliveries.serve(&subscription, cursor, can_dead_letter, inherited_end, now);
+        self.report_cursor_created(&subscription, ctx);
     }
 
-    fn report_fixed(&self, subscription: &Subscription, desk: &mut Desk<'_>) {
+    fn report_cursor_created(&self, subscription: &Subscription, ctx: &mut Context<'_>) {
         let (created, partition) = (subscription.created, self.view.id);
         let subscription = subscription.id.clone();
-        let fixed = Report::CursorFixed { subscription, created, partition };
-        desk.effects.push(ShardEffect::Report(fixed));
+        let report = Report::CursorFixed { subscription, created, partition };
+        ctx.effects.push(ShardEffect::Report(report));
     }
 
     /// Applies a settlement. Returns `false` if it is not accepted, as when the token matches no
@@ -280,67 +299,67 @@ impl Partition {
         &mut self,
         id: &SubscriptionId,
         token: AckToken,
-        verdict: Verdict,
-        desk: &mut Desk<'_>,
+        settlement: Settlement,
+        ctx: &mut Context<'_>,
     ) -> Result<bool, Refused> {
         if !self.replica.serving() {
             return Err(Refused::NotReady);
         }
-        if !matches!(verdict, Verdict::Ack | Verdict::Release) && !desk.may_write() {
+        if !matches!(settlement, Settlement::Ack | Settlement::Release) && !ctx.may_write() {
             return Ok(false);
         }
-        let (end, now) = (self.replica.state.end, desk.moment());
-        let (taken, attempt) = self.deliveries.settle(id, token, verdict, end, now);
+        let (end, now) = (self.replica.state.end, ctx.input_time());
+        let (accepted, attempt) = self.deliveries.settle(id, token, settlement, end, now);
         if let Some(attempt) = attempt {
-            let mut notes = attempt_notes(id, &[attempt]);
+            let mut records = attempt_records(id, &[attempt]);
             // The next leader must not mistake a rejection for an ordinary retry.
-            if matches!(verdict, Verdict::Nack { dead_letter: true, .. })
+            if matches!(settlement, Settlement::Nack { dead_letter: true, .. })
                 && self.dead_letter_topic().is_some()
-                && desk.bench.view.level >= SETTINGS_LEVEL
+                && ctx.resources.view.level >= SETTINGS_LEVEL
             {
                 let (offset, state) = (attempt.offset, LeaseState::Rejected);
                 let changes = vec![LeaseChange { offset, attempt: attempt.number, state }];
-                notes.push(Note::Leases { subscription: id.clone(), changes });
+                records.push(ControlRecord::Leases { subscription: id.clone(), changes });
             }
-            self.write_notes(notes, desk);
+            self.write_control_records(records, ctx);
         }
-        let counters = desk.counters();
-        match verdict {
-            Verdict::Ack => counters.acknowledged += u64::from(taken),
-            Verdict::Nack { .. } => counters.given_back += u64::from(taken),
-            Verdict::Extend { .. } => counters.extended += u64::from(taken),
-            Verdict::Release => {}
+        let counters = ctx.counters();
+        match settlement {
+            Settlement::Ack => counters.acknowledged += u64::from(accepted),
+            Settlement::Nack { .. } => counters.given_back += u64::from(accepted),
+            Settlement::Extend { .. } => counters.extended += u64::from(accepted),
+            Settlement::Release => {}
         }
-        Ok(taken)
+        Ok(accepted)
     }
 
     /// Runs all timed work that is due: request timeouts, lease expiry, acknowledgement flushes,
     /// retention, archiving and replication.
-    pub(crate) fn wake(&mut self, desk: &mut Desk<'_>) {
-        let now = desk.now.since_start;
-        self.publishes.give_up(desk);
-        self.give_up_trims(now, desk);
-        if self.seeks_again.take_if(|at| *at <= now).is_some() {
-            self.fix_cursors(desk);
+    pub(crate) fn on_timer(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.since_start;
+        self.publishes.expire(ctx);
+        self.expire_trims(now, ctx);
+        if self.seek_retry_at.take_if(|at| *at <= now).is_some() {
+            self.ensure_cursors(ctx);
         }
         while let Some((&(deadline, _), _)) = self.fetches.first_key_value() {
             if deadline > now {
                 break;
             }
             let (_, fetch) = self.fetches.pop_first().expect("the map is not empty");
-            self.fetch_now(fetch, desk);
+            self.fetch_now(fetch, ctx);
         }
-        self.deliveries.mature(desk.moment());
-        if desk.may_write() {
-            let mut notes = self.deliveries.expire(desk.moment());
-            notes.extend(self.deliveries.flush(now));
-            self.write_notes(notes, desk);
-            self.start_burials(desk);
+        self.deliveries.release_due(ctx.input_time());
+        if ctx.may_write() {
+            let mut records = self.deliveries.expire(ctx.input_time());
+            records.extend(self.deliveries.flush(now));
+            self.write_control_records(records, ctx);
+            self.start_dead_letters(ctx);
         }
-        self.retain(desk);
-        self.wake_fenced(desk);
-        self.archive(desk);
-        self.replication_woke(desk);
+        self.enforce_retention(ctx);
+        self.on_fence_timer(ctx);
+        self.archive(ctx);
+        self.on_replication_timer(ctx);
     }
 
     /// The next time at which `on_timer` has work to do.
@@ -358,7 +377,7 @@ impl Partition {
         let others = [self.publishes.wakeup(), self.retention.wakeup(), archiving, replication];
         let fenced = self.fenced.wakeup(self.replica.last());
         let handover = self.handover.as_ref().and_then(handover::Handover::wakeup);
-        [fetch, fenced, delivery, due, handover, self.seeks_again]
+        [fetch, fenced, delivery, due, handover, self.seek_retry_at]
             .into_iter()
             .chain(others)
             .flatten()
@@ -382,42 +401,42 @@ impl Partition {
 
     /// Removes the partition from this shard: responds to all pending requests, returns its memory
     /// to the budget, and erases its log.
-    pub(crate) fn dissolve(mut self, desk: &mut Desk<'_>) {
-        self.publishes.abandon(desk);
-        self.fenced.abandon(desk);
-        self.abandon_handover(desk);
-        self.give_up_trims(Time(u64::MAX), desk);
+    pub(crate) fn remove(mut self, ctx: &mut Context<'_>) {
+        self.publishes.abandon(ctx);
+        self.fenced.abandon(ctx);
+        self.abandon_handover(ctx);
+        self.expire_trims(Time(u64::MAX), ctx);
         for fetch in std::mem::take(&mut self.fetches).into_values() {
-            let is_elsewhere = desk.bench.view.partitions.contains_key(&self.view.id);
+            let is_elsewhere = ctx.resources.view.partitions.contains_key(&self.view.id);
             let gone = || Refused::NoTopic(self.view.topic.clone());
-            desk.refuse(fetch.reply, if is_elsewhere { Refused::NotReady } else { gone() });
+            ctx.refuse(fetch.reply, if is_elsewhere { Refused::NotReady } else { gone() });
         }
-        if !desk.bench.view.partitions.contains_key(&self.view.id) {
-            self.abandon_archive(desk);
+        if !ctx.resources.view.partitions.contains_key(&self.view.id) {
+            self.abandon_archive(ctx);
         }
-        let ledger = &mut desk.bench.ledger;
-        ledger.in_flight -= self.unsynced.iter().map(|(_, bytes)| bytes).sum::<usize>();
-        ledger.cached -= self.replica.memory.bytes();
-        ledger.uncommitted -= self.uncommitted_bytes;
-        desk.effects.push(ShardEffect::Erase { partition: self.view.id });
+        let budget = &mut ctx.resources.budget;
+        budget.in_flight -= self.unsynced.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        budget.cached -= self.replica.cache.bytes();
+        budget.uncommitted -= self.uncommitted_bytes;
+        ctx.effects.push(ShardEffect::Erase { partition: self.view.id });
     }
 
     /// The time of the oldest cached entry.
-    pub(crate) fn has_cached_since(&self) -> Option<WallTime> {
-        self.replica.memory.since()
+    pub(crate) fn oldest_cached_time(&self) -> Option<WallTime> {
+        self.replica.cache.oldest_time()
     }
 
     pub(crate) fn cached_entries(&self) -> usize {
-        self.replica.memory.len()
+        self.replica.cache.len()
     }
 
     /// Evicts the oldest cached entry if it is committed. With `keep_pinned`, evicts nothing from a
     /// topic that is pinned to memory.
-    pub(crate) fn evict(&mut self, spares: bool) -> Evicted {
-        if spares && self.view.config.pinned == Some(Tier::Memory) {
-            return Evicted::Stays;
+    pub(crate) fn evict(&mut self, keep_pinned: bool) -> EvictOutcome {
+        if keep_pinned && self.view.config.pinned == Some(Tier::Memory) {
+            return EvictOutcome::Pinned;
         }
-        self.replica.memory.evict(self.replica.commit())
+        self.replica.cache.evict(self.replica.commit())
     }
 
     pub(crate) fn status(&self) -> PartitionStatus {
@@ -432,19 +451,19 @@ impl Partition {
             commit: self.replica.commit(),
             start: state.start,
             end: state.end,
-            disk: Held {
-                messages: state.end.0 - state.start_kept().0,
-                bytes: self.replica.kept_bytes(),
-                oldest: state.blocks.time_at(self.replica.first()),
-                newest: state.blocks.newest(),
+            disk: TierUsage {
+                messages: state.end.0 - state.first_local_offset().0,
+                bytes: self.replica.local_bytes(),
+                oldest: state.time_index.time_at(self.replica.first()),
+                newest: state.time_index.newest(),
             },
-            memory: self.replica.memory.held(state.blocks.newest()),
+            memory: self.replica.cache.usage(state.time_index.newest()),
             archive: self.archive_status(),
             delayed: state.delayed.len() as u64,
             backlogs: self.deliveries.backlogs(state.end),
-            window_ids: state.window.len() as u64,
+            window_ids: state.dedup.len() as u64,
             chain: state.chain,
-            damaged: self.replica.damage().cloned(),
+            damaged: self.replica.corruption().cloned(),
             followers: self.replication.followers(),
         }
     }
@@ -455,7 +474,10 @@ impl Partition {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.fetches.len() > FETCHES_MAX {
-            return Err(format!("{} waiting fetches, the limit is {FETCHES_MAX}", self.fetches.len()));
+            return Err(format!(
+                "{} waiting fetches, the limit is {FETCHES_MAX}",
+                self.fetches.len()
+            ));
         }
         self.publishes.check()?;
         self.replication.check(&self.replica)?;

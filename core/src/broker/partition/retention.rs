@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::carrying::TRIM_MESSAGES_MAX;
+use super::carry::TRIM_MESSAGES_MAX;
 use super::{PUBLISH_WAIT, Partition};
-use crate::broker::context::Desk;
-use crate::broker::log::{CarriedMessage, Note, State, WINDOW_MILLIS_MAX};
+use crate::broker::context::Context;
+use crate::broker::log::{CarriedMessage, ControlRecord, State, WINDOW_MILLIS_MAX};
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
@@ -19,19 +19,19 @@ use crate::zoo::{Bug, planted};
 /// The maximum trim requests per partition that wait for their commit.
 const TRIMS_MAX: usize = 1_024;
 /// The minimum interval between retention checks.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another attempt to reclaim the disk space of trimmed entries.
-const CUT_PAUSE: Duration = Duration::from_secs(10);
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The excess over `retention_bytes` that is tolerated before delayed messages are carried.
 const CARRY_SLACK_BYTES: u64 = 1 << 20;
 /// The interval between trims grows by `CHECK_INTERVAL` for each this many bytes of state.
-const STATE_BYTES_PER_PAUSE: usize = 4 << 20;
+const STATE_BYTES_PER_INTERVAL: usize = 4 << 20;
 
 /// The leader's retention progress and schedule.
 #[derive(Debug, Default)]
 pub(super) struct Retention {
     /// The time of the next retention check.
-    look_at: Option<Time>,
+    check_at: Option<Time>,
     /// The earliest time at which the next check may run.
     not_before: Time,
     /// The offset of the latest trim in the log, committed or not.
@@ -48,75 +48,79 @@ pub(super) struct Retention {
 impl Retention {
     pub(super) fn wakeup(&self) -> Option<Time> {
         let deadline = self.waiting.front().map(|(.., deadline)| *deadline);
-        [self.look_at, deadline].into_iter().flatten().min()
+        [self.check_at, deadline].into_iter().flatten().min()
     }
 }
 
 impl Partition {
     /// Schedules the next retention check. Cheap enough to call after every input.
-    pub(super) fn plan_retention(&mut self, desk: &Desk<'_>) {
+    pub(super) fn plan_retention(&mut self, ctx: &Context<'_>) {
         let (state, config) = (&self.replica.state, &self.view.config);
-        self.retention.look_at = None;
+        self.retention.check_at = None;
         if !self.replica.serving() {
             return;
         }
-        let holds = state.start.max(self.retention.trimming) < state.end;
-        let by_age = config.retention.filter(|_| holds).and_then(|age| {
-            let until = state.blocks.oldest_until(age.as_millis() as u64)?;
-            Some(desk.bench.clock.when(until))
+        let has_messages = state.start.max(self.retention.trimming) < state.end;
+        let by_age = config.retention.filter(|_| has_messages).and_then(|age| {
+            let until = state.time_index.next_expiry(age.as_millis() as u64)?;
+            Some(ctx.resources.clock.when(until))
         });
-        let heavy = holds && config.retention_bytes.is_some_and(|max| state.blocks.bytes() > max);
-        let by_size = heavy.then_some(self.retention.not_before);
-        let owed = self.replica.owes_cut().then_some(self.retention.not_before + CUT_PAUSE);
-        let kept = |due: WallTime| WallTime(due.0.saturating_add(self.due_kept_millis(desk)));
+        let is_over_size = has_messages
+            && config.retention_bytes.is_some_and(|max| state.time_index.bytes() > max);
+        let by_size = is_over_size.then_some(self.retention.not_before);
+        let reclaim_at = self
+            .replica
+            .has_pending_deletion()
+            .then_some(self.retention.not_before + RECLAIM_INTERVAL);
+        let kept = |due: WallTime| WallTime(due.0.saturating_add(self.due_kept_millis(ctx)));
         let expiries = [state.carried.next_due().map(kept), self.window_expiry()];
-        let expiry = expiries.into_iter().flatten().min().map(|at| desk.bench.clock.when(at));
-        let look_at = [by_age, by_size, owed, expiry].into_iter().flatten().min();
-        self.retention.look_at = look_at.map(|at| at.max(self.retention.not_before));
+        let expiry = expiries.into_iter().flatten().min().map(|at| ctx.resources.clock.when(at));
+        let check_at = [by_age, by_size, reclaim_at, expiry].into_iter().flatten().min();
+        self.retention.check_at = check_at.map(|at| at.max(self.retention.not_before));
     }
 
     /// The time from which the dedup window of an idle partition holds only expired ids.
     fn window_expiry(&self) -> Option<WallTime> {
-        let holds_ids = self.replica.state.window.first().is_some() && !self.view.frozen;
+        let holds_ids = self.replica.state.dedup.first().is_some() && !self.view.frozen;
         holds_ids.then(|| WallTime(self.replica.time().0.saturating_add(WINDOW_MILLIS_MAX + 1)))
     }
 
     /// The time for which a delayed message stays after it is due, in milliseconds.
-    fn due_kept_millis(&self, desk: &Desk<'_>) -> u64 {
+    fn due_kept_millis(&self, ctx: &Context<'_>) -> u64 {
         let retention = self.view.config.retention.unwrap_or(Duration::MAX);
-        desk.bench.options.due_kept.min(retention).as_millis() as u64
+        ctx.resources.options.due_kept.min(retention).as_millis() as u64
     }
 
     /// Runs the retention check if it is due.
-    pub(super) fn retain(&mut self, desk: &mut Desk<'_>) {
-        let now = desk.now.since_start;
-        if self.retention.look_at.is_none_or(|at| at > now) || !self.replica.serving() {
+    pub(super) fn enforce_retention(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.since_start;
+        if self.retention.check_at.is_none_or(|at| at > now) || !self.replica.serving() {
             return;
         }
         // Each trim writes a checkpoint, so a partition with a large state is trimmed less often.
-        let pauses = 1 + self.replica.state_bytes() / STATE_BYTES_PER_PAUSE;
-        self.retention.not_before = now + CUT_PAUSE.min(LOOK_PAUSE * pauses as u32);
+        let intervals = 1 + self.replica.state_bytes() / STATE_BYTES_PER_INTERVAL;
+        self.retention.not_before = now + RECLAIM_INTERVAL.min(CHECK_INTERVAL * intervals as u32);
         let last = self.replica.last();
         if !self.carrying.is_reading() && self.retention.carried_at <= self.replica.commit() {
-            self.start_trim(desk);
+            self.start_trim(ctx);
         }
         if self.replica.last() == last {
-            if self.window_expiry().is_some_and(|at| at <= desk.cluster_time) {
+            if self.window_expiry().is_some_and(|at| at <= ctx.cluster_time) {
                 // The dedup window expires ids only when an entry is appended (rule D3).
-                self.write_notes(vec![Note::NO_OP], desk);
-            } else if self.replica.owes_cut() {
-                self.give_room_back(desk);
+                self.write_control_records(vec![ControlRecord::NO_OP], ctx);
+            } else if self.replica.has_pending_deletion() {
+                self.reclaim_space(ctx);
             }
         }
-        self.plan_retention(desk);
+        self.plan_retention(ctx);
     }
 
     /// Trims the log as far as the topic's limits and its delayed messages allow.
-    fn start_trim(&mut self, desk: &mut Desk<'_>) {
+    fn start_trim(&mut self, ctx: &mut Context<'_>) {
         let (state, config) = (&self.replica.state, &self.view.config);
         let time = match planted(Bug::RetentionByTheWallClock) {
-            true => desk.now.wall,
-            false => desk.cluster_time,
+            true => ctx.now.wall,
+            false => ctx.cluster_time,
         };
         let oldest = config.retention.and_then(|age| {
             let millis = time.0.checked_sub(age.as_millis() as u64)?;
@@ -126,33 +130,38 @@ impl Partition {
         let bytes_max =
             config.retention_bytes.map(|max| max.saturating_add(state.superseded_bytes()));
         let start = state.start.max(self.retention.trimming);
-        let keep = state.blocks.keep_from(oldest, bytes_max, state.end).unwrap_or(start);
+        let keep = state.time_index.keep_from(oldest, bytes_max, state.end).unwrap_or(start);
         let carry_above = bytes_max.map(|max| max.saturating_add(CARRY_SLACK_BYTES));
-        let by_size = state.blocks.keep_from(None, carry_above, state.end).unwrap_or(start);
-        let mut delayed = self.protected(start..keep, time, desk);
+        let by_size = state.time_index.keep_from(None, carry_above, state.end).unwrap_or(start);
+        let mut delayed = self.protected(start..keep, time, ctx);
         // Age alone does not justify a copy: such a message is protected for minutes at most.
-        let may_carry = desk.bench.view.level >= SETTINGS_LEVEL && desk.may_write();
+        let may_carry = ctx.resources.view.level >= SETTINGS_LEVEL && ctx.may_write();
         let carries = delayed.partition_point(|offset| may_carry && *offset < by_size);
         let carries = carries.min(TRIM_MESSAGES_MAX);
         let below = delayed.get(carries).copied().unwrap_or(keep);
-        desk.counters().retention_blocked += u64::from(!may_carry && below < by_size);
+        ctx.counters().retention_blocked += u64::from(!may_carry && below < by_size);
         delayed.truncate(carries);
         if !delayed.is_empty() {
-            self.start_carrying(below, delayed, desk);
+            self.start_carrying(below, delayed, ctx);
         } else if !state.carried.is_empty() {
-            self.append_carrying_trim(below, Vec::new(), Vec::new(), desk);
+            self.append_carrying_trim(below, Vec::new(), Vec::new(), ctx);
         } else if below > start {
-            self.append_trim(below, desk);
+            self.append_trim(below, ctx);
         }
     }
 
     /// The first messages in a range that retention must not remove, ascending. A message that is
     /// not due has reached no subscription, and one that has just come due has not reached all.
-    fn protected(&self, range: Range<Offset>, time: WallTime, desk: &Desk<'_>) -> VecDeque<Offset> {
+    fn protected(
+        &self,
+        range: Range<Offset>,
+        time: WallTime,
+        ctx: &Context<'_>,
+    ) -> VecDeque<Offset> {
         if range.is_empty() {
             return VecDeque::new();
         }
-        let since = WallTime(time.0.saturating_sub(self.due_kept_millis(desk)));
+        let since = WallTime(time.0.saturating_sub(self.due_kept_millis(ctx)));
         let due = self.replica.state.due_between(since, time);
         let due = due.filter(|_| !planted(Bug::RemovedWhenDue));
         let waiting = self.deliveries.delayed_from(range.start).take(TRIM_MESSAGES_MAX + 1);
@@ -162,9 +171,9 @@ impl Partition {
         offsets.into()
     }
 
-    fn append_trim(&mut self, below: Offset, desk: &mut Desk<'_>) {
+    fn append_trim(&mut self, below: Offset, ctx: &mut Context<'_>) {
         self.retention.trimming = self.retention.trimming.max(below);
-        self.write_notes(vec![Note::Trim { below }], desk);
+        self.write_control_records(vec![ControlRecord::Trim { below }], ctx);
     }
 
     /// Appends a trim that carries these messages and drops the carried ones that no longer need
@@ -174,22 +183,25 @@ impl Partition {
         below: Offset,
         carried: Vec<CarriedMessage>,
         mut dropped: Vec<Offset>,
-        desk: &mut Desk<'_>,
+        ctx: &mut Context<'_>,
     ) {
-        let since = WallTime(desk.cluster_time.0.saturating_sub(self.due_kept_millis(desk)));
+        let since = WallTime(ctx.cluster_time.0.saturating_sub(self.due_kept_millis(ctx)));
         dropped.extend(self.replica.state.carried.due_by(since));
         if below > self.retention.trimming || !dropped.is_empty() {
             self.retention.trimming = self.retention.trimming.max(below);
             self.retention.carried_at = self.replica.last().next();
-            self.write_notes(vec![Note::TrimCarrying { below, carried, dropped }], desk);
+            self.write_control_records(
+                vec![ControlRecord::TrimCarrying { below, carried, dropped }],
+                ctx,
+            );
         }
     }
 
     /// Writes a checkpoint so that trimmed entries can be deleted from the disk. Entries from which
     /// the dedup window is rebuilt stay until the window has expired.
-    fn give_room_back(&mut self, desk: &mut Desk<'_>) {
-        if !self.replica.is_held() && !self.replica.store_soon() {
-            self.store_state(desk);
+    fn reclaim_space(&mut self, ctx: &mut Context<'_>) {
+        if !self.replica.is_pinned_by_dedup() && !self.replica.request_checkpoint() {
+            self.write_checkpoint(ctx);
         }
     }
 
@@ -200,57 +212,62 @@ impl Partition {
     }
 
     /// Applies a committed trim, which also removed the `dropped` carried messages.
-    pub(super) fn trimmed(&mut self, dropped: &[Offset], desk: &mut Desk<'_>) {
+    pub(super) fn on_trim_committed(&mut self, dropped: &[Offset], ctx: &mut Context<'_>) {
         let state = &self.replica.state;
         let start = state.start;
         self.deliveries.trim(state.first_deliverable());
         if !state.carried.is_empty() {
             self.deliveries.discard(&state.removed_since(self.retention.counted, dropped));
         }
-        let gone = start.0.saturating_sub(self.retention.counted.0);
-        desk.counters().trimmed += gone;
+        let removed = start.0.saturating_sub(self.retention.counted.0);
+        ctx.counters().trimmed += removed;
         self.retention.counted = start;
     }
 
     /// Handles a client's request to remove the messages below `below`.
-    pub(in crate::broker) fn trim(&mut self, reply: ReplyTo, below: Offset, desk: &mut Desk<'_>) {
+    pub(in crate::broker) fn trim(&mut self, reply: ReplyTo, below: Offset, ctx: &mut Context<'_>) {
         if !self.replica.serving() {
-            return desk.refuse(reply, self.not_serving());
+            return ctx.refuse(reply, self.not_serving());
         }
         if self.view.frozen {
-            return desk.refuse(reply, Refused::Frozen);
+            return ctx.refuse(reply, Refused::Frozen);
         }
         if self.retention.waiting.len() >= TRIMS_MAX {
-            return desk.refuse(reply, Refused::Overloaded("1024 purges of this partition are already in progress; retry later"));
+            return ctx.refuse(
+                reply,
+                Refused::Overloaded(
+                    "1024 purges of this partition are already in progress; retry later",
+                ),
+            );
         }
         let rest = if planted(Bug::PurgedByBlocks) { below.0 % 8 } else { 0 };
         let State { start, end, .. } = self.replica.state;
         let (is_beyond_end, below) = (below > end, Offset(below.0 - rest).min(end));
         if below <= self.replica.state.first_deliverable() {
             return match is_beyond_end {
-                true => self.answer_fenced(reply, Response::Trimmed { start }, desk),
-                false => desk.answer(reply, Response::Trimmed { start }),
+                true => self.respond_fenced(reply, Response::Trimmed { start }, ctx),
+                false => ctx.respond(reply, Response::Trimmed { start }),
             };
         }
-        self.append_trim(below, desk);
-        let deadline = desk.now.since_start + PUBLISH_WAIT;
+        self.append_trim(below, ctx);
+        let deadline = ctx.now.since_start + PUBLISH_WAIT;
         self.retention.waiting.push_back((self.replica.last(), reply, deadline));
     }
 
     /// Responds to the trim requests whose entry is committed.
-    pub(super) fn answer_trims(&mut self, desk: &mut Desk<'_>) {
+    pub(super) fn complete_trims(&mut self, ctx: &mut Context<'_>) {
         let (commit, start) = (self.replica.commit(), self.replica.state.start);
         let waiting = &mut self.retention.waiting;
         while let Some((_, reply, _)) = waiting.pop_front_if(|(at, ..)| *at <= commit) {
-            desk.answer(reply, Response::Trimmed { start });
+            ctx.respond(reply, Response::Trimmed { start });
         }
     }
 
     /// Responds with an unknown outcome to the trim requests whose deadline is `until` or earlier.
-    pub(super) fn give_up_trims(&mut self, until: Time, desk: &mut Desk<'_>) {
+    pub(super) fn expire_trims(&mut self, until: Time, ctx: &mut Context<'_>) {
         let waiting = &mut self.retention.waiting;
         while let Some((_, reply, _)) = waiting.pop_front_if(|(.., deadline)| *deadline <= until) {
-            desk.answer(reply, Response::Unknown);
+            ctx.respond(reply, Response::Unknown);
         }
     }
 }

@@ -3,16 +3,16 @@
 use std::num::NonZeroU64;
 
 use super::message::ReplicaMessage;
-use super::snapshot::Images;
-use crate::broker::log::{Replica, Store};
-use crate::cluster::message::Complaint;
-use crate::cluster::metadata::{Adjustment, View};
+use super::snapshot::TransferSlots;
+use crate::broker::log::{Replica, WriteBatch};
+use crate::cluster::message::ReplicaReport;
+use crate::cluster::metadata::{IsrChange, View};
 use crate::ids::{DiskId, EntryIndex, PartitionId};
 use crate::time::Time;
 
 /// An action that replication asks its shard to perform.
 #[derive(Clone, Debug, Hash)]
-pub enum Duty {
+pub enum Action {
     /// Send a message to the partition's replica on another node. It may be lost.
     Send {
         /// The partition.
@@ -23,7 +23,7 @@ pub enum Duty {
         message: ReplicaMessage,
     },
     /// Write and sync a batch, then call [`Replication::stored`].
-    Store(Store),
+    Store(WriteBatch),
     /// Read entries for another replica, then call [`Replication::read_done`].
     Read {
         /// The partition.
@@ -39,13 +39,13 @@ pub enum Duty {
         is_older: bool,
     },
     /// Propose an ISR change.
-    Propose(Adjustment),
+    Propose(IsrChange),
     /// Report a slow or corrupt replica to the controller.
-    Complain(Complaint),
+    Complain(ReplicaReport),
 }
 
 /// The context in which replication handles one input.
-pub struct Scene<'a> {
+pub struct ReplicationContext<'a> {
     /// The current time.
     pub now: Time,
     /// The latest metadata view.
@@ -53,9 +53,9 @@ pub struct Scene<'a> {
     /// The partition's log and state.
     pub replica: &'a mut Replica,
     /// The output list of actions.
-    pub duties: &'a mut Vec<Duty>,
+    pub duties: &'a mut Vec<Action>,
     /// The shard's slots for snapshot and backfill transfers.
-    pub images: &'a mut Images,
+    pub images: &'a mut TransferSlots,
 }
 
 /// Thresholds and limits for checkpoints, snapshots and backfill.

@@ -3,31 +3,32 @@
 
 use bytes::Bytes;
 
-use super::message::{Image, Matched, Place, ReplicaMessage};
-use super::snapshot::Collecting;
-use super::{Duty, Part, Replication, Scene};
+use super::message::{EntryId, MatchOutcome, ReplicaMessage, SnapshotMeta};
+use super::snapshot::SnapshotReceiver;
+use super::{Action, Replication, ReplicationContext, ReplicationRole};
 use crate::broker::log::{
-    BadEntry, Checkpoint, Common, EPOCHS_MAX, Record, Replica, State, Store, common,
+    BadEntry, Checkpoint, Divergence, EPOCHS_MAX, Record, Replica, State, WriteBatch,
+    find_divergence,
 };
-use crate::cluster::message::Complaint;
-use crate::cluster::metadata::Standing;
+use crate::cluster::message::ReplicaReport;
+use crate::cluster::metadata::IsrState;
 use crate::cluster::topic::Durability;
 use crate::ids::{DiskId, EntryIndex, Epoch};
 use crate::zoo::{Bug, planted};
 
 /// The state of a follower's log relative to its leader's.
 #[derive(Debug)]
-pub(super) enum Stage {
+pub(super) enum FollowerStage {
     /// Waiting for the write with this number, which truncates the log or installs a snapshot.
-    Cutting(u64),
+    Truncating(u64),
     /// The log is a prefix of the leader's.
-    Matched,
+    Reconciled,
     /// The follower has committed entries that the leader lacks.
     Ahead,
     /// The log is corrupt, or the divergence point is too old to find.
-    Apart,
+    Diverged,
     /// Receiving a snapshot that will replace the log.
-    Installing(Collecting),
+    Installing(SnapshotReceiver),
 }
 
 /// A follower of one leader in one epoch.
@@ -37,29 +38,29 @@ pub(crate) struct Follower {
     pub(super) leader: DiskId,
     /// The leader's latest round known here.
     pub(super) round: u64,
-    pub(super) stage: Stage,
+    pub(super) stage: FollowerStage,
     /// The highest commit index received from the leader.
     pub(super) commit: EntryIndex,
 }
 
 impl Follower {
     /// Whether the leader's entries can be appended to the log.
-    pub(super) fn is_matched(&self) -> bool {
-        matches!(self.stage, Stage::Matched)
+    pub(super) fn is_reconciled(&self) -> bool {
+        matches!(self.stage, FollowerStage::Reconciled)
     }
 }
 
 /// Builds the response to a `Match` request.
-pub(super) fn match_answer(
+pub(super) fn match_response(
     (epoch, round): (Epoch, u64),
-    matched: Matched,
+    matched: MatchOutcome,
     replica: &Replica,
 ) -> ReplicaMessage {
     ReplicaMessage::MatchAnswer { epoch, round, matched, lacks: replica.lacks() }
 }
 
 /// Builds an `AppendAnswer` that reports the follower's progress.
-pub(super) fn holds(follower: &Follower, gap: bool, replica: &Replica) -> ReplicaMessage {
+pub(super) fn append_response(follower: &Follower, gap: bool, replica: &Replica) -> ReplicaMessage {
     let (mut durable, last) = (replica.persisted(), replica.last());
     if planted(Bug::ReplicaAnsweredEarly) {
         durable = last;
@@ -77,37 +78,43 @@ impl Replication {
         leader: DiskId,
         (epoch, round): (Epoch, u64),
     ) -> Option<Option<&mut Follower>> {
-        match &mut self.part {
-            Part::Follower(follower) if (follower.leader, follower.epoch) == (leader, epoch) => {
+        match &mut self.role {
+            ReplicationRole::Follower(follower)
+                if (follower.leader, follower.epoch) == (leader, epoch) =>
+            {
                 Some((follower.round <= round).then_some(follower))
             }
-            Part::Follower(_) | Part::None | Part::Leader(_) => None,
+            ReplicationRole::Follower(_) | ReplicationRole::None | ReplicationRole::Leader(_) => {
+                None
+            }
         }
     }
 
     /// Handles `Match`: finds where the logs diverge, and truncates there.
-    pub(super) fn matching(
+    pub(super) fn on_match(
         &mut self,
         leader: DiskId,
         (epoch, round): (Epoch, u64),
         starts: &[(Epoch, EntryIndex)],
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) {
-        let rises = starts.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
+        let is_increasing =
+            starts.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
         let is_own = starts.last().is_some_and(|(last, _)| *last == epoch);
-        let is_sane = rises && is_own && starts.len() <= EPOCHS_MAX && starts[0].1 > EntryIndex(0);
-        if !is_sane || self.leader_in(epoch).is_some() {
+        let is_valid =
+            is_increasing && is_own && starts.len() <= EPOCHS_MAX && starts[0].1 > EntryIndex(0);
+        if !is_valid || self.leader_in(epoch).is_some() {
             self.ignored += 1;
             return;
         }
         if self.leads() {
             // Stepping down marks the log as corrupt if corruption was found while leading.
-            self.step_down(epoch, scene);
+            self.step_down(epoch, ctx);
         }
         let partition = self.id;
-        let mut tell = |matched| {
-            let message = match_answer((epoch, round), matched, scene.replica);
-            scene.duties.push(Duty::Send { partition, to: leader, message });
+        let mut send = |matched| {
+            let message = match_response((epoch, round), matched, ctx.replica);
+            ctx.duties.push(Action::Send { partition, to: leader, message });
         };
         match self.follower_in(leader, (epoch, round)) {
             // The request belongs to an earlier round.
@@ -116,219 +123,230 @@ impl Replication {
             Some(Some(follower)) => {
                 follower.round = round;
                 match follower.stage {
-                    Stage::Cutting(_) => return,
-                    Stage::Matched => return tell(Matched::At(scene.replica.persisted())),
-                    Stage::Ahead => {
-                        return tell(Matched::Ahead { commit: scene.replica.commit() });
+                    FollowerStage::Truncating(_) => return,
+                    FollowerStage::Reconciled => {
+                        return send(MatchOutcome::At(ctx.replica.persisted()));
                     }
-                    Stage::Apart => return tell(Matched::Forgotten),
-                    Stage::Installing(_) => {}
+                    FollowerStage::Ahead => {
+                        return send(MatchOutcome::Ahead { commit: ctx.replica.commit() });
+                    }
+                    FollowerStage::Diverged => return send(MatchOutcome::Forgotten),
+                    FollowerStage::Installing(_) => {}
                 }
             }
             None => {}
         }
-        let (replica, commit) = (&*scene.replica, scene.replica.commit());
-        let common = match replica.damaged() {
-            Some(_) => Common::Forgotten,
-            None if planted(Bug::EarlierReignCounts) => Common::At(replica.last()),
-            None => common(&replica.epochs(), replica.last(), starts),
+        let (replica, commit) = (&*ctx.replica, ctx.replica.commit());
+        let divergence = match replica.damaged() {
+            Some(_) => Divergence::Unknown,
+            None if planted(Bug::EarlierReignCounts) => Divergence::After(replica.last()),
+            None => find_divergence(&replica.epochs(), replica.last(), starts),
         };
-        match common {
-            Common::Forgotten => {
-                tell(Matched::Forgotten);
-                self.follow(leader, (epoch, round), Stage::Apart, scene);
+        match divergence {
+            Divergence::Unknown => {
+                send(MatchOutcome::Forgotten);
+                self.follow(leader, (epoch, round), FollowerStage::Diverged, ctx);
             }
-            Common::At(at) if at < commit => {
-                tell(Matched::Ahead { commit });
-                self.follow(leader, (epoch, round), Stage::Ahead, scene);
-                if self.is_relied_on(scene) {
+            Divergence::After(at) if at < commit => {
+                send(MatchOutcome::Ahead { commit });
+                self.follow(leader, (epoch, round), FollowerStage::Ahead, ctx);
+                if self.is_in_isr(ctx) {
                     // This log is verified up to its commit index, so the leader's is at fault.
-                    let complaint = Complaint::Damaged { partition, epoch, member: leader };
-                    scene.duties.push(Duty::Complain(complaint));
+                    let complaint = ReplicaReport::Damaged { partition, epoch, member: leader };
+                    ctx.duties.push(Action::Complain(complaint));
                 }
             }
-            Common::At(at) => {
+            Divergence::After(at) => {
                 let cut_after = (at < replica.last()).then_some(at);
                 if cut_after.is_some() {
-                    self.cut_after(at, scene);
+                    self.truncate_after(at, ctx);
                 }
-                let store = Store { accepted: Some(epoch), cut_after, ..Store::of(partition) };
-                let number = self.store(store, Vec::new(), scene);
-                self.follow(leader, (epoch, round), Stage::Cutting(number), scene);
+                let batch =
+                    WriteBatch { accepted: Some(epoch), cut_after, ..WriteBatch::of(partition) };
+                let number = self.write(batch, Vec::new(), ctx);
+                self.follow(leader, (epoch, round), FollowerStage::Truncating(number), ctx);
             }
         }
     }
 
     /// Whether this replica is in the ISR and not marked as lost.
-    fn is_relied_on(&self, scene: &Scene<'_>) -> bool {
-        let known = scene.view.partitions.get(&self.id);
+    fn is_in_isr(&self, ctx: &ReplicationContext<'_>) -> bool {
+        let known = ctx.view.partitions.get(&self.id);
         let member = known.and_then(|partition| partition.member(self.me.0));
-        member.is_some_and(|member| member.standing != Standing::Lost)
+        member.is_some_and(|member| member.standing != IsrState::Lost)
     }
 
     fn follow(
         &mut self,
         leader: DiskId,
         (epoch, round): (Epoch, u64),
-        stage: Stage,
-        scene: &mut Scene<'_>,
+        stage: FollowerStage,
+        ctx: &mut ReplicationContext<'_>,
     ) {
-        self.step_down(epoch, scene);
-        let commit = scene.replica.commit();
-        self.part = Part::Follower(Follower { epoch, leader, round, stage, commit });
+        self.step_down(epoch, ctx);
+        let commit = ctx.replica.commit();
+        self.role = ReplicationRole::Follower(Follower { epoch, leader, round, stage, commit });
     }
 
-    pub(super) fn cut_after(&mut self, last: EntryIndex, scene: &mut Scene<'_>) {
-        self.freed += scene.replica.cut_after(last);
+    pub(super) fn truncate_after(&mut self, last: EntryIndex, ctx: &mut ReplicationContext<'_>) {
+        self.freed += ctx.replica.truncate_after(last);
         // Pending writes no longer make the truncated entries durable.
-        self.stores.iter_mut().for_each(|pending| pending.last = pending.last.min(last));
+        self.pending_writes.iter_mut().for_each(|pending| pending.last = pending.last.min(last));
     }
 
     /// Handles `Install`: one chunk of a snapshot that will replace the log.
-    pub(super) fn install(
+    pub(super) fn on_install(
         &mut self,
         from: DiskId,
         (epoch, round): (Epoch, u64),
-        image: Image,
+        meta: SnapshotMeta,
         (at, piece): (u64, &Bytes),
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) {
         let partition = self.id;
-        let commit = scene.replica.commit();
-        let counts = self.is_relied_on(scene);
-        let mut tell = |message| scene.duties.push(Duty::Send { partition, to: from, message });
+        let commit = ctx.replica.commit();
+        let is_in_isr = self.is_in_isr(ctx);
+        let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
         let follower = match self.follower_in(from, (epoch, round)) {
             Some(Some(follower)) => follower,
             Some(None) => return,
-            None => return tell(ReplicaMessage::Unmatched { epoch, round }),
+            None => return send(ReplicaMessage::Unmatched { epoch, round }),
         };
         if round > follower.round {
             // A snapshot below the commit index of an intact log would undo committed entries.
-            let verifies = scene.replica.damaged().is_none();
-            let would_undo = image.applied < commit && verifies;
-            let is_late =
-                would_undo || verifies && counts || matches!(follower.stage, Stage::Ahead);
+            let is_intact = ctx.replica.damaged().is_none();
+            let would_undo = meta.applied < commit && is_intact;
+            let is_rejected = would_undo
+                || is_intact && is_in_isr
+                || matches!(follower.stage, FollowerStage::Ahead);
             // If no transfer slot is free, the leader retries.
-            let Some(collecting) = Collecting::begin(image, scene.images).filter(|_| !is_late)
+            let Some(receiver) = SnapshotReceiver::begin(meta, ctx.images).filter(|_| !is_rejected)
             else {
-                self.ignored += u64::from(is_late);
+                self.ignored += u64::from(is_rejected);
                 return;
             };
-            (follower.round, follower.stage) = (round, Stage::Installing(collecting));
+            (follower.round, follower.stage) = (round, FollowerStage::Installing(receiver));
         }
         match &mut follower.stage {
-            Stage::Installing(collecting) => {
-                if let Some(whole) = collecting.add(at, piece) {
-                    return self.put_in_place(image, whole, scene);
+            FollowerStage::Installing(receiver) => {
+                if let Some(snapshot) = receiver.add(at, piece) {
+                    return self.install_snapshot(meta, snapshot, ctx);
                 }
-                let have = collecting.have();
-                tell(ReplicaMessage::InstallAnswer { epoch, round, have });
+                let have = receiver.received_bytes();
+                send(ReplicaMessage::InstallAnswer { epoch, round, have });
             }
-            Stage::Matched => {
-                let matched = Matched::At(scene.replica.persisted());
-                tell(match_answer((epoch, round), matched, scene.replica));
+            FollowerStage::Reconciled => {
+                let matched = MatchOutcome::At(ctx.replica.persisted());
+                send(match_response((epoch, round), matched, ctx.replica));
             }
-            Stage::Cutting(_) | Stage::Ahead | Stage::Apart => {}
+            FollowerStage::Truncating(_) | FollowerStage::Ahead | FollowerStage::Diverged => {}
         }
     }
 
     /// Verifies a fully received snapshot, and replaces the log and state with it.
-    fn put_in_place(&mut self, image: Image, bytes: Bytes, scene: &mut Scene<'_>) {
+    fn install_snapshot(
+        &mut self,
+        meta: SnapshotMeta,
+        bytes: Bytes,
+        ctx: &mut ReplicationContext<'_>,
+    ) {
         let opened = State::open(self.id, &bytes);
-        let Some((state, begins)) = opened.ok().filter(|(state, _)| state.applied == image.applied)
+        let Some((state, begins)) = opened.ok().filter(|(state, _)| state.applied == meta.applied)
         else {
             self.ignored += 1;
             return;
         };
         let applied = state.applied;
-        let number = self.replace(state, begins, bytes, scene);
-        if let Part::Follower(follower) = &mut self.part {
+        let number = self.replace_log(state, begins, bytes, ctx);
+        if let ReplicationRole::Follower(follower) = &mut self.role {
             follower.commit = follower.commit.max(applied);
-            follower.stage = Stage::Cutting(number);
+            follower.stage = FollowerStage::Truncating(number);
         }
     }
 
     /// Replaces the log and state in one batch, with a log that is to start at `begins`. Returns
     /// the number of that write.
-    pub(super) fn replace(
+    pub(super) fn replace_log(
         &mut self,
         state: State,
         begins: EntryIndex,
         bytes: Bytes,
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) -> u64 {
         let applied = state.applied;
-        self.freed += scene.replica.memory.bytes();
-        *scene.replica = Replica::installed(self.id, state, begins);
+        self.freed += ctx.replica.cache.bytes();
+        *ctx.replica = Replica::from_snapshot(self.id, state, begins);
         // Pending writes no longer make the replaced entries durable.
-        let (last, filled) = (scene.replica.persisted(), scene.replica.filled());
-        for pending in &mut self.stores {
-            (pending.last, pending.filled) = (last, filled);
+        let (last, filled) = (ctx.replica.persisted(), ctx.replica.last_backfilled());
+        for pending in &mut self.pending_writes {
+            (pending.last, pending.backfilled) = (last, filled);
         }
-        let store = Store {
+        let batch = WriteBatch {
             accepted: Some(self.accepted),
             cut_after: Some(EntryIndex(0)),
             checkpoint: Some(Checkpoint { applied, from: begins, bytes }),
             cut: Some(begins),
-            ..Store::of(self.id)
+            ..WriteBatch::of(self.id)
         };
-        self.store(store, Vec::new(), scene)
+        self.write(batch, Vec::new(), ctx)
     }
 
     /// Handles `Append`: entries and the commit index from the leader.
-    pub(super) fn take(
+    pub(super) fn on_append(
         &mut self,
         from: DiskId,
         (epoch, round): (Epoch, u64),
-        (previous, commit): (Place, EntryIndex),
+        (previous, commit): (EntryId, EntryIndex),
         records: Vec<Bytes>,
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) {
-        let (partition, last) = (self.id, scene.replica.last());
-        let mut tell = |message| scene.duties.push(Duty::Send { partition, to: from, message });
+        let (partition, last) = (self.id, ctx.replica.last());
+        let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
         let follower = match self.follower_in(from, (epoch, round)) {
             // If the round is newer, the `Match` or `Install` that started it was lost.
             Some(Some(follower)) if follower.round == round => follower,
             Some(None) => return,
-            Some(Some(_)) | None => return tell(ReplicaMessage::Unmatched { epoch, round }),
+            Some(Some(_)) | None => return send(ReplicaMessage::Unmatched { epoch, round }),
         };
-        if !follower.is_matched() {
+        if !follower.is_reconciled() {
             return;
         }
         if previous.index > last {
-            return tell(holds(follower, true, scene.replica));
+            return send(append_response(follower, true, ctx.replica));
         }
-        let known = scene.replica.epoch_at(previous.index);
+        let known = ctx.replica.epoch_at(previous.index);
         if known.is_some_and(|known| known != previous.epoch) {
             self.ignored += 1;
             return;
         }
         follower.commit = follower.commit.max(commit);
         let is_empty = records.is_empty();
-        let fresh = self.admit(records, |record| {
-            let is_known = record.header().index <= scene.replica.last();
-            if is_known { Ok(false) } else { scene.replica.take(record).map(|()| true) }
+        let fresh = self.accept_records(records, |record| {
+            let is_known = record.header().index <= ctx.replica.last();
+            if is_known { Ok(false) } else { ctx.replica.append_replicated(record).map(|()| true) }
         });
         // No write will trigger a response if there are no new entries.
-        let is_answered = fresh.is_empty();
+        let responds_now = fresh.is_empty();
         if !fresh.is_empty() {
-            self.store(Store::of(partition), fresh, scene);
+            self.write(WriteBatch::of(partition), fresh, ctx);
         }
-        let is_early = || {
-            let known = scene.view.partitions.get(&partition);
+        let acks_on_receipt = || {
+            let known = ctx.view.partitions.get(&partition);
             known.is_some_and(|one| one.config.durability == Durability::Replicated)
         };
-        if let Part::Follower(follower) = &self.part
-            && (is_answered || !is_empty && is_early() || planted(Bug::ReplicaAnsweredEarly))
+        if let ReplicationRole::Follower(follower) = &self.role
+            && (responds_now
+                || !is_empty && acks_on_receipt()
+                || planted(Bug::ReplicaAnsweredEarly))
         {
-            let message = holds(follower, false, scene.replica);
-            scene.duties.push(Duty::Send { partition, to: from, message });
+            let message = append_response(follower, false, ctx.replica);
+            ctx.duties.push(Action::Send { partition, to: from, message });
         }
-        self.apply(scene);
+        self.apply(ctx);
     }
 
     /// Verifies entries and returns those that `take` accepts, stopping at the first error.
-    pub(super) fn admit(
+    pub(super) fn accept_records(
         &mut self,
         records: Vec<Bytes>,
         mut take: impl FnMut(&Record) -> Result<bool, BadEntry>,

@@ -17,7 +17,7 @@ pub const FRAME_BYTES_MAX: usize = 2 * FRAME_BYTES + RECORD_BYTES_MAX + 64 * EPO
 
 /// A message without its entries, and the length of each entry.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct MessageHeader {
     partition: PartitionId,
     message: ReplicaMessage,
     lengths: Vec<u32>,
@@ -44,7 +44,7 @@ pub fn bytes_about(message: &ReplicaMessage) -> usize {
 /// Encodes messages as one frame.
 #[must_use]
 pub fn encode(messages: Vec<(PartitionId, ReplicaMessage)>) -> Bytes {
-    let (mut heads, mut bodies) = (Vec::with_capacity(messages.len()), Vec::new());
+    let (mut headers, mut bodies) = (Vec::with_capacity(messages.len()), Vec::new());
     for (partition, mut message) in messages {
         let mut lengths = Vec::new();
         if let ReplicaMessage::Append { records, .. } | ReplicaMessage::Older { records, .. } =
@@ -53,13 +53,13 @@ pub fn encode(messages: Vec<(PartitionId, ReplicaMessage)>) -> Bytes {
             lengths.extend(records.iter().map(|record| record.len() as u32));
             bodies.append(records);
         }
-        heads.push(Head { partition, message, lengths });
+        headers.push(MessageHeader { partition, message, lengths });
     }
-    let heads = wire::encode(&heads);
+    let headers = wire::encode(&headers);
     let body: usize = bodies.iter().map(Bytes::len).sum();
-    let mut frame = BytesMut::with_capacity(4 + heads.len() + body);
-    frame.put_u32_le(heads.len() as u32);
-    frame.put_slice(&heads);
+    let mut frame = BytesMut::with_capacity(4 + headers.len() + body);
+    frame.put_u32_le(headers.len() as u32);
+    frame.put_slice(&headers);
     bodies.iter().for_each(|record| frame.put_slice(record));
     frame.freeze()
 }
@@ -78,9 +78,9 @@ pub fn decode(mut frame: Bytes) -> Result<Vec<(PartitionId, ReplicaMessage)>, Ba
     if length > frame.len() {
         return Err(malformed("message headers are truncated"));
     }
-    let heads: Vec<Head> = wire::decode(&frame.split_to(length))?;
-    let mut messages = Vec::with_capacity(heads.len());
-    for Head { partition, mut message, lengths } in heads {
+    let headers: Vec<MessageHeader> = wire::decode(&frame.split_to(length))?;
+    let mut messages = Vec::with_capacity(headers.len());
+    for MessageHeader { partition, mut message, lengths } in headers {
         match &mut message {
             ReplicaMessage::Append { records, .. } | ReplicaMessage::Older { records, .. }
                 if records.is_empty() =>
@@ -110,20 +110,24 @@ pub fn decode(mut frame: Bytes) -> Result<Vec<(PartitionId, ReplicaMessage)>, Ba
         }
         messages.push((partition, message));
     }
-    if frame.is_empty() { Ok(messages) } else { Err(malformed("trailing bytes after the last entry")) }
+    if frame.is_empty() {
+        Ok(messages)
+    } else {
+        Err(malformed("trailing bytes after the last entry"))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::replication::message::Place;
+    use crate::broker::replication::message::EntryId;
     use crate::ids::{EntryIndex, Epoch};
 
     fn append(records: &[&'static [u8]]) -> ReplicaMessage {
         ReplicaMessage::Append {
             epoch: Epoch(3),
             round: 1,
-            previous: Place { epoch: Epoch(2), index: EntryIndex(7) },
+            previous: EntryId { epoch: Epoch(2), index: EntryIndex(7) },
             records: records.iter().map(|record| Bytes::from_static(record)).collect(),
             commit: EntryIndex(5),
         }
@@ -135,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_at_once_arrives_and_entries_are_not_copied() {
+    fn frame_round_trips_without_copying_entries() {
         let messages = vec![
             (PartitionId(1), append(&[b"one", b"", b"three"])),
             (PartitionId(2), ReplicaMessage::Unmatched { epoch: Epoch(1), round: 1 }),
@@ -151,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_frame_do_no_harm() {
+    fn malformed_frames_are_rejected() {
         let frame = encode(vec![(PartitionId(1), append(&[b"one", b"two"]))]);
         for length in 0..frame.len() {
             assert!(decode(frame.slice(..length)).is_err(), "{length} bytes");

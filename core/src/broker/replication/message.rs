@@ -19,7 +19,7 @@ use crate::level::{BASE_LEVEL, Versioned};
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Place {
+pub struct EntryId {
     /// The epoch of the leader that appended the entry.
     pub epoch: Epoch,
     /// The entry's index; 0 means before the first entry.
@@ -29,7 +29,7 @@ pub struct Place {
 /// Describes a snapshot. A leader sends one to a replica that needs removed entries, or that would
 /// take too long to copy the whole log before joining the ISR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Image {
+pub struct SnapshotMeta {
     /// The last entry applied to the snapshot.
     pub applied: EntryIndex,
     /// The snapshot's size in bytes.
@@ -58,7 +58,7 @@ pub enum ReplicaMessage {
         /// The request's round.
         round: u64,
         /// The outcome.
-        matched: Matched,
+        matched: MatchOutcome,
         /// The first entry that the follower has yet to backfill, if any.
         lacks: Option<EntryIndex>,
     },
@@ -69,7 +69,7 @@ pub enum ReplicaMessage {
         /// The round.
         round: u64,
         /// The entry before the first one in `records`.
-        previous: Place,
+        previous: EntryId,
         /// Consecutive encoded entries. Empty if only the commit index has advanced.
         records: Vec<Bytes>,
         /// The last committed entry.
@@ -114,7 +114,7 @@ pub enum ReplicaMessage {
         /// The round that this transfer starts.
         round: u64,
         /// The snapshot that the chunk belongs to.
-        image: Image,
+        image: SnapshotMeta,
         /// The chunk's byte position in the snapshot.
         at: u64,
         /// The chunk.
@@ -168,7 +168,7 @@ impl Versioned for ReplicaMessage {
 
 /// The outcome of a `Match`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Matched {
+pub enum MatchOutcome {
     /// The follower's log now durably ends with this entry, which the leader also has.
     At(EntryIndex),
     /// The follower cannot find a common entry: its log is older than the listed epochs, or

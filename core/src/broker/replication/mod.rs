@@ -19,43 +19,41 @@ mod snapshot;
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub use self::action::{Duty, Scene, Thresholds};
-use self::backfill::Older;
-use self::follower::{Follower, Stage, holds, match_answer};
-use self::leader::Leader;
-use self::message::{Matched, ReplicaMessage};
-pub use self::progress::IN_FLIGHT_BYTES_MAX;
-pub use self::restore::Inheritance;
-pub(crate) use self::restore::is_to_restore;
-pub use self::snapshot::Images;
-use super::log::{Note, Record, Replica, Store};
+use super::log::{ControlRecord, Record, Replica, WriteBatch};
 use super::status::FollowerStatus;
 use crate::cluster::message::LogEnd;
 use crate::cluster::metadata::{Partition, View};
 use crate::cluster::topic::Durability;
-use crate::error::Unreadable;
+use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
+pub use action::{Action, ReplicationContext, Thresholds};
+use backfill::BackfillFetcher;
+use follower::{Follower, FollowerStage, append_response, match_response};
+use leader::Leader;
 pub use leader::{PROPOSE_AGAIN, SLOW_AFTER};
-pub use progress::IN_FLIGHT_MAX;
-pub use snapshot::IMAGE_BYTES_MAX;
+use message::{MatchOutcome, ReplicaMessage};
+pub use progress::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
+pub use restore::RestorePoint;
+pub(crate) use restore::needs_restore;
+pub use snapshot::{SNAPSHOT_BYTES_MAX, TransferSlots};
 
 /// Maximum pending writes per partition; more than a shard ever issues before it waits.
-const STORES_MAX: usize = 1 << 20;
+const PENDING_WRITES_MAX: usize = 1 << 20;
 
 /// A write batch that is not durable yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingWrite {
     number: u64,
     /// The last entry that is durable once the write completes.
     pub(super) last: EntryIndex,
     /// The last backfilled entry that is durable once the write completes, if backfilling.
-    pub(super) filled: Option<EntryIndex>,
+    pub(super) backfilled: Option<EntryIndex>,
 }
 
 #[derive(Debug)]
-pub(super) enum Part {
+pub(super) enum ReplicationRole {
     /// Neither named leader by a view nor contacted by a leader.
     None,
     Leader(Leader),
@@ -72,29 +70,29 @@ pub(super) enum Part {
 pub struct Replication {
     pub(super) id: PartitionId,
     pub(super) me: (DiskId, Boot),
-    pub(super) part: Part,
+    pub(super) role: ReplicationRole,
     pub(super) accepted: Epoch,
-    pub(super) stores: VecDeque<Pending>,
-    next_store: u64,
+    pub(super) pending_writes: VecDeque<PendingWrite>,
+    next_write: u64,
     pub(super) thresholds: Thresholds,
     /// The number of invalid messages ignored.
     pub(super) ignored: u64,
     /// The partition version at which this boot created the replica, if it did. A request with an
     /// earlier version was meant for a previous replica.
-    begun_by: Option<u64>,
+    created_version: Option<u64>,
     /// A `Match` that waits for this node's view to reach the leader's partition version.
-    early: Option<((DiskId, Boot), ReplicaMessage)>,
+    deferred_match: Option<((DiskId, Boot), ReplicaMessage)>,
     /// Cache bytes freed by truncation since the last `take_freed`.
     pub(super) freed: usize,
     /// This replica's own backfill.
-    pub(super) older: Older,
+    pub(super) fetcher: BackfillFetcher,
     /// Disk reads in progress for other replicas' backfills, one per replica.
-    pub(super) older_reads: BTreeMap<DiskId, EntryIndex>,
+    pub(super) backfill_reads: BTreeMap<DiskId, EntryIndex>,
 }
 
 /// Whether the log has no entry of this epoch. If it has, the epoch belongs to an earlier boot of
 /// this node, whose end the metadata does not show yet.
-fn is_new(epoch: Epoch, replica: &Replica) -> bool {
+fn is_unused_epoch(epoch: Epoch, replica: &Replica) -> bool {
     epoch > replica.last_epoch() || planted(Bug::EpochResumed)
 }
 
@@ -113,17 +111,17 @@ impl Replication {
         Self {
             id: replica.id(),
             me,
-            part: Part::None,
+            role: ReplicationRole::None,
             accepted: accepted.max(replica.last_epoch()),
-            stores: VecDeque::new(),
-            next_store: first_store,
+            pending_writes: VecDeque::new(),
+            next_write: first_store,
             thresholds,
             ignored: 0,
-            begun_by: None,
-            early: None,
+            created_version: None,
+            deferred_match: None,
             freed: 0,
-            older: Older::default(),
-            older_reads: BTreeMap::new(),
+            fetcher: BackfillFetcher::default(),
+            backfill_reads: BTreeMap::new(),
         }
     }
 
@@ -136,25 +134,25 @@ impl Replication {
     /// Whether this node leads the partition.
     #[must_use]
     pub fn leads(&self) -> bool {
-        matches!(self.part, Part::Leader(_))
+        matches!(self.role, ReplicationRole::Leader(_))
     }
 
     /// The commit index as known here. On a leader, the caller must apply entries up to it.
     #[must_use]
     pub fn commit(&self) -> EntryIndex {
-        match &self.part {
-            Part::None => EntryIndex(0),
-            Part::Leader(leader) => leader.commit(),
-            Part::Follower(follower) => follower.commit,
+        match &self.role {
+            ReplicationRole::None => EntryIndex(0),
+            ReplicationRole::Leader(leader) => leader.commit(),
+            ReplicationRole::Follower(follower) => follower.commit,
         }
     }
 
     /// On a serving leader, the last entry received by all current and prospective ISR members.
     #[must_use]
     pub fn received_by_all(&self) -> EntryIndex {
-        match &self.part {
-            Part::Leader(leader) => leader.received(),
-            Part::None | Part::Follower(_) => EntryIndex(0),
+        match &self.role {
+            ReplicationRole::Leader(leader) => leader.received(),
+            ReplicationRole::None | ReplicationRole::Follower(_) => EntryIndex(0),
         }
     }
 
@@ -173,15 +171,15 @@ impl Replication {
             // The log has a gap, so its last entry would overstate what it holds.
             return LogEnd { commit, damaged: true, ..LogEnd::default() };
         }
-        LogEnd { epoch, last, commit, damaged: replica.damage().is_some() }
+        LogEnd { epoch, last, commit, damaged: replica.corruption().is_some() }
     }
 
     /// The status of each follower; empty unless this node leads.
     #[must_use]
     pub fn followers(&self) -> Vec<FollowerStatus> {
-        match &self.part {
-            Part::Leader(leader) => leader.followers(),
-            Part::None | Part::Follower(_) => Vec::new(),
+        match &self.role {
+            ReplicationRole::Leader(leader) => leader.followers(),
+            ReplicationRole::None | ReplicationRole::Follower(_) => Vec::new(),
         }
     }
 
@@ -192,40 +190,40 @@ impl Replication {
     }
 
     /// Applies a new metadata view, changing role if necessary. `time` is cluster time.
-    pub fn adopt(&mut self, time: WallTime, scene: &mut Scene<'_>) {
-        let view = scene.view;
+    pub fn adopt(&mut self, time: WallTime, ctx: &mut ReplicationContext<'_>) {
+        let view = ctx.view;
         let Some(partition) = view.partitions.get(&self.id) else { return };
         let epoch = partition.epoch;
-        if scene.replica.last() == EntryIndex(0) {
-            self.begun_by.get_or_insert(partition.version);
+        if ctx.replica.last() == EntryIndex(0) {
+            self.created_version.get_or_insert(partition.version);
         }
         if self.leads() && self.leader_in(epoch).is_none() {
             // Step down first, so that corruption found in the old epoch takes effect.
-            self.step_down(self.accepted, scene);
+            self.step_down(self.accepted, ctx);
         }
-        let leads = self.may_lead(partition, view, scene.replica);
-        if let Part::Leader(leader) = &mut self.part
+        let leads = self.may_lead(partition, view, ctx.replica);
+        if let ReplicationRole::Leader(leader) = &mut self.role
             && leader.epoch() == epoch
             && leads
         {
-            leader.adopt(partition, scene);
-        } else if leads && epoch >= self.accepted && is_new(epoch, scene.replica) {
-            self.lead(partition, time, scene);
+            leader.on_view(partition, ctx);
+        } else if leads && epoch >= self.accepted && is_unused_epoch(epoch, ctx.replica) {
+            self.become_leader(partition, time, ctx);
         } else if epoch > self.accepted || epoch == self.accepted && self.leads() && !leads {
-            self.step_down(epoch, scene);
+            self.step_down(epoch, ctx);
         }
-        if let Part::Follower(follower) = &self.part
-            && matches!(follower.stage, Stage::Installing(_))
+        if let ReplicationRole::Follower(follower) = &self.role
+            && matches!(follower.stage, FollowerStage::Installing(_))
             && view.nodes.get(&follower.leader).is_none_or(|node| node.down.is_some())
         {
             // Free the transfer slot. The leader restarts the snapshot when it is back.
-            self.part = Part::None;
+            self.role = ReplicationRole::None;
         }
         let is_replica = |disk: &DiskId| partition.replicas.contains(disk);
-        self.older_reads.retain(|disk, _| is_replica(disk));
-        self.ask_older(scene);
-        if let Some((from, message)) = self.early.take() {
-            self.received(from, message, scene);
+        self.backfill_reads.retain(|disk, _| is_replica(disk));
+        self.poll_backfill(ctx);
+        if let Some((from, message)) = self.deferred_match.take() {
+            self.received(from, message, ctx);
         }
     }
 
@@ -233,28 +231,33 @@ impl Replication {
         partition.led_by() == Some(self.me.0)
             && view.has_registered(self.me.0, self.me.1)
             && replica.damaged().is_none()
-            && !is_to_restore(partition, replica)
+            && !needs_restore(partition, replica)
             && (!replica.is_filling() || planted(Bug::TailMayLead))
     }
 
-    fn lead(&mut self, partition: &Partition, time: WallTime, scene: &mut Scene<'_>) {
+    fn become_leader(
+        &mut self,
+        partition: &Partition,
+        time: WallTime,
+        ctx: &mut ReplicationContext<'_>,
+    ) {
         self.accepted = partition.epoch;
-        let cut_after = planted(Bug::LeaderCutsItsTail).then_some(scene.replica.commit());
-        cut_after.into_iter().for_each(|last| self.cut_after(last, scene));
+        let cut_after = planted(Bug::LeaderCutsItsTail).then_some(ctx.replica.commit());
+        cut_after.into_iter().for_each(|last| self.truncate_after(last, ctx));
         let (leader, boot) = self.me;
-        let record = scene.replica.lead(partition, Note::Start { leader, boot }, time);
+        let record = ctx.replica.lead(partition, ControlRecord::Start { leader, boot }, time);
         let start = record.header().index;
-        self.store(Store { cut_after, ..Store::of(self.id) }, vec![record], scene);
+        self.write(WriteBatch { cut_after, ..WriteBatch::of(self.id) }, vec![record], ctx);
         let newest_first = self.thresholds.newest_first_bytes;
-        let leader = Leader::begin(self.me, partition, (start, newest_first), scene);
-        self.part = Part::Leader(leader);
+        let leader = Leader::begin(self.me, partition, (start, newest_first), ctx);
+        self.role = ReplicationRole::Leader(leader);
     }
 
     /// Gives up the current role and accepts `epoch`.
-    pub(super) fn step_down(&mut self, epoch: Epoch, scene: &mut Scene<'_>) {
+    pub(super) fn step_down(&mut self, epoch: Epoch, ctx: &mut ReplicationContext<'_>) {
         self.accepted = self.accepted.max(epoch);
-        self.part = Part::None;
-        scene.replica.step_down();
+        self.role = ReplicationRole::None;
+        ctx.replica.step_down();
     }
 
     /// Returns the cache bytes freed by truncation since the last call.
@@ -263,79 +266,85 @@ impl Replication {
     }
 
     /// Writes the checkpoint that is due.
-    pub fn store_state(&mut self, scene: &mut Scene<'_>) {
-        self.store(Store::of(self.id), Vec::new(), scene);
+    pub fn store_state(&mut self, ctx: &mut ReplicationContext<'_>) {
+        self.write(WriteBatch::of(self.id), Vec::new(), ctx);
     }
 
     /// Writes and replicates entries that the leader has just appended to its log.
-    pub fn appended(&mut self, records: Vec<Record>, scene: &mut Scene<'_>) {
+    pub fn appended(&mut self, records: Vec<Record>, ctx: &mut ReplicationContext<'_>) {
         let Some(first) = records.first().map(|record| record.header().index) else { return };
-        self.store(Store::of(self.id), records, scene);
-        match &mut self.part {
-            Part::Leader(leader) => leader.appended(EntryIndex(first.0 - 1), scene),
-            Part::None | Part::Follower(_) => {
+        self.write(WriteBatch::of(self.id), records, ctx);
+        match &mut self.role {
+            ReplicationRole::Leader(leader) => leader.on_appended(EntryIndex(first.0 - 1), ctx),
+            ReplicationRole::None | ReplicationRole::Follower(_) => {
                 panic!("only the leader may append to partition {}", self.id)
             }
         }
     }
 
     /// Issues a write of the batch, the entries and any due checkpoint. Returns its number.
-    pub(super) fn store(
+    pub(super) fn write(
         &mut self,
-        store: Store,
+        batch: WriteBatch,
         records: Vec<Record>,
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) -> u64 {
-        let (number, last) = (self.next_store, scene.replica.last());
-        let filled = scene.replica.filled();
-        self.next_store += 1;
-        self.stores.push_back(Pending { number, last, filled });
-        let due = scene.replica.write(records, self.thresholds.checkpoint_entries);
-        let checkpoint = store.checkpoint.or(due.checkpoint);
-        let (records, cut) = (due.records, store.cut.or(due.cut));
-        let partition = scene.view.partitions.get(&self.id);
-        let is_told_early = partition.is_some_and(|one| one.config.durability != Durability::Fsync);
-        let is_awaited = store.accepted.is_some() || !is_told_early;
-        let store = Store { number, records, checkpoint, cut, is_awaited, ..store };
-        scene.duties.push(Duty::Store(store));
+        let (number, last) = (self.next_write, ctx.replica.last());
+        let backfilled = ctx.replica.last_backfilled();
+        self.next_write += 1;
+        self.pending_writes.push_back(PendingWrite { number, last, backfilled });
+        let due = ctx.replica.write(records, self.thresholds.checkpoint_entries);
+        let checkpoint = batch.checkpoint.or(due.checkpoint);
+        let (records, cut) = (due.records, batch.cut.or(due.cut));
+        let partition = ctx.view.partitions.get(&self.id);
+        let acks_before_sync =
+            partition.is_some_and(|one| one.config.durability != Durability::Fsync);
+        let is_awaited = batch.accepted.is_some() || !acks_before_sync;
+        let batch = WriteBatch { number, records, checkpoint, cut, is_awaited, ..batch };
+        ctx.duties.push(Action::Store(batch));
         number
     }
 
     /// Handles the completion of all writes up to `number`.
-    pub fn stored(&mut self, number: u64, scene: &mut Scene<'_>) {
-        while let Some(pending) = self.stores.pop_front_if(|pending| pending.number <= number) {
-            scene.replica.persist(pending.last);
-            pending.filled.into_iter().for_each(|index| scene.replica.filled_to(index));
+    pub fn stored(&mut self, number: u64, ctx: &mut ReplicationContext<'_>) {
+        while let Some(pending) =
+            self.pending_writes.pop_front_if(|pending| pending.number <= number)
+        {
+            ctx.replica.persist(pending.last);
+            pending.backfilled.into_iter().for_each(|index| ctx.replica.on_backfill_durable(index));
         }
-        self.ask_older(scene);
-        let (partition, durable) = (self.id, scene.replica.persisted());
-        match &mut self.part {
-            Part::None => {}
-            Part::Leader(leader) => leader.work(scene),
-            Part::Follower(follower) => {
+        self.poll_backfill(ctx);
+        let (partition, durable) = (self.id, ctx.replica.persisted());
+        match &mut self.role {
+            ReplicationRole::None => {}
+            ReplicationRole::Leader(leader) => leader.poll(ctx),
+            ReplicationRole::Follower(follower) => {
                 let (to, epoch, round) = (follower.leader, follower.epoch, follower.round);
                 let message = match follower.stage {
-                    Stage::Cutting(cut) if cut <= number => {
-                        follower.stage = Stage::Matched;
-                        match_answer((epoch, round), Matched::At(durable), scene.replica)
+                    FollowerStage::Truncating(cut) if cut <= number => {
+                        follower.stage = FollowerStage::Reconciled;
+                        match_response((epoch, round), MatchOutcome::At(durable), ctx.replica)
                     }
-                    Stage::Matched => holds(follower, false, scene.replica),
-                    Stage::Cutting(_) | Stage::Ahead | Stage::Apart | Stage::Installing(_) => {
+                    FollowerStage::Reconciled => append_response(follower, false, ctx.replica),
+                    FollowerStage::Truncating(_)
+                    | FollowerStage::Ahead
+                    | FollowerStage::Diverged
+                    | FollowerStage::Installing(_) => {
                         return;
                     }
                 };
-                scene.duties.push(Duty::Send { partition, to, message });
-                self.apply(scene);
+                ctx.duties.push(Action::Send { partition, to, message });
+                self.apply(ctx);
             }
         }
     }
 
     /// On a follower, applies the entries that the leader has committed.
-    pub(super) fn apply(&mut self, scene: &mut Scene<'_>) {
-        if let Part::Follower(follower) = &self.part
-            && follower.is_matched()
+    pub(super) fn apply(&mut self, ctx: &mut ReplicationContext<'_>) {
+        if let ReplicationRole::Follower(follower) = &self.role
+            && follower.is_reconciled()
         {
-            scene.replica.apply_to(follower.commit);
+            ctx.replica.apply_to(follower.commit);
         }
     }
 
@@ -344,59 +353,59 @@ impl Replication {
         &mut self,
         from: (DiskId, Boot),
         message: ReplicaMessage,
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) {
         match message {
             ReplicaMessage::Match { epoch, version, round, ref starts } => {
-                let known = scene.view.partitions.get(&self.id).map_or(0, |one| one.version);
+                let known = ctx.view.partitions.get(&self.id).map_or(0, |one| one.version);
                 if known < version {
-                    self.early = Some((from, message));
-                } else if self.begun_by.is_none_or(|begun| begun <= version)
-                    && !self.is_stale(from.0, epoch, scene)
+                    self.deferred_match = Some((from, message));
+                } else if self.created_version.is_none_or(|begun| begun <= version)
+                    && !self.reject_if_stale(from.0, epoch, ctx)
                 {
-                    self.matching(from.0, (epoch, round), starts, scene);
+                    self.on_match(from.0, (epoch, round), starts, ctx);
                 }
             }
             ReplicaMessage::Append { epoch, round, previous, records, commit } => {
-                if !self.is_stale(from.0, epoch, scene) {
-                    self.take(from.0, (epoch, round), (previous, commit), records, scene);
+                if !self.reject_if_stale(from.0, epoch, ctx) {
+                    self.on_append(from.0, (epoch, round), (previous, commit), records, ctx);
                 }
             }
             ReplicaMessage::Install { epoch, round, image, at, piece } => {
-                if !self.is_stale(from.0, epoch, scene) {
-                    self.install(from.0, (epoch, round), image, (at, &piece), scene);
+                if !self.reject_if_stale(from.0, epoch, ctx) {
+                    self.on_install(from.0, (epoch, round), image, (at, &piece), ctx);
                 }
             }
             ReplicaMessage::Lacks { from: first, bytes_max } => {
-                self.lacked(from.0, (first, bytes_max), scene);
+                self.on_backfill_request(from.0, (first, bytes_max), ctx);
             }
             ReplicaMessage::Older { from: first, records } => {
-                self.take_older(from.0, (first, records), scene);
+                self.on_backfill_response(from.0, (first, records), ctx);
             }
             ReplicaMessage::MatchAnswer { epoch, round, matched, lacks } => {
                 if let Some(leader) = self.leader_in(epoch) {
-                    leader.match_answered(from, round, (matched, lacks), scene);
+                    leader.on_match_response(from, round, (matched, lacks), ctx);
                 }
             }
             ReplicaMessage::AppendAnswer { epoch, round, durable, last, commit, gap, lacks } => {
                 if let Some(leader) = self.leader_in(epoch) {
-                    let holds = (durable, last, gap);
-                    leader.append_answered(from, round, holds, (commit, lacks), scene);
+                    let progress = (durable, last, gap);
+                    leader.on_append_response(from, round, progress, (commit, lacks), ctx);
                 }
             }
             ReplicaMessage::InstallAnswer { epoch, round, have } => {
                 if let Some(leader) = self.leader_in(epoch) {
-                    leader.install_answered(from, (round, have), scene);
+                    leader.on_install_response(from, (round, have), ctx);
                 }
             }
             ReplicaMessage::Unmatched { epoch, round } => {
                 if let Some(leader) = self.leader_in(epoch) {
-                    leader.unmatched(from, round, scene);
+                    leader.on_unmatched(from, round, ctx);
                 }
             }
             ReplicaMessage::Stale { epoch, accepted } => {
                 if self.leader_in(epoch).is_some() && accepted > epoch {
-                    self.step_down(accepted, scene);
+                    self.step_down(accepted, ctx);
                 }
             }
         }
@@ -404,18 +413,25 @@ impl Replication {
 
     /// The leader state, if this node leads in `epoch`. Responses from other epochs are ignored.
     pub(super) fn leader_in(&mut self, epoch: Epoch) -> Option<&mut Leader> {
-        match &mut self.part {
-            Part::Leader(leader) if leader.epoch() == epoch => Some(leader),
-            Part::Leader(_) | Part::None | Part::Follower(_) => None,
+        match &mut self.role {
+            ReplicationRole::Leader(leader) if leader.epoch() == epoch => Some(leader),
+            ReplicationRole::Leader(_) | ReplicationRole::None | ReplicationRole::Follower(_) => {
+                None
+            }
         }
     }
 
     /// Responds with `Stale` and returns `true` if the sender's epoch is outdated.
-    fn is_stale(&mut self, to: DiskId, epoch: Epoch, scene: &mut Scene<'_>) -> bool {
+    fn reject_if_stale(
+        &mut self,
+        to: DiskId,
+        epoch: Epoch,
+        ctx: &mut ReplicationContext<'_>,
+    ) -> bool {
         let (partition, accepted) = (self.id, self.accepted);
         if epoch < accepted {
             let message = ReplicaMessage::Stale { epoch, accepted };
-            scene.duties.push(Duty::Send { partition, to, message });
+            ctx.duties.push(Action::Send { partition, to, message });
         }
         epoch < accepted
     }
@@ -423,40 +439,40 @@ impl Replication {
     /// Handles a completed disk read, identified by its destination node and first entry.
     pub fn read_done(
         &mut self,
-        place: (DiskId, EntryIndex),
-        result: Result<Vec<Record>, Unreadable>,
-        scene: &mut Scene<'_>,
+        read: (DiskId, EntryIndex),
+        result: Result<Vec<Record>, ReadFailure>,
+        ctx: &mut ReplicationContext<'_>,
     ) {
-        if self.older_read(place, &result, scene) {
+        if self.on_backfill_read(read, &result, ctx) {
             return;
         }
-        match &mut self.part {
-            Part::Leader(leader) => leader.read_done(place, result, scene),
-            Part::None | Part::Follower(_) => {}
+        match &mut self.role {
+            ReplicationRole::Leader(leader) => leader.on_read_done(read, result, ctx),
+            ReplicationRole::None | ReplicationRole::Follower(_) => {}
         }
     }
 
     /// Handles corruption found by a client's read: a leader asks to be replaced.
-    pub fn finds_damage(&mut self, damage: Unreadable, scene: &mut Scene<'_>) {
-        if let Part::Leader(leader) = &mut self.part {
-            leader.finds_damage(damage, scene);
+    pub fn finds_damage(&mut self, corruption: ReadFailure, ctx: &mut ReplicationContext<'_>) {
+        if let ReplicationRole::Leader(leader) = &mut self.role {
+            leader.on_corruption(corruption, ctx);
         }
     }
 
     /// Handles the timer that `wakeup` requested.
-    pub fn woke(&mut self, scene: &mut Scene<'_>) {
-        match &mut self.part {
-            Part::Leader(leader) => leader.work(scene),
-            Part::None | Part::Follower(_) => self.ask_older(scene),
+    pub fn woke(&mut self, ctx: &mut ReplicationContext<'_>) {
+        match &mut self.role {
+            ReplicationRole::Leader(leader) => leader.poll(ctx),
+            ReplicationRole::None | ReplicationRole::Follower(_) => self.poll_backfill(ctx),
         }
     }
 
     /// The time at which to call `woke`, unless another input arrives first.
     #[must_use]
     pub fn wakeup(&self, now: Time, replica: &Replica) -> Option<Time> {
-        match &self.part {
-            Part::Leader(leader) => leader.wakeup(now, replica.last()),
-            Part::None | Part::Follower(_) => self.asks_at(replica),
+        match &self.role {
+            ReplicationRole::Leader(leader) => leader.wakeup(now, replica.last()),
+            ReplicationRole::None | ReplicationRole::Follower(_) => self.backfill_wakeup(replica),
         }
     }
 
@@ -466,22 +482,26 @@ impl Replication {
     ///
     /// Returns the violated invariant and the offending values.
     pub fn check(&self, replica: &Replica) -> Result<(), String> {
-        let epoch = match &self.part {
-            Part::None => self.accepted,
-            Part::Leader(leader) => leader.epoch(),
-            Part::Follower(follower) => follower.epoch,
+        let epoch = match &self.role {
+            ReplicationRole::None => self.accepted,
+            ReplicationRole::Leader(leader) => leader.epoch(),
+            ReplicationRole::Follower(follower) => follower.epoch,
         };
         if epoch != self.accepted || replica.last_epoch() > self.accepted {
             let (accepted, last) = (self.accepted, replica.last_epoch());
             return Err(format!("(1) epoch {epoch}, accepted {accepted}, last entry {last}"));
         }
-        let numbers = self.stores.iter().map(|pending| pending.number);
-        let rise = numbers.clone().zip(numbers.skip(1)).all(|(a, b)| a < b);
-        let within = self.stores.iter().all(|pending| pending.last <= replica.last());
-        if !rise || !within || self.stores.len() > STORES_MAX {
-            return Err(format!("(2) invalid pending writes {:?}; log ends at {}", self.stores, replica.last()));
+        let numbers = self.pending_writes.iter().map(|pending| pending.number);
+        let is_increasing = numbers.clone().zip(numbers.skip(1)).all(|(a, b)| a < b);
+        let within = self.pending_writes.iter().all(|pending| pending.last <= replica.last());
+        if !is_increasing || !within || self.pending_writes.len() > PENDING_WRITES_MAX {
+            return Err(format!(
+                "(2) invalid pending writes {:?}; log ends at {}",
+                self.pending_writes,
+                replica.last()
+            ));
         }
-        if let Part::Leader(leader) = &self.part {
+        if let ReplicationRole::Leader(leader) = &self.role {
             leader.check(replica.last())?;
         }
         if replica.commit() > replica.persisted() {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::snapshot::Sending;
+use super::snapshot::SnapshotSender;
 use crate::ids::{Boot, EntryIndex};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
@@ -14,32 +14,32 @@ pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// Maximum `Append` messages with entries in flight to one follower of a partition.
 pub const IN_FLIGHT_MAX: usize = 64;
 /// Initial and maximum time to wait for a response before resending.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// Delay before a new commit index is sent on its own. Under load, the next entries carry it first.
-pub(super) const TELL_AFTER: Duration = Duration::from_millis(20);
+pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(20);
 /// Interval between attempts to get a slot for sending a snapshot.
-const TURN: Duration = Duration::from_millis(50);
+const SLOT_RETRY: Duration = Duration::from_millis(50);
 /// Time without progress after which a catching-up follower no longer pins the log.
-const FILLING_PATIENCE: Duration = Duration::from_secs(60);
+const PIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Initial and maximum time before a follower that was removed for lag may rejoin the ISR.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const REJOIN_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// A follower is nearly caught up for this long after it last had the whole log.
-const NEAR: Duration = AGAIN.0;
+const CAUGHT_UP_WINDOW: Duration = RETRY_BACKOFF.0;
 
 /// The stage of replication to one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum ProgressStage {
     /// Finding the last entry that both logs share.
-    Matching,
+    Reconciling,
     /// The follower's log is a prefix of the leader's, and receives new entries.
     Streaming,
     /// The follower needs a snapshot, and waits for a transfer slot.
-    Lacking,
+    NeedsSnapshot,
     /// The follower is receiving a snapshot.
     Installing,
     /// The logs cannot be reconciled. Nothing is sent, and no progress is counted.
-    Apart,
+    Diverged,
 }
 
 /// The replication progress of one follower.
@@ -51,33 +51,33 @@ pub(super) enum Stage {
 pub(super) struct Progress {
     /// The follower's latest known boot.
     pub(super) boot: Boot,
-    pub(super) stage: Stage,
+    pub(super) stage: ProgressStage,
     /// The current round; `None` if the next request starts a new one.
     round: Option<u64>,
     /// The snapshot being sent.
-    pub(super) sending: Option<Sending>,
+    pub(super) snapshot: Option<SnapshotSender>,
     /// The log start of the last snapshot sent to the follower.
-    pub(super) begins: EntryIndex,
+    pub(super) snapshot_start: EntryIndex,
     /// The first entry that the follower has yet to backfill, and when that last advanced.
-    lacks: Option<(EntryIndex, Time)>,
+    backfill: Option<(EntryIndex, Time)>,
     /// The value of `backfill` before the current reconciliation.
-    lacked: Option<(EntryIndex, Time)>,
+    previous_backfill: Option<(EntryIndex, Time)>,
     /// Whether entries that it has yet to backfill were removed here, so it needs a newer snapshot.
     pub(super) is_outdated: bool,
     /// The time of its last valid response.
-    pub(super) spoke: Time,
+    pub(super) responded_at: Time,
     /// Whether it must copy the log from the start, because the snapshot is too large.
     pub(super) is_oldest_first: bool,
     /// The commit index at reconciliation. The follower pins the log until it reaches this entry.
-    fills_to: EntryIndex,
+    catch_up_target: EntryIndex,
     /// The last entry that it reported durable in this epoch, after reconciliation.
-    pub(super) held: EntryIndex,
+    pub(super) durable: EntryIndex,
     /// Like `durable`, but reported by the current `boot`.
-    pub(super) held_by_run: EntryIndex,
+    pub(super) durable_in_boot: EntryIndex,
     /// A sample of the log end and its time. Reaching it means being caught up as of that time.
-    goal: (EntryIndex, Time),
+    sampled_end: (EntryIndex, Time),
     /// The latest time as of which it is known to have been caught up, in this round.
-    had_all: Option<Time>,
+    caught_up_at: Option<Time>,
     /// The last entry that it reported as received in this round.
     arrived: EntryIndex,
     /// The next entry to send.
@@ -90,18 +90,18 @@ pub(super) struct Progress {
     /// The last reported gap and its time. Every `Append` after a gap reports it again.
     gap: Option<(EntryIndex, Time)>,
     /// The last commit index sent to it, and the last that it acknowledged.
-    pub(super) told: EntryIndex,
-    pub(super) knows: EntryIndex,
+    pub(super) commit_sent: EntryIndex,
+    pub(super) commit_acked: EntryIndex,
     /// The time to send the commit index on its own, unless entries carry it first.
-    tells_at: Option<Time>,
+    commit_notify_at: Option<Time>,
     /// The last time that it made progress or was caught up.
-    pub(super) moved: Time,
+    pub(super) progressed_at: Time,
     /// The time to resend the last request.
-    again: Time,
-    pub(super) wait: Duration,
+    retry_at: Time,
+    pub(super) retry_backoff: Duration,
     /// The earliest time that it may rejoin the ISR after a removal for lag.
-    back_at: Time,
-    pause: Duration,
+    rejoin_at: Time,
+    rejoin_backoff: Duration,
     /// Whether its node is not known to be down.
     pub(super) is_up: bool,
 }
@@ -110,73 +110,73 @@ impl Progress {
     pub(super) fn new(now: Time) -> Self {
         Self {
             boot: Boot(0),
-            stage: Stage::Matching,
+            stage: ProgressStage::Reconciling,
             round: None,
-            sending: None,
-            begins: EntryIndex(0),
-            lacks: None,
-            lacked: None,
+            snapshot: None,
+            snapshot_start: EntryIndex(0),
+            backfill: None,
+            previous_backfill: None,
             is_outdated: false,
-            spoke: now,
+            responded_at: now,
             is_oldest_first: false,
-            fills_to: EntryIndex(0),
-            held: EntryIndex(0),
-            held_by_run: EntryIndex(0),
-            goal: (EntryIndex(0), now),
-            had_all: None,
+            catch_up_target: EntryIndex(0),
+            durable: EntryIndex(0),
+            durable_in_boot: EntryIndex(0),
+            sampled_end: (EntryIndex(0), now),
+            caught_up_at: None,
             arrived: EntryIndex(0),
             next: EntryIndex(1),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             reading: None,
             gap: None,
-            told: EntryIndex(0),
-            knows: EntryIndex(0),
-            tells_at: None,
-            moved: now,
-            again: now,
-            wait: AGAIN.0,
-            back_at: Time(0),
-            pause: Duration::ZERO,
+            commit_sent: EntryIndex(0),
+            commit_acked: EntryIndex(0),
+            commit_notify_at: None,
+            progressed_at: now,
+            retry_at: now,
+            retry_backoff: RETRY_BACKOFF.0,
+            rejoin_at: Time(0),
+            rejoin_backoff: Duration::ZERO,
             is_up: true,
         }
     }
 
     /// Records the follower's boot; returns `false` for an old one. A new boot resets everything
     /// except the durable index, and restarts reconciliation.
-    pub(super) fn hear(&mut self, boot: Boot, now: Time) -> bool {
+    pub(super) fn observe_boot(&mut self, boot: Boot, now: Time) -> bool {
         if boot > self.boot {
             self.boot = boot;
-            self.held_by_run = EntryIndex(0);
-            self.rematch(now);
-            self.lacked = None;
+            self.durable_in_boot = EntryIndex(0);
+            self.reconcile(now);
+            self.previous_backfill = None;
         }
         boot == self.boot
     }
 
     /// Restarts reconciliation.
-    pub(super) fn rematch(&mut self, now: Time) {
-        self.begin(Stage::Matching, now);
+    pub(super) fn reconcile(&mut self, now: Time) {
+        self.enter(ProgressStage::Reconciling, now);
     }
 
     /// Enters a stage and starts a new round immediately. Responses to earlier rounds are ignored.
-    pub(super) fn begin(&mut self, stage: Stage, now: Time) {
-        self.lacked = self.lacks.take().or(self.lacked);
-        (self.stage, self.round, self.sending) = (stage, None, None);
-        (self.arrived, self.had_all) = (EntryIndex(0), None);
-        self.forget_flight();
-        (self.again, self.wait) = (now, AGAIN.0);
+    pub(super) fn enter(&mut self, stage: ProgressStage, now: Time) {
+        self.previous_backfill = self.backfill.take().or(self.previous_backfill);
+        (self.stage, self.round, self.snapshot) = (stage, None, None);
+        (self.arrived, self.caught_up_at) = (EntryIndex(0), None);
+        self.clear_in_flight();
+        (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.0);
     }
 
     /// Enters a stage and discards all progress that the follower has reported.
-    pub(super) fn loses_all(&mut self, stage: Stage, now: Time) {
-        (self.held, self.held_by_run) = (EntryIndex(0), EntryIndex(0));
-        self.begin(stage, now);
-        (self.lacked, self.is_outdated) = (None, false);
+    pub(super) fn reset(&mut self, stage: ProgressStage, now: Time) {
+        (self.durable, self.durable_in_boot) = (EntryIndex(0), EntryIndex(0));
+        self.enter(stage, now);
+        (self.previous_backfill, self.is_outdated) = (None, false);
     }
 
     /// Returns the current round, allocating it from the counter `next` if there is none.
-    pub(super) fn number(&mut self, next: &mut u64) -> u64 {
+    pub(super) fn ensure_round(&mut self, next: &mut u64) -> u64 {
         *self.round.get_or_insert_with(|| {
             *next += 1;
             *next
@@ -189,156 +189,162 @@ impl Progress {
     }
 
     /// Starts sending a snapshot.
-    pub(super) fn install(&mut self, sending: Sending, now: Time) {
-        self.begin(Stage::Installing, now);
-        self.begins = sending.from;
-        self.sending = Some(sending);
+    pub(super) fn start_snapshot(&mut self, snapshot: SnapshotSender, now: Time) {
+        self.enter(ProgressStage::Installing, now);
+        self.snapshot_start = snapshot.from;
+        self.snapshot = Some(snapshot);
     }
 
     /// Handles snapshot progress: the next chunk is due now, and the backoff is reset.
-    pub(super) fn comes_on(&mut self, now: Time) {
-        (self.again, self.wait) = (now, AGAIN.0);
+    pub(super) fn on_chunk_acked(&mut self, now: Time) {
+        (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.0);
     }
 
     /// The first entry that the leader must keep for this follower, while it makes progress.
-    pub(super) fn wants(&self, now: Time) -> Option<EntryIndex> {
-        let sending = self.sending.as_ref().map(|sending| sending.from);
-        let fills = self.stage == Stage::Streaming && self.held < self.fills_to;
-        let comes_on = fills && now.since(self.moved) < FILLING_PATIENCE;
-        let older = self.lacks.filter(|(_, since)| now.since(*since) < FILLING_PATIENCE);
-        let older = older.map(|(first, _)| first);
-        let newer = comes_on.then_some(self.held.next());
-        [sending, older, newer].into_iter().flatten().min().filter(|_| self.is_up)
+    pub(super) fn pinned_from(&self, now: Time) -> Option<EntryIndex> {
+        let snapshot = self.snapshot.as_ref().map(|snapshot| snapshot.from);
+        let is_catching_up =
+            self.stage == ProgressStage::Streaming && self.durable < self.catch_up_target;
+        let is_progressing = is_catching_up && now.since(self.progressed_at) < PIN_TIMEOUT;
+        let backfill = self.backfill.filter(|(_, since)| now.since(*since) < PIN_TIMEOUT);
+        let backfill = backfill.map(|(first, _)| first);
+        let catch_up = is_progressing.then_some(self.durable.next());
+        [snapshot, backfill, catch_up].into_iter().flatten().min().filter(|_| self.is_up)
     }
 
-    fn forget_flight(&mut self) {
+    fn clear_in_flight(&mut self) {
         self.in_flight.clear();
         self.in_flight_bytes = 0;
         self.reading = None;
     }
 
     /// Schedules a retry for a request that was just sent, and doubles the backoff.
-    pub(super) fn sent(&mut self, now: Time) {
-        self.again = now + self.wait;
-        self.wait = (2 * self.wait).min(AGAIN.1);
+    pub(super) fn schedule_retry(&mut self, now: Time) {
+        self.retry_at = now + self.retry_backoff;
+        self.retry_backoff = (2 * self.retry_backoff).min(RETRY_BACKOFF.1);
     }
 
     /// Schedules another attempt to get a transfer slot.
-    pub(super) fn waits(&mut self, now: Time) {
-        self.again = now + TURN;
+    pub(super) fn wait_for_slot(&mut self, now: Time) {
+        self.retry_at = now + SLOT_RETRY;
     }
 
     /// Starts streaming: the follower's log matches up to `at`, except for any backfill from
     /// `lacks` on. `commit` is the leader's commit index.
-    pub(super) fn matched(
+    pub(super) fn on_reconciled(
         &mut self,
         (at, lacks): (EntryIndex, Option<EntryIndex>),
         commit: EntryIndex,
         now: Time,
     ) {
-        let known = self.lacked.take().filter(|(first, _)| lacks == Some(*first));
-        self.lacks = known.or(lacks.map(|first| (first, now)));
+        let known = self.previous_backfill.take().filter(|(first, _)| lacks == Some(*first));
+        self.backfill = known.or(lacks.map(|first| (first, now)));
         self.is_outdated &= lacks.is_some();
-        (self.stage, self.sending) = (Stage::Streaming, None);
-        self.forget_flight();
-        (self.fills_to, self.goal) = (commit, (commit, now));
+        (self.stage, self.snapshot) = (ProgressStage::Streaming, None);
+        self.clear_in_flight();
+        (self.catch_up_target, self.sampled_end) = (commit, (commit, now));
         if at < commit {
-            self.moved = now;
+            self.progressed_at = now;
         }
         self.next = at.next();
-        (self.held, self.held_by_run) = (self.held.min(at), self.held_by_run.min(at));
-        (self.told, self.knows) = (EntryIndex(0), EntryIndex(0));
-        self.hold(at, now);
+        (self.durable, self.durable_in_boot) = (self.durable.min(at), self.durable_in_boot.min(at));
+        (self.commit_sent, self.commit_acked) = (EntryIndex(0), EntryIndex(0));
+        self.on_durable(at, now);
     }
 
     /// Whether to send `commit` without entries now, which is due `after` it first went unsent.
-    pub(super) fn is_to_hear(&mut self, commit: EntryIndex, after: Duration, now: Time) -> bool {
-        if !self.is_quiet() || self.told >= commit {
+    pub(super) fn poll_commit_notify(
+        &mut self,
+        commit: EntryIndex,
+        after: Duration,
+        now: Time,
+    ) -> bool {
+        if !self.is_idle() || self.commit_sent >= commit {
             return false;
         }
-        let at = self.tells_at.map_or(now + after, |at| at.min(now + after));
-        self.tells_at = Some(at);
+        let at = self.commit_notify_at.map_or(now + after, |at| at.min(now + after));
+        self.commit_notify_at = Some(at);
         if at <= now {
-            self.wait = AGAIN.0;
-            self.sent(now);
+            self.retry_backoff = RETRY_BACKOFF.0;
+            self.schedule_retry(now);
         }
         at <= now
     }
 
     /// Records that the commit index was sent, with or without entries.
-    pub(super) fn tell(&mut self, commit: EntryIndex) {
-        (self.told, self.tells_at) = (commit, None);
+    pub(super) fn on_commit_sent(&mut self, commit: EntryIndex) {
+        (self.commit_sent, self.commit_notify_at) = (commit, None);
     }
 
     /// The time to send the commit index without entries, if one is pending.
-    pub(super) fn hears(&self) -> Option<Time> {
-        self.tells_at.filter(|_| self.stage == Stage::Streaming && self.is_quiet())
+    pub(super) fn commit_notify_due(&self) -> Option<Time> {
+        self.commit_notify_at.filter(|_| self.stage == ProgressStage::Streaming && self.is_idle())
     }
 
     /// Whether the last commit index sent is unacknowledged.
-    pub(super) fn is_untold(&self) -> bool {
-        self.knows < self.told
+    pub(super) fn is_commit_unacked(&self) -> bool {
+        self.commit_acked < self.commit_sent
     }
 
     /// Updates the backfill position from a response.
-    pub(super) fn lacks(&mut self, lacks: Option<EntryIndex>, now: Time) {
-        let (Some((known, _)), first) = (self.lacks, lacks) else { return };
+    pub(super) fn update_backfill(&mut self, lacks: Option<EntryIndex>, now: Time) {
+        let (Some((known, _)), first) = (self.backfill, lacks) else { return };
         // Responses may be reordered, so only move forward.
         if first.is_none_or(|first| first > known) {
-            self.lacks = first.map(|first| (first, now));
+            self.backfill = first.map(|first| (first, now));
             self.is_outdated = false;
         }
     }
 
     /// The first entry that the follower has yet to backfill, if any.
-    pub(super) fn first_lacked(&self) -> Option<EntryIndex> {
-        self.lacks.map(|(first, _)| first)
+    pub(super) fn backfill_from(&self) -> Option<EntryIndex> {
+        self.backfill.map(|(first, _)| first)
     }
 
     /// Records that the follower has received entries up to `index`, durably or not.
-    pub(super) fn arrive(&mut self, index: EntryIndex) {
+    pub(super) fn on_received(&mut self, index: EntryIndex) {
         self.arrived = self.arrived.max(index);
     }
 
     /// The last entry that the follower's current boot is known to have received.
     pub(super) fn received(&self) -> EntryIndex {
-        self.arrived.max(self.held_by_run)
+        self.arrived.max(self.durable_in_boot)
     }
 
     /// Records that entries up to `index` are durable on the follower.
-    pub(super) fn hold(&mut self, index: EntryIndex, now: Time) {
-        if index > self.held {
-            self.held = index;
-            self.moved = now;
+    pub(super) fn on_durable(&mut self, index: EntryIndex, now: Time) {
+        if index > self.durable {
+            self.durable = index;
+            self.progressed_at = now;
         }
-        self.held_by_run = self.held_by_run.max(index);
+        self.durable_in_boot = self.durable_in_boot.max(index);
         self.next = self.next.max(index.next());
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(last, _)| *last <= index) {
             self.in_flight_bytes -= bytes;
-            (self.again, self.wait) = (now + AGAIN.0, AGAIN.0);
+            (self.retry_at, self.retry_backoff) = (now + RETRY_BACKOFF.0, RETRY_BACKOFF.0);
         }
     }
 
     /// Updates the caught-up time after a response. `last` is the leader's current log end.
-    pub(super) fn pursue(&mut self, last: EntryIndex, now: Time) {
-        if self.held_by_run >= self.goal.0 {
-            self.had_all = Some(self.goal.1);
-            self.goal = (last, now);
+    pub(super) fn update_caught_up(&mut self, last: EntryIndex, now: Time) {
+        if self.durable_in_boot >= self.sampled_end.0 {
+            self.caught_up_at = Some(self.sampled_end.1);
+            self.sampled_end = (last, now);
         }
     }
 
     /// Whether the follower was caught up within `CAUGHT_UP_WINDOW`, so it keeps up like an ISR
     /// member.
-    pub(super) fn is_near(&self, now: Time) -> bool {
-        let is_new = |at| now.since(at) < NEAR;
-        self.stage == Stage::Streaming && self.had_all.is_some_and(is_new)
+    pub(super) fn is_nearly_caught_up(&self, now: Time) -> bool {
+        let is_new = |at| now.since(at) < CAUGHT_UP_WINDOW;
+        self.stage == ProgressStage::Streaming && self.caught_up_at.is_some_and(is_new)
     }
 
     /// Records that entries up to `last` were sent.
-    pub(super) fn fly(&mut self, last: EntryIndex, bytes: usize, now: Time) {
+    pub(super) fn on_entries_sent(&mut self, last: EntryIndex, bytes: usize, now: Time) {
         if self.in_flight.is_empty() {
-            self.wait = AGAIN.0;
-            self.again = now + self.wait;
+            self.retry_backoff = RETRY_BACKOFF.0;
+            self.retry_at = now + self.retry_backoff;
         }
         self.in_flight.push_back((last, bytes));
         self.in_flight_bytes += bytes;
@@ -346,8 +352,9 @@ impl Progress {
     }
 
     /// Records a gap after `last`, and returns whether it is new.
-    pub(super) fn may_go_back(&mut self, last: EntryIndex, now: Time) -> bool {
-        let is_known = |(at, found): (EntryIndex, Time)| at == last && now.since(found) < AGAIN.0;
+    pub(super) fn record_gap(&mut self, last: EntryIndex, now: Time) -> bool {
+        let is_known =
+            |(at, found): (EntryIndex, Time)| at == last && now.since(found) < RETRY_BACKOFF.0;
         let is_new = !self.gap.is_some_and(is_known);
         if is_new {
             self.gap = Some((last, now));
@@ -356,53 +363,55 @@ impl Progress {
     }
 
     /// Rewinds, so that the entries after `last` are sent again.
-    pub(super) fn go_back(&mut self, last: EntryIndex) {
-        self.forget_flight();
-        self.next = last.max(self.held).next();
+    pub(super) fn rewind(&mut self, last: EntryIndex) {
+        self.clear_in_flight();
+        self.next = last.max(self.durable).next();
     }
 
     /// Whether flow control allows sending more entries.
-    pub(super) fn has_room(&self) -> bool {
-        self.stage == Stage::Streaming
+    pub(super) fn can_send(&self) -> bool {
+        self.stage == ProgressStage::Streaming
             && self.reading.is_none()
             && (self.in_flight.len() < IN_FLIGHT_MAX && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
                 || planted(Bug::FlightWithoutBound))
     }
 
     /// Whether no entries are in flight or being read for the follower.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.reading.is_none()
     }
 
     /// Delays rejoining the ISR after a removal for lag. The backoff doubles each time.
-    pub(super) fn send_away(&mut self, now: Time) {
-        self.pause = (2 * self.pause).clamp(PAUSE.0, PAUSE.1);
-        self.back_at = now + self.pause;
+    pub(super) fn start_rejoin_backoff(&mut self, now: Time) {
+        self.rejoin_backoff = (2 * self.rejoin_backoff).clamp(REJOIN_BACKOFF.0, REJOIN_BACKOFF.1);
+        self.rejoin_at = now + self.rejoin_backoff;
     }
 
     /// Whether the rejoin backoff has ended.
-    pub(super) fn may_return(&self, now: Time) -> bool {
-        self.back_at <= now
+    pub(super) fn may_rejoin(&self, now: Time) -> bool {
+        self.rejoin_at <= now
     }
 
     /// The time to resend; `None` if there is nothing to resend.
-    pub(super) fn again(&self) -> Option<Time> {
+    pub(super) fn next_retry(&self) -> Option<Time> {
         let at = match self.stage {
-            Stage::Matching | Stage::Lacking | Stage::Installing => Some(self.again),
-            Stage::Streaming if !self.in_flight.is_empty() => Some(self.again),
+            ProgressStage::Reconciling
+            | ProgressStage::NeedsSnapshot
+            | ProgressStage::Installing => Some(self.retry_at),
+            ProgressStage::Streaming if !self.in_flight.is_empty() => Some(self.retry_at),
             // Entries are sent when the disk read completes.
-            Stage::Streaming if self.reading.is_some() => None,
-            Stage::Streaming if self.is_untold() => Some(self.again),
+            ProgressStage::Streaming if self.reading.is_some() => None,
+            ProgressStage::Streaming if self.is_commit_unacked() => Some(self.retry_at),
             // Backfill progress is reported only when it advances, and the report may be lost.
-            Stage::Streaming => self.lacks.map(|_| self.spoke + AGAIN.1),
-            Stage::Apart => None,
+            ProgressStage::Streaming => self.backfill.map(|_| self.responded_at + RETRY_BACKOFF.1),
+            ProgressStage::Diverged => None,
         };
         at.filter(|_| self.is_up)
     }
 
     /// The end of the rejoin backoff, if it is still running.
-    pub(super) fn returns(&self, now: Time) -> Option<Time> {
-        (self.back_at > now).then_some(self.back_at)
+    pub(super) fn next_rejoin(&self, now: Time) -> Option<Time> {
+        (self.rejoin_at > now).then_some(self.rejoin_at)
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -415,16 +424,19 @@ impl Progress {
             let count = self.in_flight.len();
             return Err(format!("(1) {count} messages with {bytes} bytes in flight"));
         }
-        if self.stage == Stage::Streaming && self.held >= self.next {
-            return Err(format!("(2) durable index {} is not below the next entry {}", self.held, self.next));
+        if self.stage == ProgressStage::Streaming && self.durable >= self.next {
+            return Err(format!(
+                "(2) durable index {} is not below the next entry {}",
+                self.durable, self.next
+            ));
         }
-        if self.stage == Stage::Streaming && self.round.is_none() {
+        if self.stage == ProgressStage::Streaming && self.round.is_none() {
             return Err("(4) streaming without a round".to_owned());
         }
-        if self.lacks.is_some() && self.stage != Stage::Streaming {
+        if self.backfill.is_some() && self.stage != ProgressStage::Streaming {
             return Err(format!("(5) backfill position set in stage {:?}", self.stage));
         }
-        if self.sending.is_some() != (self.stage == Stage::Installing) {
+        if self.snapshot.is_some() != (self.stage == ProgressStage::Installing) {
             return Err(format!("(3) snapshot sender does not match stage {:?}", self.stage));
         }
         Ok(())
@@ -438,65 +450,65 @@ mod tests {
     const START: Time = Time(1_000_000);
 
     #[test]
-    fn what_is_in_flight_has_its_bounds_and_is_sent_again() {
+    fn in_flight_entries_are_limited_and_resent() {
         let mut progress = Progress::new(START);
-        assert!(!progress.has_room(), "nothing is sent before reconciliation");
-        assert!(progress.hear(Boot(1), START));
-        assert_eq!(progress.number(&mut 0), 1);
-        progress.matched((EntryIndex(4), None), EntryIndex(0), START);
+        assert!(!progress.can_send(), "nothing is sent before reconciliation");
+        assert!(progress.observe_boot(Boot(1), START));
+        assert_eq!(progress.ensure_round(&mut 0), 1);
+        progress.on_reconciled((EntryIndex(4), None), EntryIndex(0), START);
         let mut sent = 0;
-        while progress.has_room() {
-            progress.fly(progress.next, IN_FLIGHT_BYTES_MAX / 8 + 1, START);
+        while progress.can_send() {
+            progress.on_entries_sent(progress.next, IN_FLIGHT_BYTES_MAX / 8 + 1, START);
             sent += 1;
             assert_eq!(progress.check(), Ok(()));
         }
         assert_eq!((sent, progress.next), (8, EntryIndex(13)));
-        progress.hold(EntryIndex(6), START);
-        assert!(progress.has_room());
-        progress.go_back(EntryIndex(5));
-        assert_eq!((progress.next, progress.is_quiet()), (EntryIndex(7), true), "6 is durable");
-        while progress.has_room() {
-            progress.fly(progress.next, 1, START);
+        progress.on_durable(EntryIndex(6), START);
+        assert!(progress.can_send());
+        progress.rewind(EntryIndex(5));
+        assert_eq!((progress.next, progress.is_idle()), (EntryIndex(7), true), "6 is durable");
+        while progress.can_send() {
+            progress.on_entries_sent(progress.next, 1, START);
         }
         assert_eq!(progress.in_flight.len(), IN_FLIGHT_MAX);
         assert_eq!(progress.check(), Ok(()));
     }
 
     #[test]
-    fn a_new_run_is_found_out_about_again_and_an_old_one_says_nothing() {
+    fn new_boot_restarts_reconciliation_and_old_boot_is_ignored() {
         let mut progress = Progress::new(START);
-        assert!(progress.hear(Boot(2), START));
-        progress.matched((EntryIndex(4), None), EntryIndex(0), START);
-        assert!(!progress.hear(Boot(1), START));
-        assert!(progress.hear(Boot(3), START));
-        assert_eq!((progress.stage, progress.held), (Stage::Matching, EntryIndex(4)));
-        assert_eq!(progress.held_by_run, EntryIndex(0));
+        assert!(progress.observe_boot(Boot(2), START));
+        progress.on_reconciled((EntryIndex(4), None), EntryIndex(0), START);
+        assert!(!progress.observe_boot(Boot(1), START));
+        assert!(progress.observe_boot(Boot(3), START));
+        assert_eq!((progress.stage, progress.durable), (ProgressStage::Reconciling, EntryIndex(4)));
+        assert_eq!(progress.durable_in_boot, EntryIndex(0));
     }
 
     #[test]
-    fn who_lags_stays_away_for_longer_each_time() {
+    fn isr_rejoin_backoff_doubles_up_to_60s() {
         let mut progress = Progress::new(START);
-        let mut pauses = Vec::new();
+        let mut backoffs = Vec::new();
         for _ in 0..8 {
-            assert!(progress.may_return(START));
-            progress.send_away(START);
-            assert!(!progress.may_return(START));
-            pauses.push(progress.returns(START).map_or(0, |at| at.since(START).as_secs()));
-            progress.back_at = START;
+            assert!(progress.may_rejoin(START));
+            progress.start_rejoin_backoff(START);
+            assert!(!progress.may_rejoin(START));
+            backoffs.push(progress.next_rejoin(START).map_or(0, |at| at.since(START).as_secs()));
+            progress.rejoin_at = START;
         }
-        assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 60, 60]);
+        assert_eq!(backoffs, [1, 2, 4, 8, 16, 32, 60, 60]);
     }
 
     #[test]
-    fn silence_is_asked_into_less_and_less_often() {
+    fn retry_backoff_doubles_up_to_5s() {
         let mut progress = Progress::new(START);
         let mut waits = Vec::new();
         for _ in 0..7 {
-            progress.sent(START);
-            waits.push(progress.again().map_or(0, |at| at.since(START).as_millis()));
+            progress.schedule_retry(START);
+            waits.push(progress.next_retry().map_or(0, |at| at.since(START).as_millis()));
         }
         assert_eq!(waits, [200, 400, 800, 1_600, 3_200, 5_000, 5_000]);
         progress.is_up = false;
-        assert_eq!(progress.again(), None, "no retries to a node that is down");
+        assert_eq!(progress.next_retry(), None, "no retries to a node that is down");
     }
 }

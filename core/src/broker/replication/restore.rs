@@ -6,16 +6,16 @@
 
 use bytes::Bytes;
 
-use super::{Replication, Scene};
-use crate::broker::log::{Blocks, Replica, Seam, Segment, State, Window};
+use super::{Replication, ReplicationContext};
+use crate::broker::log::{DedupWindow, LocalLogStart, Replica, Segment, State, TimeIndex};
 use crate::cluster::metadata::{Partition, View};
-use crate::cluster::origin::{Home, Origin};
+use crate::cluster::remote::{Origin, RemotePartition};
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
 /// Whether the replica has yet to load the checkpoint that its partition is restored from.
-pub(crate) fn is_to_restore(partition: &Partition, replica: &Replica) -> bool {
+pub(crate) fn needs_restore(partition: &Partition, replica: &Replica) -> bool {
     // A corrupt log may appear empty, but must not be replaced by the old checkpoint.
     let is_new = replica.last() == EntryIndex(0) && replica.damaged().is_none();
     partition.origin.is_some() && is_new
@@ -27,37 +27,37 @@ impl State {
     /// creation index in the source to its index here, or to `None` to drop its cursor.
     fn inherit(
         &mut self,
-        home: Home,
-        born: impl Fn(&SubscriptionId, ChangeIndex) -> Option<ChangeIndex>,
+        home: RemotePartition,
+        local_creation: impl Fn(&SubscriptionId, ChangeIndex) -> Option<ChangeIndex>,
     ) {
         let newest = self.archive.segments().next_back().copied();
         match newest {
             Some(_) if planted(Bug::RestoredBeyondArchive) => {}
             Some(Segment { last, end, to, .. }) => {
                 (self.applied, self.end, self.time) = (last, end, to);
-                self.epochs.cut_after(last);
+                self.epochs.truncate_after(last);
                 self.epoch = self.epochs.at(last).unwrap_or(self.epoch);
-                self.blocks.cut_after(last, to);
+                self.time_index.truncate_after(last, to);
             }
             None => {
                 self.trim_all_but_carried();
-                self.blocks = Blocks::default();
+                self.time_index = TimeIndex::default();
             }
         }
         let (first, end, time) = (self.applied.next(), self.end, self.time);
-        self.archive.inherit(home, Seam { first, offset: end, time });
+        self.archive.inherit(home, LocalLogStart { first, offset: end, time });
         let cursors = std::mem::take(&mut self.cursors).into_iter();
         let cursors = cursors.filter_map(|(id, cursor)| {
-            let created = born(&id, cursor.created())?;
+            let created = local_creation(&id, cursor.created())?;
             Some((id, cursor.inherit(created, end)))
         });
         self.cursors = cursors.collect();
-        self.producers.cut(end);
+        self.producers.truncate(end);
         self.delayed.retain(|(_, offset)| *offset < end);
-        self.lately.retain(|(_, offset)| *offset < end);
-        self.ranked.split_off(&end);
+        self.recently_due.retain(|(_, offset)| *offset < end);
+        self.priorities.split_off(&end);
         // The checkpoint does not contain the dedup window, so it starts empty.
-        (self.window, self.is_hollow) = (Window::after(self.time), false);
+        (self.dedup, self.needs_backfill) = (DedupWindow::after(self.time), false);
     }
 
     /// Removes the whole log. Carried messages are part of the state, so they survive.
@@ -73,21 +73,22 @@ impl State {
 
 /// Returns a subscription's creation index if it continues from the restored cursor. It must be no
 /// newer than the partition and, in the source cluster, must not have been recreated.
-fn born(
+fn resumed_subscription(
     (view, partition): (&View, &Partition),
-    home: Home,
+    home: RemotePartition,
     (id, created): (&SubscriptionId, ChangeIndex),
 ) -> Option<ChangeIndex> {
-    let held = view.subscriptions.get(id)?;
-    let is_same = view.cluster != Some(home.cluster) || held.created == created;
+    let subscription = view.subscriptions.get(id)?;
+    let is_same = view.cluster != Some(home.cluster) || subscription.created == created;
     // A subscription of the same name may cover other topics here.
-    let goes_on = held.created <= partition.created && held.matched.contains(&partition.topic);
-    (goes_on && is_same).then_some(held.created)
+    let continues = subscription.created <= partition.created
+        && subscription.matched.contains(&partition.topic);
+    (continues && is_same).then_some(subscription.created)
 }
 
 /// A summary of the data that a partition would be restored with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inheritance {
+pub struct RestorePoint {
     /// The checkpoint's location in the object store.
     pub origin: Origin,
     /// The first retained offset.
@@ -101,10 +102,10 @@ pub struct Inheritance {
     /// The time of the last archived entry.
     pub newest: Option<WallTime>,
     /// The segments and their locations, oldest first.
-    pub segments: Vec<(Home, Segment)>,
+    pub segments: Vec<(RemotePartition, Segment)>,
 }
 
-impl Inheritance {
+impl RestorePoint {
     /// Summarizes a checkpoint from the object store.
     ///
     /// # Errors
@@ -116,11 +117,11 @@ impl Inheritance {
         let before = state.end.0 - state.start.0;
         state.inherit(origin.home, |_, _| None);
         let State { start, end, archive, .. } = state;
-        let home = |one: &Segment| (archive.home(one).unwrap_or(origin.home), *one);
-        let segments: Vec<(Home, Segment)> = archive.segments().map(home).collect();
+        let home = |segment: &Segment| (archive.home(segment).unwrap_or(origin.home), *segment);
+        let segments: Vec<(RemotePartition, Segment)> = archive.segments().map(home).collect();
         let newest = segments.last().map(|(_, last)| last.to);
         let lost = before - (end.0 - start.0);
-        let messages = archive.held(start).messages;
+        let messages = archive.usage(start).messages;
         Ok(Self { origin, start, end, messages, lost, newest, segments })
     }
 }
@@ -135,16 +136,18 @@ impl Replication {
         &mut self,
         origin: &Origin,
         bytes: &Bytes,
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) -> Result<(), String> {
         let opened = State::open(origin.home.partition, bytes);
         let (mut state, _) = opened.map_err(|error| error.to_string())?;
-        let view = scene.view;
+        let view = ctx.view;
         let partition = view.partitions.get(&self.id).ok_or("the partition no longer exists")?;
         let home = origin.home;
-        state.inherit(home, |id, created| born((view, partition), home, (id, created)));
-        let (begins, stored) = (state.begins(), state.checkpoint(self.id));
-        self.replace(state, begins, stored.bytes, scene);
+        state.inherit(home, |id, created| {
+            resumed_subscription((view, partition), home, (id, created))
+        });
+        let (begins, stored) = (state.first_required(), state.checkpoint(self.id));
+        self.replace_log(state, begins, stored.bytes, ctx);
         Ok(())
     }
 }
@@ -169,7 +172,10 @@ mod tests {
         state.carried.insert(CarriedMessage::new(&header, Draft { envelope, payload: "x".into() }));
         state.delayed = [(due, carried), (due, Offset(4))].into();
 
-        state.inherit(Home { cluster: ClusterId(1), partition: PartitionId(1) }, |_, _| None);
+        state.inherit(
+            RemotePartition { cluster: ClusterId(1), partition: PartitionId(1) },
+            |_, _| None,
+        );
         assert_eq!(state.start, Offset(6));
         assert!(state.carried.contains(carried));
         assert_eq!(state.delayed, [(due, carried)].into());

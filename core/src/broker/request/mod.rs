@@ -6,23 +6,21 @@ mod token;
 use std::hash::Hash;
 use std::time::Duration;
 
-pub use self::target::{Routed, entry_shard, target, target_of};
-pub use self::token::{AckToken, ClientToken, Delivered, TokenScope};
-use super::log::{Record, Submission};
+use super::log::{PublishRequest, Record};
 use super::status::ShardStatus;
 use crate::error::Refused;
 use crate::ids::{MessageId, Offset, PartitionId, RequestId, ShardId, SubscriptionId, TopicName};
 use crate::time::WallTime;
-pub use target::slot;
-pub use token::BadToken;
+pub use target::{Routed, entry_shard, slot, target, target_of};
+pub use token::{AckToken, BadToken, ClientToken, Delivered, TokenScope};
 
 /// A client request to a shard.
 #[derive(Clone, Debug, Hash)]
 pub enum Request {
     /// Publish one message.
-    Publish(Submission),
+    Publish(PublishRequest),
     /// Publish several messages independently, with one response for all.
-    PublishBatch(Vec<Submission>, Routed),
+    PublishBatch(Vec<PublishRequest>, Routed),
     /// Read messages without a subscription.
     Fetch {
         /// The topic.
@@ -61,7 +59,7 @@ pub enum Request {
         /// The messages' ack tokens.
         tokens: Vec<AckToken>,
         /// The settlement to apply.
-        verdict: Verdict,
+        verdict: Settlement,
     },
     /// Wait until a subscription has messages in the partitions that this node leads. Only other
     /// nodes send this; clients pull.
@@ -88,7 +86,7 @@ pub enum FetchFrom {
 
 /// A consumer's decision about a delivered message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum Settlement {
     /// The message was processed, and is not redelivered.
     Ack,
     /// The message was not processed, and is redelivered after a delay.
@@ -166,19 +164,19 @@ pub(crate) enum ReplyTo {
     /// A client's request.
     Client(RequestId),
     /// A pull that started on this shard, identified by its id.
-    Own(RequestId),
+    Pull(RequestId),
     /// A dead letter that this shard is publishing, identified by its id.
-    Grave(RequestId),
+    DeadLetter(RequestId),
     /// No destination: the node published an event of its own, and the response is dropped.
-    Nobody,
+    Discard,
     /// One message of a batch of this shard: the id of the batch and the index of the message.
-    Item(RequestId, u32),
+    BatchItem(RequestId, u32),
     /// Another shard, with that shard's id for the request.
     Shard(ShardId, RequestId),
     /// Another node's request.
     Peer(RequestId),
     /// A request that this shard forwarded to another node earlier, and now retries locally.
-    Errand(RequestId),
+    Forwarded(RequestId),
     /// A group of ordered publishes of this shard.
     Group(RequestId),
 }

@@ -1,7 +1,7 @@
 //! Maps a request to its partition and to the shard that should receive it.
 
 use super::Request;
-use crate::broker::log::{Envelope, Submission};
+use crate::broker::log::{Envelope, PublishRequest};
 use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, IdHash, PartitionId, ShardId, TopicName, shard_of};
 
@@ -44,10 +44,10 @@ impl Routed {
     /// Resolves the partition of each message. Consecutive messages to a single-partition topic
     /// share one lookup.
     #[must_use]
-    pub fn by(view: &View, items: &[Submission]) -> Self {
+    pub fn by(view: &View, items: &[PublishRequest]) -> Self {
         let mut last: Option<(&TopicName, PartitionId)> = None;
         let partitions = items.iter().map(|item| {
-            let Submission { topic, draft, .. } = item;
+            let PublishRequest { topic, draft, .. } = item;
             if let Some((same, partition)) = last
                 && same == topic
             {
@@ -74,8 +74,8 @@ impl Routed {
 
 /// Returns the partition of a message, if its topic exists.
 #[must_use]
-pub fn target_of(view: &View, submission: &Submission) -> Option<PartitionId> {
-    let Submission { topic, draft, .. } = submission;
+pub fn target_of(view: &View, submission: &PublishRequest) -> Option<PartitionId> {
+    let PublishRequest { topic, draft, .. } = submission;
     view.partition_at(topic, || slot(&draft.envelope))
 }
 
@@ -95,13 +95,13 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::broker::log::{Draft, Terms};
-    use crate::cluster::metadata::{Change, founded};
+    use crate::broker::log::{Draft, PublishOptions};
+    use crate::cluster::metadata::{Change, single_node_view};
     use crate::cluster::topic::TopicConfig;
     use crate::ids::Source;
 
     fn view(topics: &[(&str, u32)]) -> View {
-        let mut view = founded();
+        let mut view = single_node_view();
         for &(name, partitions) in topics {
             let config = TopicConfig { partitions, ..TopicConfig::default() };
             let change = Change::CreateTopic { name: name.parse().expect("a valid name"), config };
@@ -110,27 +110,30 @@ mod tests {
         view
     }
 
-    fn submission((number, topic): (usize, &str)) -> Submission {
+    fn submission((number, topic): (usize, &str)) -> PublishRequest {
         let id = number.to_string().parse().expect("a valid id");
         let envelope =
             Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         let draft = Draft { envelope, payload: Bytes::new() };
         let topic = topic.parse().expect("a valid name");
-        Submission { source: Source(1), topic, draft, terms: Terms::default() }
+        PublishRequest { source: Source(1), topic, draft, terms: PublishOptions::default() }
     }
 
     #[test]
-    fn a_batch_is_routed_as_its_messages_are_one_by_one() {
+    fn batch_routing_matches_per_message_routing() {
         let view = view(&[("one", 1), ("other", 1), ("many", 16)]);
         let topics = ["one", "one", "many", "many", "many", "one", "none", "one", "other", "other"];
         let topics = topics.into_iter().chain(["many"; 50]);
-        let items: Vec<Submission> = topics.enumerate().map(submission).collect();
-        let wanted: Vec<_> = items.iter().map(|item| target_of(&view, item)).collect();
+        let items: Vec<PublishRequest> = topics.enumerate().map(submission).collect();
+        let expected: Vec<_> = items.iter().map(|item| target_of(&view, item)).collect();
         let routed = Routed::by(&view, &items);
-        assert_eq!(routed.partitions, wanted);
-        assert!((0..).zip(wanted).all(|(at, one)| routed.of(&view, at) == one));
+        assert_eq!(routed.partitions, expected);
+        assert!((0..).zip(expected).all(|(at, one)| routed.of(&view, at) == one));
         let mut newer = view;
         newer.version = newer.version.next();
-        assert!((0..60).all(|at| routed.of(&newer, at).is_none()), "a newer metadata version needs a new lookup");
+        assert!(
+            (0..60).all(|at| routed.of(&newer, at).is_none()),
+            "a newer metadata version needs a new lookup"
+        );
     }
 }

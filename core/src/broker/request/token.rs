@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_survives_its_text_and_nothing_else_is_one() {
+    fn token_round_trips_and_malformed_text_is_rejected() {
         let token =
             AckToken { partition: PartitionId(7), offset: Offset(u64::MAX), attempt: u32::MAX };
         assert_eq!(token.to_string().parse(), Ok(token));

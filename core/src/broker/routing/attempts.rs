@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Routed;
-use super::errands::{
-    ANSWER_WAIT, Errand, Errands, Leader, Purpose, Trip, answers, bytes_of, is_repeatable, wait_of,
+use super::forwarder::{
+    ForwardPurpose, ForwardTarget, ForwardedRequest, Forwarder, RESPONSE_WAIT, RetryState,
+    bytes_of, is_idempotent, is_valid_response, wait_of,
 };
 use super::wire::{ENVELOPES_BYTES_MAX, MESSAGES_BYTES_MAX};
-use crate::broker::log::Submission;
-use crate::broker::request::{AckToken, Request, Response, Verdict};
-use crate::broker::rpc::{Answer, Ask, CallFailed, ROUTES_TOLD_MAX, Told};
+use crate::broker::log::PublishRequest;
+use crate::broker::request::{AckToken, Request, Response, Settlement};
+use crate::broker::rpc::{CallFailed, PeerRequest, PeerResponse, ROUTE_HINTS_MAX, RouteHint};
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{DiskId, RequestId, SubscriptionId};
@@ -22,7 +23,7 @@ use crate::time::Time;
 
 /// The final response of a forwarded request.
 pub(crate) struct ForwardResult {
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: ForwardPurpose,
     pub(crate) response: Response,
 }
 
@@ -38,7 +39,7 @@ pub(crate) enum AttemptOutcome {
     /// The request has its final response.
     Done(ForwardResult),
     /// A part of a batch has a response. The caller selects the messages to retry.
-    BatchPart(Errand, Response),
+    BatchPart(ForwardedRequest, Response),
     /// A watched node has reported whether it has messages.
     Watch { subscription: SubscriptionId, node: DiskId, is_available: bool },
 }
@@ -48,20 +49,25 @@ pub(crate) enum DueRetry {
     /// A whole request. It stays in the forwarder under `id`.
     Whole { id: RequestId, request: Arc<Request> },
     /// Messages of a batch with their positions in it, removed from the forwarder.
-    BatchPart { batch: RequestId, items: Vec<(u32, Submission)>, routed: Routed, retry: Trip },
+    BatchPart {
+        batch: RequestId,
+        items: Vec<(u32, PublishRequest)>,
+        routed: Routed,
+        retry: RetryState,
+    },
     /// Tokens of the settle request `id`, removed from the forwarder.
     SettlePart {
         id: RequestId,
         subscription: SubscriptionId,
         tokens: Vec<AckToken>,
-        settlement: Verdict,
-        retry: Trip,
+        settlement: Settlement,
+        retry: RetryState,
     },
     /// A watch on another node. It stays in the forwarder under `id`.
     Watch { id: RequestId, subscription: SubscriptionId, node: DiskId },
 }
 
-impl Errands {
+impl Forwarder {
     /// Registers a request and returns its id.
     ///
     /// # Errors
@@ -69,21 +75,25 @@ impl Errands {
     /// The final response, if the request is too large or the forwarder is full.
     pub(crate) fn start(
         &mut self,
-        purpose: Purpose,
+        purpose: ForwardPurpose,
         request: Request,
-        retry: Trip,
+        retry: RetryState,
         now: Time,
         allocate_id: impl FnOnce() -> RequestId,
     ) -> Result<RequestId, Box<ForwardResult>> {
         let (bytes, envelope_bytes) = bytes_of(&request);
         let until = now + wait_of(&request);
-        let forwarded = Errand { bytes, until, ..Errand::idle(purpose, Arc::new(request), retry) };
+        let forwarded = ForwardedRequest {
+            bytes,
+            until,
+            ..ForwardedRequest::idle(purpose, Arc::new(request), retry)
+        };
         if bytes > MESSAGES_BYTES_MAX || envelope_bytes > ENVELOPES_BYTES_MAX {
             let response = Response::Refused(Refused::TooLargeToForward);
             return Err(Box::new(forwarded.into_result(response)));
         }
         let id = allocate_id();
-        self.put(id, forwarded).map(|()| id).map_err(|forwarded| {
+        self.insert(id, forwarded).map(|()| id).map_err(|forwarded| {
             let reason = "16384 requests or 64 MiB are already being forwarded to other nodes";
             Box::new(forwarded.into_result(Response::Refused(Refused::Overloaded(reason))))
         })
@@ -99,14 +109,15 @@ impl Errands {
         allocate_id: impl FnOnce() -> RequestId,
     ) -> Option<RequestId> {
         let key = (subscription, node);
-        if self.awaits.contains_key(&key) {
+        if self.watches.contains_key(&key) {
             return None;
         }
         let request = Arc::new(Request::Await { subscription: key.0.clone(), lasts: duration });
-        let purpose = Purpose::Await(key.0.clone(), node);
+        let purpose = ForwardPurpose::Await(key.0.clone(), node);
         let id = allocate_id();
-        self.put(id, Errand::idle(purpose, request, Trip::new(Time(u64::MAX)))).ok()?;
-        self.awaits.insert(key, id);
+        self.insert(id, ForwardedRequest::idle(purpose, request, RetryState::new(Time(u64::MAX))))
+            .ok()?;
+        self.watches.insert(key, id);
         Some(id)
     }
 
@@ -117,26 +128,30 @@ impl Errands {
         node: DiskId,
     ) {
         self.remove(id);
-        self.awaits.remove(&(subscription, node));
+        self.watches.remove(&(subscription, node));
     }
 
-    pub(crate) fn retry_state(&self, id: RequestId) -> Option<Trip> {
-        self.under_way.get(&id).map(|forwarded| forwarded.trip)
+    pub(crate) fn retry_state(&self, id: RequestId) -> Option<RetryState> {
+        self.pending.get(&id).map(|forwarded| forwarded.retry)
     }
 
     /// Sets the target of a request's next attempt. Returns `false` if the request has ended.
-    pub(crate) fn set_target(&mut self, id: RequestId, leader: Leader) -> bool {
-        let Some(forwarded) = self.under_way.get_mut(&id) else { return false };
+    pub(crate) fn set_target(&mut self, id: RequestId, leader: ForwardTarget) -> bool {
+        let Some(forwarded) = self.pending.get_mut(&id) else { return false };
         forwarded.to = Some(leader);
         true
     }
 
     /// Returns the call for a request's next attempt, and whether it is a retry. Returns `None` if
     /// the request has no hops left or the target's circuit breaker is open.
-    pub(crate) fn begin_attempt(&mut self, id: RequestId, now: Time) -> Option<(Ask, bool)> {
-        let forwarded = self.under_way.get_mut(&id)?;
-        let Leader { disk: to, believed: epochs } = forwarded.to.clone()?;
-        let hops = forwarded.trip.hops.next()?;
+    pub(crate) fn begin_attempt(
+        &mut self,
+        id: RequestId,
+        now: Time,
+    ) -> Option<(PeerRequest, bool)> {
+        let forwarded = self.pending.get_mut(&id)?;
+        let ForwardTarget { disk: to, believed: epochs } = forwarded.to.clone()?;
+        let hops = forwarded.retry.hops.next()?;
         if !self.breakers.admits(to, now) {
             return None;
         }
@@ -148,12 +163,12 @@ impl Errands {
             *wait = forwarded.until.since(now);
         }
         let timeout = match wait_of(&request) {
-            Duration::ZERO => forwarded.trip.deadline.since(now),
-            long_poll => long_poll + ANSWER_WAIT,
+            Duration::ZERO => forwarded.retry.deadline.since(now),
+            long_poll => long_poll + RESPONSE_WAIT,
         };
-        let is_retry = forwarded.trip.tries > 0;
-        forwarded.trip.tries += 1;
-        Some((Ask { hops, lasts: timeout, believed: epochs, request }, is_retry))
+        let is_retry = forwarded.retry.attempts > 0;
+        forwarded.retry.attempts += 1;
+        Some((PeerRequest { hops, lasts: timeout, believed: epochs, request }, is_retry))
     }
 
     /// Updates the circuit breaker and the route cache from the result of a call. Returns `None` if
@@ -161,23 +176,23 @@ impl Errands {
     pub(crate) fn record_call(
         &mut self,
         id: RequestId,
-        result: Result<Answer, CallFailed>,
+        result: Result<PeerResponse, CallFailed>,
         now: Time,
     ) -> Option<RecordedCall> {
-        let to = self.under_way.get(&id)?.to.as_ref()?.disk;
+        let to = self.pending.get(&id)?.to.as_ref()?.disk;
         let (mut has_new_route, mut opened_breaker) = (false, false);
         let result = match result {
-            Ok(Answer { routes, response }) => {
-                self.breakers.answered(to);
+            Ok(PeerResponse { routes, response }) => {
+                self.breakers.on_response(to);
                 has_new_route = self.apply_route_hints(routes);
                 Ok(response)
             }
             Err(CallFailed::NotDelivered) => {
-                opened_breaker = self.breakers.failed(to, now);
+                opened_breaker = self.breakers.on_not_delivered(to, now);
                 Err(CallFailed::NotDelivered)
             }
             Err(CallFailed::Unknown) => {
-                self.breakers.doubted(to, now);
+                self.breakers.on_unknown(to, now);
                 Err(CallFailed::Unknown)
             }
         };
@@ -192,13 +207,13 @@ impl Errands {
         skip_backoff: bool,
         now: Time,
     ) -> Option<AttemptOutcome> {
-        let forwarded = self.under_way.get_mut(&id)?;
+        let forwarded = self.pending.get_mut(&id)?;
         let result = result.and_then(|response| {
-            let is_valid = answers(&forwarded.request, &response);
+            let is_valid = is_valid_response(&forwarded.request, &response);
             if is_valid { Ok(response) } else { Err(CallFailed::Unknown) }
         });
         match &forwarded.purpose {
-            Purpose::Pull(_) => {
+            ForwardPurpose::Pull(_) => {
                 // A node that does not know the subscription yet has no messages for it either.
                 let response = match result {
                     Ok(Response::Refused(Refused::NoSubscription(_) | Refused::Overloaded(_)))
@@ -208,26 +223,29 @@ impl Errands {
                 let purpose = self.remove(id)?.purpose;
                 Some(AttemptOutcome::Done(ForwardResult { purpose, response }))
             }
-            Purpose::Await(subscription, node) => {
+            ForwardPurpose::Await(subscription, node) => {
                 let (subscription, node) = (subscription.clone(), *node);
                 let Ok(Response::Available(is_available)) = result else {
                     // The watch is retried after a backoff for as long as a pull needs it.
-                    self.rest(id, false, now);
+                    self.schedule_retry(id, false, now);
                     return None;
                 };
                 self.remove_watch(id, subscription.clone(), node);
                 Some(AttemptOutcome::Watch { subscription, node, is_available })
             }
-            Purpose::Items(..) => {
+            ForwardPurpose::Items(..) => {
                 Some(AttemptOutcome::BatchPart(self.remove(id)?, into_response(result)))
             }
-            Purpose::Whole(_) | Purpose::Tokens(_) => {
+            ForwardPurpose::Whole(_) | ForwardPurpose::Tokens(_) => {
                 let response = into_response(result);
                 let is_unknown = matches!(response, Response::Unknown);
-                forwarded.trip.doubtful |= is_unknown;
+                forwarded.retry.in_doubt |= is_unknown;
                 let is_retriable = matches!(response, Response::Refused(Refused::NotReady))
-                    || is_unknown && is_repeatable(&forwarded.request);
-                if is_retriable && !forwarded.trip.is_peers && self.rest(id, skip_backoff, now) {
+                    || is_unknown && is_idempotent(&forwarded.request);
+                if is_retriable
+                    && !forwarded.retry.is_from_peer
+                    && self.schedule_retry(id, skip_backoff, now)
+                {
                     return None;
                 }
                 Some(AttemptOutcome::Done(self.remove(id)?.into_result(response)))
@@ -240,12 +258,12 @@ impl Errands {
     pub(crate) fn retry_items(
         &mut self,
         id: RequestId,
-        mut part: Errand,
+        mut part: ForwardedRequest,
         retries: &[(usize, u32)],
         skip_backoff: bool,
         now: Time,
     ) -> Option<ForwardResult> {
-        let Purpose::Items(_, positions) = &mut part.purpose else { return None };
+        let ForwardPurpose::Items(_, positions) = &mut part.purpose else { return None };
         let Request::PublishBatch(messages, _) = &*part.request else { return None };
         *positions = retries.iter().map(|&(_, position)| position).collect();
         let messages = retries.iter().map(|&(index, _)| messages[index].clone()).collect();
@@ -253,8 +271,8 @@ impl Errands {
         part.bytes = bytes_of(&request).0;
         part.request = Arc::new(request);
         // The part should fit: it was just removed, and has not grown.
-        let part = match self.put(id, part) {
-            Ok(()) if self.rest(id, skip_backoff, now) => return None,
+        let part = match self.insert(id, part) {
+            Ok(()) if self.schedule_retry(id, skip_backoff, now) => return None,
             Ok(()) => self.remove(id)?,
             Err(part) => *part,
         };
@@ -264,14 +282,16 @@ impl Errands {
     /// Returns the next request whose backoff has ended.
     pub(crate) fn pop_due_retry(&mut self, now: Time) -> Option<DueRetry> {
         loop {
-            let id = self.due(now)?;
-            let Some(forwarded) = self.under_way.get(&id) else { continue };
+            let id = self.pop_due(now)?;
+            let Some(forwarded) = self.pending.get(&id) else { continue };
             return Some(match &forwarded.purpose {
-                Purpose::Whole(_) => DueRetry::Whole { id, request: forwarded.request.clone() },
-                Purpose::Await(subscription, node) => {
+                ForwardPurpose::Whole(_) => {
+                    DueRetry::Whole { id, request: forwarded.request.clone() }
+                }
+                ForwardPurpose::Await(subscription, node) => {
                     DueRetry::Watch { id, subscription: subscription.clone(), node: *node }
                 }
-                Purpose::Items(..) | Purpose::Tokens(_) | Purpose::Pull(_) => {
+                ForwardPurpose::Items(..) | ForwardPurpose::Tokens(_) | ForwardPurpose::Pull(_) => {
                     self.remove(id)?.into_part_retry()
                 }
             });
@@ -290,35 +310,35 @@ impl Errands {
     }
 
     /// Adds route hints to the route cache. Returns whether any of them was new.
-    fn apply_route_hints(&mut self, hints: Vec<Told>) -> bool {
+    fn apply_route_hints(&mut self, hints: Vec<RouteHint>) -> bool {
         let mut has_new_route = false;
-        for Told { topic, number, route } in hints.into_iter().take(ROUTES_TOLD_MAX) {
+        for RouteHint { topic, number, route } in hints.into_iter().take(ROUTE_HINTS_MAX) {
             has_new_route |= !route.owners.is_empty() && self.dht.redirected(&topic, number, route);
         }
         has_new_route
     }
 }
 
-impl Errand {
+impl ForwardedRequest {
     /// Ends the request. After an attempt with an unknown outcome, a rejection becomes unknown too,
     /// except for a fetch, which has no effect.
     fn into_result(self, response: Response) -> ForwardResult {
         let is_rejected = matches!(response, Response::Refused(_));
         let is_read = matches!(&*self.request, Request::Fetch { .. });
-        let is_in_doubt = is_rejected && self.trip.doubtful && !is_read;
+        let is_in_doubt = is_rejected && self.retry.in_doubt && !is_read;
         let response = if is_in_doubt { Response::Unknown } else { response };
         ForwardResult { purpose: self.purpose, response }
     }
 
     /// Unpacks a part of a batch or settle request, so that it can be routed again.
     fn into_part_retry(self) -> DueRetry {
-        let retry = self.trip;
+        let retry = self.retry;
         match (self.purpose, Arc::unwrap_or_clone(self.request)) {
-            (Purpose::Items(batch, positions), Request::PublishBatch(messages, routed)) => {
+            (ForwardPurpose::Items(batch, positions), Request::PublishBatch(messages, routed)) => {
                 let items = positions.into_iter().zip(messages).collect();
                 DueRetry::BatchPart { batch, items, routed, retry }
             }
-            (Purpose::Tokens(id), Request::Settle { subscription, tokens, verdict }) => {
+            (ForwardPurpose::Tokens(id), Request::Settle { subscription, tokens, verdict }) => {
                 DueRetry::SettlePart { id, subscription, tokens, settlement: verdict, retry }
             }
             (purpose, request) => panic!("cannot split {request:?} for {purpose:?}"),

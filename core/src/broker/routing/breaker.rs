@@ -24,7 +24,7 @@ struct Breaker {
     /// The number of consecutive undelivered calls.
     failures: u32,
     /// The current open interval; zero while the breaker is closed.
-    span: Duration,
+    interval: Duration,
     /// The time at which the next probe is allowed.
     until: Time,
     /// The number of probes in flight.
@@ -38,38 +38,38 @@ pub(crate) struct Breakers(BTreeMap<DiskId, Breaker>);
 impl Breakers {
     /// Whether a call may be made. A call that an open breaker admits is a probe.
     pub(crate) fn admits(&mut self, peer: DiskId, now: Time) -> bool {
-        let Some(breaker) = self.0.get_mut(&peer).filter(|held| !held.span.is_zero()) else {
+        let Some(breaker) = self.0.get_mut(&peer).filter(|held| !held.interval.is_zero()) else {
             return true;
         };
         let admitted = breaker.until <= now;
         if admitted {
             breaker.probes = breaker.probes.saturating_add(1);
-            breaker.until = now + breaker.span;
+            breaker.until = now + breaker.interval;
         }
         admitted
     }
 
     /// The time at which an open breaker admits its next probe.
     #[cfg(test)]
-    fn opens_at(&self, peer: DiskId) -> Option<Time> {
-        self.0.get(&peer).filter(|held| !held.span.is_zero()).map(|held| held.until)
+    fn next_probe_at(&self, peer: DiskId) -> Option<Time> {
+        self.0.get(&peer).filter(|breaker| !breaker.interval.is_zero()).map(|breaker| breaker.until)
     }
 
     /// Closes the breaker, because the peer responded.
-    pub(crate) fn answered(&mut self, peer: DiskId) {
+    pub(crate) fn on_response(&mut self, peer: DiskId) {
         if planted(Bug::BreakerNeverCloses) {
-            self.0.get_mut(&peer).into_iter().for_each(Breaker::has_tried);
+            self.0.get_mut(&peer).into_iter().for_each(Breaker::end_probe);
             return;
         }
         self.0.remove(&peer);
     }
 
     /// Records an undelivered call. Returns whether it opened or reopened the breaker.
-    pub(crate) fn failed(&mut self, peer: DiskId, now: Time) -> bool {
+    pub(crate) fn on_not_delivered(&mut self, peer: DiskId, now: Time) -> bool {
         let breaker = self.0.entry(peer).or_default();
         breaker.failures = breaker.failures.saturating_add(1);
         let opens =
-            breaker.probes > 0 || breaker.span.is_zero() && breaker.failures >= FAILURES_MAX;
+            breaker.probes > 0 || breaker.interval.is_zero() && breaker.failures >= FAILURES_MAX;
         if opens {
             breaker.open(now);
         }
@@ -77,7 +77,7 @@ impl Breakers {
     }
 
     /// Records a call with an unknown outcome. If a probe is in flight, it counts as failed.
-    pub(crate) fn doubted(&mut self, peer: DiskId, now: Time) {
+    pub(crate) fn on_unknown(&mut self, peer: DiskId, now: Time) {
         if let Some(breaker) = self.0.get_mut(&peer).filter(|held| held.probes > 0) {
             breaker.open(now);
         }
@@ -96,14 +96,14 @@ impl Breakers {
 }
 
 impl Breaker {
-    fn has_tried(&mut self) {
+    fn end_probe(&mut self) {
         self.failures = 0;
         self.probes = self.probes.saturating_sub(1);
     }
 
     fn open(&mut self, now: Time) {
-        self.span = (self.span * 2).clamp(OPEN_MIN, OPEN_MAX);
-        self.until = now + self.span;
+        self.interval = (self.interval * 2).clamp(OPEN_MIN, OPEN_MAX);
+        self.until = now + self.interval;
         self.probes = self.probes.saturating_sub(1);
     }
 }
@@ -122,50 +122,52 @@ mod tests {
         let mut breakers = Breakers::default();
         for _ in 1..FAILURES_MAX {
             assert!(breakers.admits(PEER, at(0)));
-            assert!(!breakers.failed(PEER, at(0)));
+            assert!(!breakers.on_not_delivered(PEER, at(0)));
         }
-        assert!(breakers.failed(PEER, at(0)), "the last failure opens the breaker");
+        assert!(breakers.on_not_delivered(PEER, at(0)), "the last failure opens the breaker");
         breakers
     }
 
     #[test]
-    fn it_opens_lets_one_probe_through_and_closes() {
+    fn breaker_opens_admits_one_probe_and_closes() {
         let mut breakers = opened();
         assert!(!breakers.admits(PEER, at(99)));
         assert!(breakers.admits(DiskId(3), at(0)), "each peer has its own breaker");
         assert!(breakers.admits(PEER, at(100)), "the first probe is admitted");
         assert!(!breakers.admits(PEER, at(199)), "one probe per interval");
         assert!(breakers.admits(PEER, at(200)), "a pending probe does not block the next");
-        breakers.answered(PEER);
+        breakers.on_response(PEER);
         assert!(breakers.admits(PEER, at(200)) && breakers.admits(PEER, at(200)));
     }
 
     #[test]
-    fn probes_that_fail_come_more_rarely_and_success_resets_it() {
+    fn failed_probes_double_the_interval_and_success_resets_it() {
         let mut breakers = opened();
         let mut now = at(0);
-        let mut pauses = Vec::new();
+        let mut intervals = Vec::new();
         for _ in 0..6 {
-            let until = breakers.opens_at(PEER).expect("the breaker is open");
-            pauses.push(until.since(now).as_millis());
+            let until = breakers.next_probe_at(PEER).expect("the breaker is open");
+            intervals.push(until.since(now).as_millis());
             now = until;
             assert!(breakers.admits(PEER, now));
-            assert!(breakers.failed(PEER, now));
+            assert!(breakers.on_not_delivered(PEER, now));
         }
-        assert_eq!(pauses, [100, 200, 400, 800, 1_000, 1_000]);
-        breakers.answered(PEER);
-        let mut anew = breakers;
-        assert!((0..4).all(|_| !anew.failed(PEER, now)) && anew.failed(PEER, now));
-        assert_eq!(anew.opens_at(PEER), Some(now + OPEN_MIN));
+        assert_eq!(intervals, [100, 200, 400, 800, 1_000, 1_000]);
+        breakers.on_response(PEER);
+        let mut reset = breakers;
+        assert!(
+            (0..4).all(|_| !reset.on_not_delivered(PEER, now)) && reset.on_not_delivered(PEER, now)
+        );
+        assert_eq!(reset.next_probe_at(PEER), Some(now + OPEN_MIN));
     }
 
     #[test]
-    fn a_probe_of_unknown_outcome_leaves_it_open() {
+    fn probe_with_unknown_outcome_keeps_the_breaker_open() {
         let mut breakers = opened();
-        breakers.doubted(PEER, at(50));
-        assert_eq!(breakers.opens_at(PEER), Some(at(100)), "no probe was in flight");
+        breakers.on_unknown(PEER, at(50));
+        assert_eq!(breakers.next_probe_at(PEER), Some(at(100)), "no probe was in flight");
         assert!(breakers.admits(PEER, at(100)));
-        breakers.doubted(PEER, at(130));
+        breakers.on_unknown(PEER, at(130));
         assert!(!breakers.admits(PEER, at(329)) && breakers.admits(PEER, at(330)));
         breakers.retain(|_| false);
         assert!(breakers.admits(PEER, at(330)) && breakers.check().is_ok());

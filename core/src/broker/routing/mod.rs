@@ -5,8 +5,7 @@
 
 pub(super) mod attempts;
 pub(super) mod breaker;
-mod dice;
-pub(super) mod errands;
+pub(super) mod forwarder;
 pub(super) mod sequencer;
 pub(super) mod topic_wait;
 pub mod wire;
@@ -14,25 +13,25 @@ pub mod wire;
 use std::time::Duration;
 
 pub use super::request::Routed;
-pub use errands::{PAUSE_MAX, PAUSE_MIN, READ_WAIT, ROUTE_WAIT};
-pub use sequencer::is_ordered;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::routing::*;
+pub use forwarder::{READ_WAIT, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN, ROUTE_WAIT};
+pub use sequencer::is_ordered;
 
 /// The time that a message waits for its topic to be created; up to twice as long when many topics
 /// are being created.
 pub const TOPIC_WAIT: Duration = Duration::from_secs(5);
 /// The maximum messages per shard that wait for topic creation. A batch of the maximum size fits.
-pub const WANTED_MAX: usize = BATCH_ITEMS_MAX;
+pub const AWAITING_TOPIC_MAX: usize = BATCH_ITEMS_MAX;
 /// The maximum payload bytes per shard that wait for topic creation.
-pub const WANTED_BYTES_MAX: usize = 64 << 20;
+pub const AWAITING_TOPIC_BYTES_MAX: usize = 64 << 20;
 /// The maximum pending pulls per shard.
 pub const PULLS_MAX: usize = 16_384;
 /// The maximum pending publish batches per shard.
 pub const BATCHES_MAX: usize = 4_096;
 /// The maximum pending settle requests per shard.
-pub const VERDICTS_MAX: usize = 16_384;
+pub const SETTLEMENTS_MAX: usize = 16_384;
 /// The maximum messages in a batch.
 pub const BATCH_ITEMS_MAX: usize = 10_000;
 /// The maximum pending requests that a shard has forwarded to other shards.

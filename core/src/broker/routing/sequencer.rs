@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use super::BATCH_ITEMS_MAX;
-use crate::broker::log::Submission;
+use crate::broker::log::PublishRequest;
 use crate::broker::request::ReplyTo;
 use crate::digest::Digest;
 use crate::ids::RequestId;
@@ -29,9 +29,9 @@ type OrderKey = u64;
 
 /// A message that has not been sent yet.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedMessage {
     pub(crate) reply: ReplyTo,
-    pub(crate) submission: Submission,
+    pub(crate) submission: PublishRequest,
     pub(crate) arrived: Time,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Queued {
 #[derive(Debug, Default)]
 struct Group {
     /// Its messages, until they are sent.
-    queued: Vec<Queued>,
+    queued: Vec<QueuedMessage>,
     bytes: usize,
     keys: BTreeSet<OrderKey>,
     /// The number of unfinished groups that it waits for. At zero it is in flight.
@@ -68,7 +68,7 @@ impl Sequencer {
     }
 
     /// Whether an unfinished group shares a key with this message.
-    pub(crate) fn blocks(&self, submission: &Submission) -> bool {
+    pub(crate) fn blocks(&self, submission: &PublishRequest) -> bool {
         !self.is_idle() && order_keys(submission).any(|key| self.newest.contains_key(&key))
     }
 
@@ -77,12 +77,15 @@ impl Sequencer {
     /// # Errors
     ///
     /// The messages, if they would have to wait and the queue is full.
-    pub(crate) fn push(&mut self, messages: Vec<Queued>) -> Result<Option<RequestId>, Vec<Queued>> {
+    pub(crate) fn push(
+        &mut self,
+        messages: Vec<QueuedMessage>,
+    ) -> Result<Option<RequestId>, Vec<QueuedMessage>> {
         let keys: BTreeSet<OrderKey> =
             messages.iter().flat_map(|one| order_keys(&one.submission)).collect();
         let mut blockers: BTreeSet<RequestId> =
             keys.iter().filter_map(|key| self.newest.get(key).copied()).collect();
-        let bytes: usize = messages.iter().map(|one| one.submission.draft.bytes_about()).sum();
+        let bytes: usize = messages.iter().map(|one| one.submission.draft.estimated_size()).sum();
         let is_full = self.queued + messages.len() > QUEUED_MAX
             || self.queued_bytes + bytes > QUEUED_BYTES_MAX;
         if !blockers.is_empty() && self.queued > 0 && is_full {
@@ -101,7 +104,8 @@ impl Sequencer {
         blockers.remove(&id);
         let mut added = 0;
         for blocker in &blockers {
-            let blocker = self.groups.get_mut(blocker).expect("`newest` refers only to unfinished groups");
+            let blocker =
+                self.groups.get_mut(blocker).expect("`newest` refers only to unfinished groups");
             added += usize::from(blocker.dependents.insert(id));
         }
         self.newest.extend(keys.iter().map(|&key| (key, id)));
@@ -116,7 +120,7 @@ impl Sequencer {
     }
 
     /// Takes the messages of a group that can be sent, in submission order.
-    pub(crate) fn take(&mut self, id: RequestId) -> Vec<Queued> {
+    pub(crate) fn take(&mut self, id: RequestId) -> Vec<QueuedMessage> {
         let group = self.groups.get_mut(&id).expect("the group is unfinished");
         self.queued -= group.queued.len();
         self.queued_bytes -= std::mem::take(&mut group.bytes);
@@ -143,7 +147,8 @@ impl Sequencer {
             }
         }
         let unblocked = group.dependents.into_iter().filter(|dependent| {
-            let dependent = self.groups.get_mut(dependent).expect("a group finishes after its blockers");
+            let dependent =
+                self.groups.get_mut(dependent).expect("a group finishes after its blockers");
             dependent.blockers -= 1;
             dependent.blockers == 0
         });
@@ -157,7 +162,10 @@ impl Sequencer {
         let oldest_waits = self.groups.first_key_value().is_some_and(|(_, one)| one.sent.is_none());
         let has_leaked = self.is_idle() && self.newest.len() + self.queued + self.queued_bytes > 0;
         if oldest_waits || has_leaked {
-            return Err(format!("{} publishes are queued, but no earlier group is in flight", self.queued));
+            return Err(format!(
+                "{} publishes are queued, but no earlier group is in flight",
+                self.queued
+            ));
         }
         Ok(())
     }
@@ -165,13 +173,13 @@ impl Sequencer {
 
 /// Whether a message has a key or a producer, and so must keep its order.
 #[must_use]
-pub fn is_ordered(submission: &Submission) -> bool {
+pub fn is_ordered(submission: &PublishRequest) -> bool {
     let envelope = &submission.draft.envelope;
     envelope.key.is_some() || envelope.sequence.is_some()
 }
 
-fn order_keys(submission: &Submission) -> impl Iterator<Item = OrderKey> {
-    let Submission { source, topic, draft, .. } = submission;
+fn order_keys(submission: &PublishRequest) -> impl Iterator<Item = OrderKey> {
+    let PublishRequest { source, topic, draft, .. } = submission;
     let key = draft.envelope.key.as_deref();
     let producer = draft.envelope.sequence.as_ref().map(|sequence| sequence.producer.as_str());
     [key, producer].into_iter().enumerate().filter_map(move |(kind, name)| {

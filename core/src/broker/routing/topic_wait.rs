@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{TOPIC_WAIT, WANTED_BYTES_MAX, WANTED_MAX};
-use crate::broker::log::Submission;
+use super::{AWAITING_TOPIC_BYTES_MAX, AWAITING_TOPIC_MAX, TOPIC_WAIT};
+use crate::broker::log::PublishRequest;
 use crate::broker::request::ReplyTo;
 use crate::error::Refused;
 use crate::ids::TopicName;
@@ -17,15 +17,15 @@ const WAIT_PER_TOPIC: Duration = Duration::from_millis(2);
 
 /// A message that waits for its topic.
 #[derive(Debug)]
-pub(crate) struct Wanting {
+pub(crate) struct AwaitingTopic {
     pub(crate) reply: ReplyTo,
-    pub(crate) submission: Submission,
+    pub(crate) submission: PublishRequest,
     deadline: Time,
     /// Whether `MANY_TOPICS` were pending when it arrived.
     is_behind_many: bool,
 }
 
-impl Wanting {
+impl AwaitingTopic {
     /// The error when its topic was not created in time.
     pub(crate) fn timeout(&self) -> Refused {
         if self.is_behind_many {
@@ -42,7 +42,7 @@ impl Wanting {
 /// The waiting messages of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct TopicWaiters {
-    by_arrival: BTreeMap<u64, Wanting>,
+    by_arrival: BTreeMap<u64, AwaitingTopic>,
     by_topic: BTreeMap<TopicName, BTreeSet<u64>>,
     deadlines: BTreeSet<(Time, u64)>,
     bytes: usize,
@@ -64,11 +64,11 @@ impl TopicWaiters {
     pub(crate) fn push(
         &mut self,
         reply: ReplyTo,
-        submission: Submission,
+        submission: PublishRequest,
         deadline: Time,
     ) -> Result<(), Refused> {
         let bytes = submission.draft.payload.len();
-        if self.len() >= WANTED_MAX || self.bytes + bytes > WANTED_BYTES_MAX {
+        if self.len() >= AWAITING_TOPIC_MAX || self.bytes + bytes > AWAITING_TOPIC_BYTES_MAX {
             let why = "10000 messages or 64 MiB already wait for their topics to be created";
             return Err(Refused::Overloaded(why));
         }
@@ -77,12 +77,16 @@ impl TopicWaiters {
         self.bytes += bytes;
         self.by_topic.entry(submission.topic.clone()).or_default().insert(self.next);
         self.deadlines.insert((deadline, self.next));
-        self.by_arrival.insert(self.next, Wanting { reply, submission, deadline, is_behind_many });
+        self.by_arrival
+            .insert(self.next, AwaitingTopic { reply, submission, deadline, is_behind_many });
         Ok(())
     }
 
     /// Removes the messages of these topics, and returns them in arrival order.
-    pub(crate) fn take<'a>(&mut self, topics: impl Iterator<Item = &'a TopicName>) -> Vec<Wanting> {
+    pub(crate) fn take<'a>(
+        &mut self,
+        topics: impl Iterator<Item = &'a TopicName>,
+    ) -> Vec<AwaitingTopic> {
         let mut numbers: Vec<u64> =
             topics.filter_map(|topic| self.by_topic.remove(topic)).flatten().collect();
         numbers.sort_unstable();
@@ -90,7 +94,7 @@ impl TopicWaiters {
     }
 
     /// Removes a message whose deadline has passed.
-    pub(crate) fn pop_expired(&mut self, now: Time) -> Option<Wanting> {
+    pub(crate) fn pop_expired(&mut self, now: Time) -> Option<AwaitingTopic> {
         let &(_, number) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
         let expired = self.remove(number);
         let topic = &expired.submission.topic;
@@ -102,8 +106,9 @@ impl TopicWaiters {
         Some(expired)
     }
 
-    fn remove(&mut self, number: u64) -> Wanting {
-        let removed = self.by_arrival.remove(&number).expect("the indexes refer only to waiting messages");
+    fn remove(&mut self, number: u64) -> AwaitingTopic {
+        let removed =
+            self.by_arrival.remove(&number).expect("the indexes refer only to waiting messages");
         self.deadlines.remove(&(removed.deadline, number));
         self.bytes -= removed.submission.draft.payload.len();
         removed

@@ -6,10 +6,10 @@ use imbl::ordmap::DiffItem;
 
 use super::{InputContext, Shard};
 use crate::broker::event::ShardEffect;
-use crate::broker::log::Submission;
+use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Routed};
 use crate::broker::routing::TOPIC_WAIT;
-use crate::broker::routing::topic_wait::Wanting;
+use crate::broker::routing::topic_wait::AwaitingTopic;
 use crate::cluster::event::Report;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
@@ -25,14 +25,14 @@ impl Shard {
     pub(super) fn await_topic(
         &mut self,
         reply: ReplyTo,
-        message: Submission,
+        message: PublishRequest,
         ctx: &mut InputContext<'_>,
     ) {
         if self.peer_request_of(reply).is_some() {
             // The message waits on its entry node until both nodes know the topic.
             return self.reject(reply, Refused::NotReady, ctx);
         }
-        if !self.resources.desk(ctx.now, ctx.effects).may_write() {
+        if !self.resources.context(ctx.now, ctx.effects).may_write() {
             return self.reject(reply, Refused::DiskFull, ctx);
         }
         let report = creation_request(&message);
@@ -54,14 +54,16 @@ impl Shard {
             DiffItem::Remove(..) => None,
         });
         let mut ready = self.topic_waiters.take(created).into_iter().peekable();
-        while let Some(Wanting { reply, submission: message, .. }) = ready.next() {
-            let (ReplyTo::Item(batch, position), false) = (reply, planted(Bug::BatchFallsApart))
+        while let Some(AwaitingTopic { reply, submission: message, .. }) = ready.next() {
+            let (ReplyTo::BatchItem(batch, position), false) =
+                (reply, planted(Bug::BatchFallsApart))
             else {
                 self.publish(reply, message, ctx);
                 continue;
             };
             let mut items = vec![(position, message)];
-            while let Some(ReplyTo::Item(next, position)) = ready.peek().map(|waiter| waiter.reply)
+            while let Some(ReplyTo::BatchItem(next, position)) =
+                ready.peek().map(|waiter| waiter.reply)
                 && next == batch
             {
                 items.extend(ready.next().map(|waiter| (position, waiter.submission)));
@@ -83,13 +85,13 @@ impl Shard {
     }
 
     /// Returns the time until which a message waits for its topic.
-    fn topic_deadline(&self, message: &Submission, now: Time) -> Time {
+    fn topic_deadline(&self, message: &PublishRequest, now: Time) -> Time {
         let may_create = self.check_auto_create(message).is_ok();
         now + if may_create { self.topic_waiters.wait() } else { VIEW_LAG_WAIT }
     }
 
     /// Checks that this node may create the topic of a message.
-    fn check_auto_create(&self, message: &Submission) -> Result<(), Refused> {
+    fn check_auto_create(&self, message: &PublishRequest) -> Result<(), Refused> {
         // A view from before this boot may lack any number of topics.
         if message.source == Source::NODE || !self.is_registered_in(&self.view) {
             return Ok(());
@@ -101,7 +103,7 @@ impl Shard {
 }
 
 /// Returns the report that makes the control state machine create the topic of a message.
-fn creation_request(message: &Submission) -> Report {
+fn creation_request(message: &PublishRequest) -> Report {
     let name = message.topic.clone();
     if message.source == Source::NODE {
         Report::InternalTopicWanted(name)

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::peer_request::Location;
 use super::sibling::{SIBLINGS_OVERLOADED, SiblingPurpose};
 use super::{Completion, InputContext, Shard, check_limit};
-use crate::broker::log::Submission;
+use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Request, Response, Routed, target_of};
-use crate::broker::routing::errands::{Leader, Purpose, Trip};
+use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
 use crate::broker::routing::{BATCH_ITEMS_MAX, BATCHES_MAX, ROUTE_WAIT};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId};
 
 /// Messages of a batch with their positions in it.
-pub(super) type BatchItems = Vec<(u32, Submission)>;
+pub(super) type BatchItems = Vec<(u32, PublishRequest)>;
 
 /// The batches of a shard that have no response yet.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ struct PendingBatch {
     /// The positions of the messages in each request to a sibling shard.
     sibling_parts: BTreeMap<RequestId, Vec<u32>>,
     /// The initial retry state of the parts that are forwarded to other nodes.
-    retry: Trip,
+    retry: RetryState,
     /// The positions of messages that had an attempt with an unknown outcome. They may have been
     /// stored, so they are never reported as rejected.
     in_doubt: BTreeSet<u32>,
@@ -41,7 +41,7 @@ struct PendingBatch {
 #[derive(Default)]
 struct BatchPart {
     positions: Vec<u32>,
-    messages: Vec<Submission>,
+    messages: Vec<PublishRequest>,
     /// The leader epochs by which the messages were routed to another node.
     epochs: BTreeMap<PartitionId, Epoch>,
 }
@@ -51,7 +51,7 @@ impl Shard {
     pub(super) fn publish_batch(
         &mut self,
         reply: ReplyTo,
-        messages: Vec<Submission>,
+        messages: Vec<PublishRequest>,
         routed: &Routed,
         ctx: &mut InputContext<'_>,
     ) {
@@ -65,7 +65,8 @@ impl Shard {
         }
         let batch = self.request_ids.allocate();
         let now = ctx.now.since_start;
-        let retry = self.retry_state(reply, ROUTE_WAIT, now).unwrap_or_else(|| Trip::new(now));
+        let retry =
+            self.retry_state(reply, ROUTE_WAIT, now).unwrap_or_else(|| RetryState::new(now));
         self.batches.insert(batch, reply, messages.len(), retry);
         let mut items = (0..).zip(messages).collect();
         if matches!(reply, ReplyTo::Client(_)) {
@@ -80,15 +81,15 @@ impl Shard {
         batch: RequestId,
         items: BatchItems,
         routed: &Routed,
-        retry: Trip,
+        retry: RetryState,
         ctx: &mut InputContext<'_>,
     ) {
-        let mut local: Vec<(PartitionId, u32, Submission)> = Vec::with_capacity(items.len());
+        let mut local: Vec<(PartitionId, u32, PublishRequest)> = Vec::with_capacity(items.len());
         let mut siblings: BTreeMap<ShardId, BatchPart> = BTreeMap::new();
         let mut nodes: BTreeMap<DiskId, BatchPart> = BTreeMap::new();
         let mut locations: BTreeMap<PartitionId, Location> = BTreeMap::new();
         for (position, message) in items {
-            let reply = ReplyTo::Item(batch, position);
+            let reply = ReplyTo::BatchItem(batch, position);
             let partition =
                 routed.of(&self.view, position).or_else(|| target_of(&self.view, &message));
             let Some(partition) = partition else {
@@ -119,8 +120,14 @@ impl Shard {
         }
         for (disk, BatchPart { positions, messages, epochs }) in nodes {
             let request = Request::PublishBatch(messages, Routed::default());
-            let leader = Leader { disk, believed: epochs.into_iter().collect() };
-            self.start_forward(Purpose::Items(batch, positions), request, leader, retry, ctx);
+            let leader = ForwardTarget { disk, believed: epochs.into_iter().collect() };
+            self.start_forward(
+                ForwardPurpose::Items(batch, positions),
+                request,
+                leader,
+                retry,
+                ctx,
+            );
         }
         let completion = self.batches.take_completed(batch);
         self.complete(completion, ctx);
@@ -130,15 +137,15 @@ impl Shard {
     fn admit_batch(
         &mut self,
         batch: RequestId,
-        mut items: Vec<(PartitionId, u32, Submission)>,
+        mut items: Vec<(PartitionId, u32, PublishRequest)>,
         ctx: &mut InputContext<'_>,
     ) {
         items.sort_by_key(|&(partition, position, _)| (partition, position));
         let mut items = items.into_iter().peekable();
         while let Some((partition, position, message)) = items.next() {
-            let mut messages = vec![(ReplyTo::Item(batch, position), message)];
+            let mut messages = vec![(ReplyTo::BatchItem(batch, position), message)];
             while let Some((_, position, message)) = items.next_if(|item| item.0 == partition) {
-                messages.push((ReplyTo::Item(batch, position), message));
+                messages.push((ReplyTo::BatchItem(batch, position), message));
             }
             self.admit(partition, messages, ctx);
         }
@@ -157,7 +164,7 @@ impl Shard {
             None => {
                 for position in part.positions {
                     let error = Refused::Overloaded(SIBLINGS_OVERLOADED);
-                    self.reject(ReplyTo::Item(batch, position), error, ctx);
+                    self.reject(ReplyTo::BatchItem(batch, position), error, ctx);
                 }
             }
         }
@@ -170,7 +177,7 @@ impl Batches {
         self.pending.get(&id).map(|batch| batch.reply)
     }
 
-    pub(super) fn retry_state(&self, id: RequestId) -> Option<Trip> {
+    pub(super) fn retry_state(&self, id: RequestId) -> Option<RetryState> {
         self.pending.get(&id).map(|batch| batch.retry)
     }
 
@@ -256,7 +263,7 @@ impl Batches {
         self.pending.len() >= BATCHES_MAX
     }
 
-    fn insert(&mut self, id: RequestId, reply: ReplyTo, len: usize, retry: Trip) {
+    fn insert(&mut self, id: RequestId, reply: ReplyTo, len: usize, retry: RetryState) {
         let batch = PendingBatch {
             reply,
             outcomes: vec![None; len],
@@ -292,7 +299,7 @@ impl PendingBatch {
 }
 
 impl BatchPart {
-    fn push(&mut self, position: u32, message: Submission) {
+    fn push(&mut self, position: u32, message: PublishRequest) {
         self.positions.push(position);
         self.messages.push(message);
     }

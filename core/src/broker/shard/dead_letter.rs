@@ -1,7 +1,7 @@
 //! Publishes the dead letters that partitions have queued, and reports the results back.
 
 use super::{InputContext, Shard};
-use crate::broker::partition::BURIALS_MAX;
+use crate::broker::partition::DEAD_LETTERS_MAX;
 use crate::broker::request::{ReplyTo, Response};
 use crate::ids::RequestId;
 
@@ -10,7 +10,7 @@ impl Shard {
         while let Some((id, message)) =
             self.resources.dead_letters.start_next(|| self.request_ids.allocate())
         {
-            self.publish(ReplyTo::Grave(id), message, ctx);
+            self.publish(ReplyTo::DeadLetter(id), message, ctx);
         }
     }
 
@@ -24,13 +24,13 @@ impl Shard {
         let is_stored = matches!(response, Response::Published { .. });
         if let Some(source) = self.resources.dead_letters.finish(id) {
             self.with_partition(source.partition, ctx, |partition, ctx| {
-                partition.buried(&source, is_stored, ctx);
+                partition.on_dead_letter_done(&source, is_stored, ctx);
             });
         }
-        while self.resources.dead_letters.pending() < BURIALS_MAX
+        while self.resources.dead_letters.pending() < DEAD_LETTERS_MAX
             && let Some(deferred) = self.resources.dead_letters.pop_deferred()
         {
-            self.with_partition(deferred, ctx, |partition, ctx| partition.start_burials(ctx));
+            self.with_partition(deferred, ctx, |partition, ctx| partition.start_dead_letters(ctx));
         }
     }
 }

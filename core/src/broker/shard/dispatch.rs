@@ -54,12 +54,12 @@ impl Shard {
         response: Response,
         ctx: &mut InputContext<'_>,
     ) {
-        self.resources.desk(ctx.now, ctx.effects).answer(reply, response);
+        self.resources.context(ctx.now, ctx.effects).respond(reply, response);
     }
 
     /// Queues a rejection for [`Self::deliver_responses`].
     pub(super) fn reject(&mut self, reply: ReplyTo, error: Refused, ctx: &mut InputContext<'_>) {
-        self.resources.desk(ctx.now, ctx.effects).refuse(reply, error);
+        self.resources.context(ctx.now, ctx.effects).refuse(reply, error);
     }
 
     /// Queues the final response of a request, if it has completed.
@@ -72,27 +72,27 @@ impl Shard {
     /// Delivers the queued responses. A response to one of this shard's own requests may queue
     /// more of them.
     pub(super) fn deliver_responses(&mut self, ctx: &mut InputContext<'_>) {
-        while let Some((reply, response)) = self.resources.answers.pop_front() {
+        while let Some((reply, response)) = self.resources.responses.pop_front() {
             match reply {
                 ReplyTo::Client(id) => {
                     self.resources.counters.refused +=
                         u64::from(matches!(response, Response::Refused(_)));
                     ctx.effects.push(ShardEffect::Reply { id, response });
                 }
-                ReplyTo::Own(id) => self.on_poll_response(id, response, ctx),
-                ReplyTo::Item(batch, position) => {
+                ReplyTo::Pull(id) => self.on_poll_response(id, response, ctx),
+                ReplyTo::BatchItem(batch, position) => {
                     let completion = self.batches.on_item_response(batch, position, response);
                     self.complete(completion, ctx);
                 }
                 ReplyTo::Group(id) => self.on_group_done(id, &response, ctx),
-                ReplyTo::Nobody => {}
-                ReplyTo::Grave(id) => self.on_dead_letter_done(id, &response, ctx),
+                ReplyTo::Discard => {}
+                ReplyTo::DeadLetter(id) => self.on_dead_letter_done(id, &response, ctx),
                 ReplyTo::Peer(id) => {
                     if let Some(answer) = self.inbound_requests.finish(id, response) {
                         ctx.effects.push(ShardEffect::Answer { id, answer });
                     }
                 }
-                ReplyTo::Errand(id) => self.on_attempt_done(id, Ok(response), false, ctx),
+                ReplyTo::Forwarded(id) => self.on_attempt_done(id, Ok(response), false, ctx),
                 ReplyTo::Shard(to, id) => {
                     let message = Message::Answer { id, response };
                     ctx.effects.push(ShardEffect::Send { to, message });

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::partitions::Partitions;
-use crate::broker::context::{Bench, Ledger};
-use crate::broker::log::Evicted;
+use crate::broker::context::{MemoryBudget, ShardResources};
+use crate::broker::log::EvictOutcome;
 use crate::ids::PartitionId;
 use crate::time::Now;
 
@@ -19,8 +19,8 @@ const STALE_SLACK: usize = 1_024;
 impl Partitions {
     /// Evicts entries until the cache is within its size and age limits. `queued_bytes`, the size
     /// of the admission queue, counts against the cache: queued publishes displace cached entries.
-    pub(super) fn evict(&mut self, resources: &mut Bench, queued_bytes: usize, now: Now) {
-        let budget = &mut resources.ledger;
+    pub(super) fn evict(&mut self, resources: &mut ShardResources, queued_bytes: usize, now: Now) {
+        let budget = &mut resources.budget;
         if budget.evictions.len() > budget.evictions_max {
             self.compact_eviction_queue(budget);
         }
@@ -36,20 +36,20 @@ impl Partitions {
             && let Some(&id) = budget.evictions.front()
         {
             let partition = self.get_mut(id);
-            let oldest = partition.as_ref().and_then(|partition| partition.has_cached_since());
+            let oldest = partition.as_ref().and_then(|partition| partition.oldest_cached_time());
             let is_fresh = cutoff.zip(oldest).is_some_and(|(cutoff, oldest)| oldest.0 >= cutoff);
             if budget.cached <= capacity && is_fresh {
                 break;
             }
             budget.evictions.pop_front();
             let keep_pinned = budget.cached <= capacity || skipped < PINNED_SKIPPED_MAX;
-            match partition.map_or(Evicted::Nothing, |partition| partition.evict(keep_pinned)) {
-                Evicted::Entry(bytes) => {
+            match partition.map_or(EvictOutcome::Empty, |partition| partition.evict(keep_pinned)) {
+                EvictOutcome::Freed(bytes) => {
                     budget.cached -= bytes;
                     self.mark_touched(id);
                 }
-                Evicted::Nothing => {}
-                Evicted::Stays => {
+                EvictOutcome::Empty => {}
+                EvictOutcome::Pinned => {
                     budget.evictions.push_back(id);
                     skipped += 1;
                 }
@@ -58,7 +58,7 @@ impl Partitions {
     }
 
     /// Removes the queue items of entries that are no longer cached, mostly of deleted topics.
-    fn compact_eviction_queue(&self, budget: &mut Ledger) {
+    fn compact_eviction_queue(&self, budget: &mut MemoryBudget) {
         let mut cached: BTreeMap<PartitionId, usize> =
             self.iter().map(|(id, partition)| (id, partition.cached_entries())).collect();
         let mut live = VecDeque::new();

@@ -10,9 +10,11 @@ use super::{InputContext, Shard};
 use crate::broker::event::ShardEffect;
 use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::attempts::{AttemptOutcome, DueRetry, ForwardResult};
-use crate::broker::routing::errands::{Errand, Leader, Purpose, Trip};
+use crate::broker::routing::forwarder::{
+    ForwardPurpose, ForwardTarget, ForwardedRequest, RetryState,
+};
 use crate::broker::routing::{READ_WAIT, ROUTE_WAIT};
-use crate::broker::rpc::{Answer, CallFailed};
+use crate::broker::rpc::{CallFailed, PeerResponse};
 use crate::error::Refused;
 use crate::ids::{PartitionId, RequestId};
 use crate::time::Time;
@@ -22,15 +24,22 @@ impl Shard {
     ///
     /// Returns `None` if the request must not leave this node, because a sibling shard has already
     /// routed it by its own view.
-    pub(super) fn retry_state(&self, reply: ReplyTo, wait: Duration, now: Time) -> Option<Trip> {
+    pub(super) fn retry_state(
+        &self,
+        reply: ReplyTo,
+        wait: Duration,
+        now: Time,
+    ) -> Option<RetryState> {
         match reply {
             ReplyTo::Peer(id) => self.inbound_requests.retry_state(id),
-            ReplyTo::Errand(id) => self.forwarder.retry_state(id),
-            ReplyTo::Item(batch, _) => self.batches.retry_state(batch),
-            ReplyTo::Group(id) => Some(Trip::new(self.sequencer.deadline(id)?.min(now + wait))),
+            ReplyTo::Forwarded(id) => self.forwarder.retry_state(id),
+            ReplyTo::BatchItem(batch, _) => self.batches.retry_state(batch),
+            ReplyTo::Group(id) => {
+                Some(RetryState::new(self.sequencer.deadline(id)?.min(now + wait)))
+            }
             ReplyTo::Shard(..) => None,
-            ReplyTo::Client(_) | ReplyTo::Own(_) | ReplyTo::Grave(_) | ReplyTo::Nobody => {
-                Some(Trip::new(now + wait))
+            ReplyTo::Client(_) | ReplyTo::Pull(_) | ReplyTo::DeadLetter(_) | ReplyTo::Discard => {
+                Some(RetryState::new(now + wait))
             }
         }
     }
@@ -40,10 +49,10 @@ impl Shard {
         &mut self,
         reply: ReplyTo,
         request: Request,
-        leader: Leader,
+        leader: ForwardTarget,
         ctx: &mut InputContext<'_>,
     ) {
-        if let ReplyTo::Errand(id) = reply {
+        if let ReplyTo::Forwarded(id) = reply {
             return self.send_attempt(id, leader, ctx);
         }
         let wait = match &request {
@@ -57,7 +66,9 @@ impl Shard {
             | Request::Describe => ROUTE_WAIT,
         };
         match self.retry_state(reply, wait, ctx.now.since_start) {
-            Some(retry) => self.start_forward(Purpose::Whole(reply), request, leader, retry, ctx),
+            Some(retry) => {
+                self.start_forward(ForwardPurpose::Whole(reply), request, leader, retry, ctx)
+            }
             None => self.reject(reply, Refused::NotReady, ctx),
         }
     }
@@ -65,10 +76,10 @@ impl Shard {
     /// Registers a request with the forwarder, and sends its first attempt.
     pub(super) fn start_forward(
         &mut self,
-        purpose: Purpose,
+        purpose: ForwardPurpose,
         request: Request,
-        leader: Leader,
-        retry: Trip,
+        leader: ForwardTarget,
+        retry: RetryState,
         ctx: &mut InputContext<'_>,
     ) {
         let allocate_id = || self.request_ids.allocate();
@@ -82,7 +93,7 @@ impl Shard {
     pub(super) fn send_attempt(
         &mut self,
         id: RequestId,
-        leader: Leader,
+        leader: ForwardTarget,
         ctx: &mut InputContext<'_>,
     ) {
         let to = leader.disk;
@@ -105,7 +116,7 @@ impl Shard {
     pub(super) fn on_call_done(
         &mut self,
         id: RequestId,
-        result: Result<Answer, CallFailed>,
+        result: Result<PeerResponse, CallFailed>,
         ctx: &mut InputContext<'_>,
     ) {
         let Some(call) = self.forwarder.record_call(id, result, ctx.now.since_start) else {
@@ -159,7 +170,7 @@ impl Shard {
         while let Some(due) = self.forwarder.pop_due_retry(ctx.now.since_start) {
             match due {
                 DueRetry::Whole { id, request } => {
-                    self.serve(ReplyTo::Errand(id), Arc::unwrap_or_clone(request), ctx);
+                    self.serve(ReplyTo::Forwarded(id), Arc::unwrap_or_clone(request), ctx);
                 }
                 DueRetry::BatchPart { batch, items, routed, retry } => {
                     self.route_batch(batch, items, &routed, retry, ctx);
@@ -179,13 +190,13 @@ impl Shard {
     fn on_batch_attempt_done(
         &mut self,
         id: RequestId,
-        part: Errand,
+        part: ForwardedRequest,
         response: &Response,
         skip_backoff: bool,
         ctx: &mut InputContext<'_>,
     ) {
-        let Purpose::Items(batch, positions) = &part.purpose else { return };
-        let may_retry = !part.trip.is_peers;
+        let ForwardPurpose::Items(batch, positions) = &part.purpose else { return };
+        let may_retry = !part.retry.is_from_peer;
         let retries = self.batches.on_attempt_response(*batch, positions, response, may_retry);
         if retries.is_empty() {
             let completion = self.batches.take_completed(*batch);
@@ -201,14 +212,14 @@ impl Shard {
     fn on_forward_done(&mut self, result: ForwardResult, ctx: &mut InputContext<'_>) {
         let ForwardResult { purpose, response } = result;
         let completion = match purpose {
-            Purpose::Whole(reply) => Some((reply, response)),
-            Purpose::Items(batch, positions) => {
+            ForwardPurpose::Whole(reply) => Some((reply, response)),
+            ForwardPurpose::Items(batch, positions) => {
                 self.batches.on_part_response(batch, &positions, &response)
             }
-            Purpose::Tokens(id) => self.settle_requests.on_part_response(id, response),
-            Purpose::Pull(pull) => Some((ReplyTo::Own(pull), response)),
+            ForwardPurpose::Tokens(id) => self.settle_requests.on_part_response(id, response),
+            ForwardPurpose::Pull(pull) => Some((ReplyTo::Pull(pull), response)),
             // The next pull picks up any messages on the watched node.
-            Purpose::Await(..) => None,
+            ForwardPurpose::Await(..) => None,
         };
         self.complete(completion, ctx);
     }

@@ -7,7 +7,7 @@ use crate::broker::event::ShardEffect;
 use crate::broker::partition::Partition;
 use crate::broker::request::Response;
 use crate::cluster::event::Report;
-use crate::cluster::message::{AskLogEnds, LogEnds};
+use crate::cluster::message::{LogEnds, LogEndsQuery};
 use crate::ids::{DiskId, PartitionId, RequestId};
 
 impl Shard {
@@ -17,10 +17,10 @@ impl Shard {
     pub(super) fn on_log_ends_request(
         &mut self,
         requester: DiskId,
-        request: &AskLogEnds,
+        request: &LogEndsQuery,
         ctx: &mut InputContext<'_>,
     ) {
-        let is_shutdown = requester == self.node.0 && request.number == AskLogEnds::DRAIN;
+        let is_shutdown = requester == self.node.0 && request.number == LogEndsQuery::DRAIN;
         let mut ends = Vec::new();
         for &id in &request.partitions {
             if self.partitions.get(id).is_some_and(Partition::has_delivery_state) {

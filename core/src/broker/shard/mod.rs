@@ -28,33 +28,33 @@ mod watchers;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use self::batch::Batches;
-use self::keepalive::Keepalive;
-use self::partitions::Partitions;
-use self::peer_request::InboundRequests;
-use self::pull_state::Pulls;
-use self::settlement::SettleRequests;
-use self::sibling::SiblingRequests;
-use self::watchers::Watchers;
 use super::admission::Admission;
-use super::context::{Bench, Desk};
+use super::context::{Context, ShardResources};
 use super::event::{ShardEffect, ShardInput};
 use super::log::Replica;
 use super::options::ShardOptions;
 use super::partition::Partition;
 use super::replication::message::ReplicaMessage;
 use super::request::{ReplyTo, Response};
-use super::routing::WANTED_MAX;
-use super::routing::errands::Errands;
+use super::routing::AWAITING_TOPIC_MAX;
+use super::routing::forwarder::Forwarder;
 use super::routing::sequencer::Sequencer;
 use super::routing::topic_wait::TopicWaiters;
 use super::status::ShardStatus;
 use crate::cluster::metadata::View;
 use crate::digest::Digest;
 use crate::ids::{Boot, DiskId, Epoch, PartitionId, RequestId, ShardId};
-use crate::state_machine::{Broken, Machine};
+use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
+use batch::Batches;
+use keepalive::Keepalive;
+use partitions::Partitions;
+use peer_request::InboundRequests;
+use pull_state::Pulls;
+use settlement::SettleRequests;
+use sibling::SiblingRequests;
+use watchers::Watchers;
 
 /// The initial state and configuration of a shard.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ pub struct Shard {
     node: (DiskId, Boot),
     view: Arc<View>,
     partitions: Partitions,
-    resources: Bench,
+    resources: ShardResources,
     admission: Admission,
     request_ids: RequestIds,
     topic_waiters: TopicWaiters,
@@ -94,7 +94,7 @@ pub struct Shard {
     watchers: Watchers,
     keepalive: Keepalive,
     sibling_requests: SiblingRequests,
-    forwarder: Errands,
+    forwarder: Forwarder,
     inbound_requests: InboundRequests,
     /// Set when a disk sync fails. The shard then ignores all inputs.
     failed: bool,
@@ -133,7 +133,7 @@ impl Shard {
             node,
             view: Arc::default(),
             partitions: Partitions::new(replicas),
-            resources: Bench::new(options, origin),
+            resources: ShardResources::new(options, origin),
             admission: Admission::new(&options, format!("{}-{}-{}", node.0, node.1, me.0)),
             request_ids: RequestIds::default(),
             topic_waiters: TopicWaiters::default(),
@@ -144,7 +144,7 @@ impl Shard {
             watchers: Watchers::default(),
             keepalive: Keepalive::default(),
             sibling_requests: SiblingRequests::default(),
-            forwarder: Errands::new(seed),
+            forwarder: Forwarder::new(seed),
             inbound_requests: InboundRequests::default(),
             failed: false,
         }
@@ -165,7 +165,7 @@ impl Shard {
     /// Returns the bytes of publishes that are in the admission queue or not yet durable.
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
-        self.admission.waiting_bytes() + self.resources.ledger.in_flight
+        self.admission.waiting_bytes() + self.resources.budget.in_flight
     }
 
     /// Returns the replicas that the last input touched, for invariant checkers.
@@ -183,8 +183,8 @@ impl Shard {
             counters: self.resources.counters.clone(),
             lookups: self.forwarder.dht.lookups(),
             admission: self.admission.status(),
-            in_flight_bytes: self.resources.ledger.in_flight as u64,
-            cached_bytes: self.resources.ledger.cached as u64,
+            in_flight_bytes: self.resources.budget.in_flight as u64,
+            cached_bytes: self.resources.budget.cached as u64,
         }
     }
 
@@ -194,9 +194,9 @@ impl Shard {
         &mut self,
         id: PartitionId,
         ctx: &mut InputContext<'_>,
-        work: impl FnOnce(&mut Partition, &mut Desk<'_>) -> R,
+        work: impl FnOnce(&mut Partition, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        let mut context = self.resources.desk(ctx.now, ctx.effects);
+        let mut context = self.resources.context(ctx.now, ctx.effects);
         let (result, partition) = self.partitions.update(id, &mut context, work)?;
         if partition.has_leases() {
             self.keepalive.track(id);
@@ -220,14 +220,14 @@ impl Shard {
             ShardInput::LogEndsAsked { by, ask } => self.on_log_ends_request(by, &ask, ctx),
             ShardInput::Stored(writes) => {
                 for (id, number) in writes {
-                    self.with_partition(id, ctx, |partition, ctx| partition.stored(number, ctx));
+                    self.with_partition(id, ctx, |partition, ctx| partition.on_stored(number, ctx));
                 }
             }
             ShardInput::ReadDone { read, result } => self.on_read_done(read, result, ctx),
             ShardInput::Sought { read, result } => self.on_seek_done(read, result, ctx),
             ShardInput::Archived { partition, number, result } => {
                 self.with_partition(partition, ctx, |partition, ctx| {
-                    partition.archived(number, result, ctx);
+                    partition.on_archive_done(number, result, ctx);
                 });
             }
             ShardInput::Timed(clock) => self.resources.clock = clock,
@@ -247,7 +247,7 @@ impl Shard {
         for (id, message) in messages {
             if self.partitions.contains(id) {
                 self.with_partition(id, ctx, |partition, ctx| {
-                    partition.received(from, message, ctx);
+                    partition.on_replica_message(from, message, ctx);
                 });
             } else {
                 self.partitions.buffer_early_message(id, from, message);
@@ -259,7 +259,7 @@ impl Shard {
         for id in self.partitions.take_due(ctx.now.since_start) {
             self.with_partition(id, ctx, |partition, ctx| {
                 partition.timer = None;
-                partition.wake(ctx);
+                partition.on_timer(ctx);
             });
         }
         self.retry_due(ctx);
@@ -281,7 +281,7 @@ impl Shard {
             }
             let has_notified = self.notify_watchers(ctx);
             let resources = &self.resources;
-            if !has_notified && resources.answers.is_empty() && resources.settlements.is_empty() {
+            if !has_notified && resources.responses.is_empty() && resources.settlements.is_empty() {
                 break;
             }
         }
@@ -292,7 +292,7 @@ impl Shard {
     /// Checks the limits on pending requests.
     fn check_requests(&self) -> Result<(), String> {
         self.sequencer.check()?;
-        check_limit("messages waiting for topics", self.topic_waiters.len(), WANTED_MAX)?;
+        check_limit("messages waiting for topics", self.topic_waiters.len(), AWAITING_TOPIC_MAX)?;
         self.pulls.check()?;
         self.sibling_requests.check()?;
         self.settle_requests.check()?;
@@ -336,12 +336,12 @@ impl Machine for Shard {
         self.partitions.iter().for_each(|(_, partition)| partition.digest(hash));
     }
 
-    fn check(&self) -> Result<(), Broken> {
-        let violation = |detail| Broken { invariant: "BoundsHold", detail };
+    fn check(&self) -> Result<(), InvariantViolation> {
+        let violation = |detail| InvariantViolation { invariant: "BoundsHold", detail };
         self.partitions.touched().try_for_each(Partition::check).map_err(violation)?;
         self.check_requests().map_err(violation)?;
         if let Some(hops) = self.inbound_requests.miscounted_hops() {
-            return Err(Broken { invariant: "HopBound", detail: format!("{hops:?}") });
+            return Err(InvariantViolation { invariant: "HopBound", detail: format!("{hops:?}") });
         }
         self.admission.check().map_err(violation)?;
         self.watchers.check().map_err(violation)

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use super::batch::{BatchItems, outcome_at};
 use super::{InputContext, Shard};
-use crate::broker::log::Submission;
+use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Response, Routed, target_of};
-use crate::broker::routing::sequencer::{QUEUE_FULL, Queued};
+use crate::broker::routing::sequencer::{QUEUE_FULL, QueuedMessage};
 use crate::broker::routing::{ROUTE_WAIT, TOPIC_WAIT, is_ordered};
 use crate::error::Refused;
 use crate::ids::{DiskId, PartitionId, RequestId};
@@ -21,13 +21,13 @@ impl Shard {
     pub(super) fn publish_in_order(
         &mut self,
         reply: ReplyTo,
-        message: Submission,
+        message: PublishRequest,
         ctx: &mut InputContext<'_>,
     ) {
         let is_local = || self.leader_of(target_of(&self.view, &message)) == Some(self.node.0);
         if needs_order(&message) && (self.sequencer.blocks(&message) || !is_local()) {
             let arrived = ctx.now.since_start;
-            self.sequence(vec![Queued { reply, submission: message, arrived }], ctx);
+            self.sequence(vec![QueuedMessage { reply, submission: message, arrived }], ctx);
         } else {
             self.publish(reply, message, ctx);
         }
@@ -55,7 +55,7 @@ impl Shard {
         }
         let mut direct = Vec::new();
         for (leader, part) in parts {
-            let needs_sequencing = |(_, message): &(u32, Submission)| {
+            let needs_sequencing = |(_, message): &(u32, PublishRequest)| {
                 if leader == Some(self.node.0) {
                     self.sequencer.blocks(message)
                 } else {
@@ -64,8 +64,8 @@ impl Shard {
             };
             if part.iter().any(needs_sequencing) {
                 let arrived = ctx.now.since_start;
-                let to_queued = |(position, message)| Queued {
-                    reply: ReplyTo::Item(batch, position),
+                let to_queued = |(position, message)| QueuedMessage {
+                    reply: ReplyTo::BatchItem(batch, position),
                     submission: message,
                     arrived,
                 };
@@ -97,12 +97,12 @@ impl Shard {
         Some(self.view.partitions.get(&partition?)?.leader)
     }
 
-    fn sequence(&mut self, messages: Vec<Queued>, ctx: &mut InputContext<'_>) {
+    fn sequence(&mut self, messages: Vec<QueuedMessage>, ctx: &mut InputContext<'_>) {
         match self.sequencer.push(messages) {
             Ok(Some(id)) => self.send_group(id, ctx),
             Ok(None) => {}
             Err(messages) => {
-                for Queued { reply, .. } in messages {
+                for QueuedMessage { reply, .. } in messages {
                     self.reject(reply, Refused::Overloaded(QUEUE_FULL), ctx);
                 }
             }
@@ -114,7 +114,7 @@ impl Shard {
     fn send_group(&mut self, id: RequestId, ctx: &mut InputContext<'_>) {
         let (mut replies, mut messages) = (Vec::new(), Vec::new());
         let mut oldest = ctx.now.since_start;
-        for Queued { reply, submission: message, arrived } in self.sequencer.take(id) {
+        for QueuedMessage { reply, submission: message, arrived } in self.sequencer.take(id) {
             if arrived + ROUTE_WAIT <= ctx.now.since_start {
                 self.reject(reply, Refused::NotReady, ctx);
             } else {
@@ -125,13 +125,13 @@ impl Shard {
         }
         self.sequencer.mark_sent(id, replies, oldest + TOPIC_WAIT + ROUTE_WAIT);
         let reply = ReplyTo::Group(id);
-        match <[Submission; 1]>::try_from(messages) {
+        match <[PublishRequest; 1]>::try_from(messages) {
             Ok([message]) => self.publish(reply, message, ctx),
             Err(messages) => self.publish_batch(reply, messages, &Routed::default(), ctx),
         }
     }
 }
 
-fn needs_order(message: &Submission) -> bool {
+fn needs_order(message: &PublishRequest) -> bool {
     is_ordered(message) && !planted(Bug::RetriesReordered)
 }

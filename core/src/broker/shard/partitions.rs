@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::broker::context::Desk;
+use crate::broker::context::Context;
 use crate::broker::log::Replica;
 use crate::broker::partition::Partition;
 use crate::broker::replication::message::ReplicaMessage;
@@ -88,15 +88,16 @@ impl Partitions {
     pub(super) fn update<R>(
         &mut self,
         id: PartitionId,
-        ctx: &mut Desk<'_>,
-        work: impl FnOnce(&mut Partition, &mut Desk<'_>) -> R,
+        ctx: &mut Context<'_>,
+        work: impl FnOnce(&mut Partition, &mut Context<'_>) -> R,
     ) -> Option<(R, &mut Partition)> {
         let partition = self.open.get_mut(&id)?.as_mut();
         if self.touched.last() != Some(&id) {
             self.touched.push(id);
         }
         let result = work(partition, ctx);
-        let wakeup = partition.wakeup(ctx.now.since_start, ctx.bench.disk, &ctx.bench.clock);
+        let wakeup =
+            partition.wakeup(ctx.now.since_start, ctx.resources.disk, &ctx.resources.clock);
         self.timers.arm(id, &mut partition.timer, wakeup);
         Some((result, partition))
     }

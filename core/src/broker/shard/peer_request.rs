@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::{InputContext, Shard, check_limit};
 use crate::broker::event::ShardEffect;
 use crate::broker::request::{ReplyTo, Request, Response};
-use crate::broker::routing::errands::{Leader, Trip};
-use crate::broker::rpc::{Answer, Ask, Hops, Told};
+use crate::broker::routing::forwarder::{ForwardTarget, RetryState};
+use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
 use crate::cluster::dht::Route;
 use crate::cluster::metadata::Partition;
 use crate::error::Refused;
@@ -29,7 +29,7 @@ pub(super) enum Location {
     /// Another shard of this node.
     Sibling(ShardId),
     /// Another node.
-    Remote(Leader),
+    Remote(ForwardTarget),
     /// No leader that this node can use. The requester may have a better route shortly.
     Unknown,
 }
@@ -50,15 +50,20 @@ struct InboundRequest {
     /// The leader epochs by which the sender routed the request.
     sender_epochs: BTreeMap<PartitionId, Epoch>,
     /// The newer routes to return with the response.
-    route_hints: BTreeMap<PartitionId, Told>,
+    route_hints: BTreeMap<PartitionId, RouteHint>,
 }
 
 impl Shard {
-    pub(super) fn on_peer_request(&mut self, id: RequestId, call: Ask, ctx: &mut InputContext<'_>) {
+    pub(super) fn on_peer_request(
+        &mut self,
+        id: RequestId,
+        call: PeerRequest,
+        ctx: &mut InputContext<'_>,
+    ) {
         self.resources.counters.asked += 1;
         let Some(request) = self.inbound_requests.accept(id, call, ctx.now.since_start) else {
             let error = Refused::Overloaded("16384 requests from other nodes are in progress");
-            let answer = Answer::from(Response::Refused(error));
+            let answer = PeerResponse::from(Response::Refused(error));
             return ctx.effects.push(ShardEffect::Answer { id, answer });
         };
         let reply = ReplyTo::Peer(id);
@@ -84,18 +89,21 @@ impl Shard {
 
     /// Returns the peer request that `reply` responds to, directly or as an item of its batch.
     pub(super) fn peer_request_of(&self, reply: ReplyTo) -> Option<RequestId> {
-        let receiver =
-            if let ReplyTo::Item(batch, _) = reply { self.batches.reply_to(batch)? } else { reply };
+        let receiver = if let ReplyTo::BatchItem(batch, _) = reply {
+            self.batches.reply_to(batch)?
+        } else {
+            reply
+        };
         match receiver {
             ReplyTo::Peer(id) => Some(id),
             ReplyTo::Client(_)
-            | ReplyTo::Own(_)
-            | ReplyTo::Grave(_)
-            | ReplyTo::Nobody
-            | ReplyTo::Item(..)
+            | ReplyTo::Pull(_)
+            | ReplyTo::DeadLetter(_)
+            | ReplyTo::Discard
+            | ReplyTo::BatchItem(..)
             | ReplyTo::Shard(..)
             | ReplyTo::Group(_)
-            | ReplyTo::Errand(_) => None,
+            | ReplyTo::Forwarded(_) => None,
         }
     }
 
@@ -120,7 +128,7 @@ impl Shard {
             self.locate_in_node(id)
         } else if recency.is_gt() && self.view.nodes.contains_key(&leader) {
             let epochs = vec![(route.partition, route.epoch)];
-            Location::Remote(Leader { disk: leader, believed: epochs })
+            Location::Remote(ForwardTarget { disk: leader, believed: epochs })
         } else {
             Location::Unknown
         })
@@ -147,14 +155,14 @@ impl Shard {
 
 impl InboundRequests {
     /// Returns the retry state for forwarding a peer's request again.
-    pub(super) fn retry_state(&self, id: RequestId) -> Option<Trip> {
-        self.pending.get(&id).map(|request| Trip::of(request.hops, request.deadline))
+    pub(super) fn retry_state(&self, id: RequestId) -> Option<RetryState> {
+        self.pending.get(&id).map(|request| RetryState::from_peer(request.hops, request.deadline))
     }
 
     /// Removes a request, and returns its response with the route hints for the sender.
-    pub(super) fn finish(&mut self, id: RequestId, response: Response) -> Option<Answer> {
+    pub(super) fn finish(&mut self, id: RequestId, response: Response) -> Option<PeerResponse> {
         let request = self.pending.remove(&id)?;
-        Some(Answer { routes: request.route_hints.into_values().collect(), response })
+        Some(PeerResponse { routes: request.route_hints.into_values().collect(), response })
     }
 
     pub(super) fn miscounted_hops(&self) -> Option<Hops> {
@@ -166,8 +174,8 @@ impl InboundRequests {
     }
 
     /// Registers a call and returns its request, or `None` if too many are in progress.
-    fn accept(&mut self, id: RequestId, call: Ask, now: Time) -> Option<Request> {
-        let Ask { hops, lasts: timeout, believed: epochs, request } = call;
+    fn accept(&mut self, id: RequestId, call: PeerRequest, now: Time) -> Option<Request> {
+        let PeerRequest { hops, lasts: timeout, believed: epochs, request } = call;
         if !hops.hold() {
             self.miscounted_hops = Some(hops);
         }
@@ -197,7 +205,7 @@ impl InboundRequests {
         };
         if recency.is_gt() {
             let (topic, number) = (partition.topic.clone(), partition.number);
-            let hint = Told { topic, number, route: route.clone() };
+            let hint = RouteHint { topic, number, route: route.clone() };
             request.route_hints.insert(route.partition, hint);
         }
         recency

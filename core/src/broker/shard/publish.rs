@@ -3,8 +3,8 @@
 use super::peer_request::Location;
 use super::sibling::SiblingPurpose;
 use super::{InputContext, Shard};
-use crate::broker::admission::{Waiting, source};
-use crate::broker::log::Submission;
+use crate::broker::admission::{QueuedPublishes, source};
+use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Request, target_of};
 use crate::error::Refused;
 use crate::ids::{PartitionId, Source};
@@ -15,7 +15,7 @@ impl Shard {
     pub(super) fn publish(
         &mut self,
         reply: ReplyTo,
-        message: Submission,
+        message: PublishRequest,
         ctx: &mut InputContext<'_>,
     ) {
         let Some(id) = target_of(&self.view, &message) else {
@@ -40,10 +40,10 @@ impl Shard {
     pub(super) fn admit(
         &mut self,
         partition: PartitionId,
-        messages: Vec<(ReplyTo, Submission)>,
+        messages: Vec<(ReplyTo, PublishRequest)>,
         ctx: &mut InputContext<'_>,
     ) {
-        if self.admission.is_open(self.resources.ledger.in_flight)
+        if self.admission.is_open(self.resources.budget.in_flight)
             || self.resources.disk == DiskSpace::Full
             || source(&messages) == Source::NODE
             || !self.partitions.contains(partition)
@@ -51,18 +51,18 @@ impl Shard {
             return self.append(partition, messages, ctx);
         }
         self.resources.counters.queued += messages.len() as u64;
-        let queued = Waiting { partition, messages };
-        if let Err((queued, error)) = self.admission.wait(queued, ctx.now) {
+        let queued = QueuedPublishes { partition, messages };
+        if let Err((queued, error)) = self.admission.enqueue(queued, ctx.now) {
             self.shed(queued, &error, ctx);
         }
     }
 
     /// Appends queued publishes in fair-share order while the admission window is open.
     pub(super) fn drain_admission(&mut self, ctx: &mut InputContext<'_>) {
-        let budget = &self.resources.ledger;
-        self.admission.observe(ctx.now, budget.entered, budget.in_flight);
-        while let Some(Waiting { partition, messages }) =
-            self.admission.next(self.resources.ledger.in_flight)
+        let budget = &self.resources.budget;
+        self.admission.observe(ctx.now, budget.submitted, budget.in_flight);
+        while let Some(QueuedPublishes { partition, messages }) =
+            self.admission.next(self.resources.budget.in_flight)
         {
             self.append(partition, messages, ctx);
         }
@@ -70,7 +70,7 @@ impl Shard {
 
     /// Rejects publishes that have been in the admission queue for too long.
     pub(super) fn shed_expired(&mut self, ctx: &mut InputContext<'_>) {
-        while let Some((queued, error)) = self.admission.give_up(ctx.now.since_start) {
+        while let Some((queued, error)) = self.admission.pop_expired(ctx.now.since_start) {
             self.shed(queued, &error, ctx);
         }
     }
@@ -78,11 +78,11 @@ impl Shard {
     /// Publishes an event if the load level has changed.
     pub(super) fn publish_load_event(&mut self, ctx: &mut InputContext<'_>) {
         if let Some(event) = self.admission.announce(ctx.now) {
-            self.publish(ReplyTo::Nobody, event, ctx);
+            self.publish(ReplyTo::Discard, event, ctx);
         }
     }
 
-    fn shed(&mut self, queued: Waiting, error: &Refused, ctx: &mut InputContext<'_>) {
+    fn shed(&mut self, queued: QueuedPublishes, error: &Refused, ctx: &mut InputContext<'_>) {
         self.resources.counters.shed += queued.messages.len() as u64;
         for (reply, _) in queued.messages {
             self.reject(reply, error.clone(), ctx);
@@ -92,7 +92,7 @@ impl Shard {
     fn append(
         &mut self,
         id: PartitionId,
-        messages: Vec<(ReplyTo, Submission)>,
+        messages: Vec<(ReplyTo, PublishRequest)>,
         ctx: &mut InputContext<'_>,
     ) {
         if self.partitions.contains(id) {

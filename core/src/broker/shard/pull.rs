@@ -14,7 +14,7 @@ use super::watchers::WatcherId;
 use super::{InputContext, Shard};
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Request, Response};
-use crate::broker::routing::errands::{Leader, Purpose, Trip};
+use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
 use crate::cluster::event::Report;
 use crate::error::Refused;
 use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
@@ -218,7 +218,7 @@ impl Shard {
         let wait = Duration::ZERO;
         match source {
             PullSource::Shard(shard) if shard == self.id => {
-                self.poll_local(ReplyTo::Own(id), &subscription, count_max, ctx);
+                self.poll_local(ReplyTo::Pull(id), &subscription, count_max, ctx);
             }
             PullSource::Shard(to) => {
                 let request = Request::Pull { subscription, count_max, wait };
@@ -227,9 +227,9 @@ impl Shard {
             }
             PullSource::Node(disk) => {
                 let request = Request::Pull { subscription, count_max, wait };
-                let leader = Leader { disk, believed: Vec::new() };
-                let retry = Trip::new(ctx.now.since_start + REMOTE_POLL_WAIT);
-                self.start_forward(Purpose::Pull(id), request, leader, retry, ctx);
+                let leader = ForwardTarget { disk, believed: Vec::new() };
+                let retry = RetryState::new(ctx.now.since_start + REMOTE_POLL_WAIT);
+                self.start_forward(ForwardPurpose::Pull(id), request, leader, retry, ctx);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::pull_state::{ActivePull, PullSource};
 use super::{InputContext, Shard};
 use crate::broker::request::ReplyTo;
-use crate::broker::routing::errands::Leader;
+use crate::broker::routing::forwarder::ForwardTarget;
 use crate::ids::{DiskId, RequestId, SubscriptionId};
 
 /// The time for which a watched node holds the request while it has no messages.
@@ -25,7 +25,7 @@ impl Shard {
         if let Some(id) =
             self.forwarder.start_watch(subscription, node, REMOTE_WATCH_DURATION, allocate_id)
         {
-            self.send_attempt(id, Leader { disk: node, believed: Vec::new() }, ctx);
+            self.send_attempt(id, ForwardTarget { disk: node, believed: Vec::new() }, ctx);
         }
     }
 
@@ -58,7 +58,7 @@ impl Shard {
         if self.client_pulls_of(&subscription).is_empty() || !self.view.nodes.contains_key(&node) {
             self.forwarder.remove_watch(id, subscription, node);
         } else {
-            self.send_attempt(id, Leader { disk: node, believed: Vec::new() }, ctx);
+            self.send_attempt(id, ForwardTarget { disk: node, believed: Vec::new() }, ctx);
         }
     }
 

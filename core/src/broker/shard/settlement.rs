@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::peer_request::Location;
 use super::sibling::SiblingPurpose;
 use super::{Completion, InputContext, Shard, check_limit};
-use crate::broker::request::{AckToken, ReplyTo, Request, Response, Verdict};
-use crate::broker::routing::errands::{Leader, Purpose, Trip};
-use crate::broker::routing::{ROUTE_WAIT, VERDICTS_MAX};
+use crate::broker::request::{AckToken, ReplyTo, Request, Response, Settlement};
+use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
+use crate::broker::routing::{ROUTE_WAIT, SETTLEMENTS_MAX};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, SubscriptionId};
 
@@ -56,7 +56,7 @@ impl Shard {
         reply: ReplyTo,
         subscription: &SubscriptionId,
         tokens: Vec<AckToken>,
-        settlement: Verdict,
+        settlement: Settlement,
         ctx: &mut InputContext<'_>,
     ) {
         if self.settle_requests.is_full() {
@@ -79,14 +79,14 @@ impl Shard {
         id: RequestId,
         subscription: &SubscriptionId,
         tokens: Vec<AckToken>,
-        settlement: Verdict,
-        retry: Option<Trip>,
+        settlement: Settlement,
+        retry: Option<RetryState>,
         ctx: &mut InputContext<'_>,
     ) {
         let Some(reply) = self.settle_requests.reply_to(id) else { return };
         let mut routed = self.settle_local(reply, subscription, tokens, settlement, retry, ctx);
         self.hold_settlement(id, &routed.settled_in, ctx);
-        let had_unknown_attempt = retry.is_some_and(|retry| retry.doubtful);
+        let had_unknown_attempt = retry.is_some_and(|retry| retry.in_doubt);
         self.settle_requests.record_routed(id, &mut routed, had_unknown_attempt);
         let request = |tokens| {
             let subscription = subscription.clone();
@@ -101,8 +101,8 @@ impl Shard {
         }
         if let Some(retry) = retry {
             for (disk, RemoteTokens { tokens, epochs }) in routed.nodes {
-                let leader = Leader { disk, believed: epochs.into_iter().collect() };
-                self.start_forward(Purpose::Tokens(id), request(tokens), leader, retry, ctx);
+                let leader = ForwardTarget { disk, believed: epochs.into_iter().collect() };
+                self.start_forward(ForwardPurpose::Tokens(id), request(tokens), leader, retry, ctx);
             }
         }
         let completion = self.settle_requests.take_completed(id);
@@ -115,11 +115,11 @@ impl Shard {
         reply: ReplyTo,
         subscription: &SubscriptionId,
         tokens: Vec<AckToken>,
-        settlement: Verdict,
-        retry: Option<Trip>,
+        settlement: Settlement,
+        retry: Option<RetryState>,
         ctx: &mut InputContext<'_>,
     ) -> RoutedTokens {
-        let is_forwarded = retry.is_none_or(|retry| retry.is_peers);
+        let is_forwarded = retry.is_none_or(|retry| retry.is_from_peer);
         let mut routed = RoutedTokens::default();
         for token in tokens {
             let location = self.locate(token.partition, reply);
@@ -202,11 +202,11 @@ impl SettleRequests {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("settle requests", self.pending.len(), VERDICTS_MAX)
+        check_limit("settle requests", self.pending.len(), SETTLEMENTS_MAX)
     }
 
     fn is_full(&self) -> bool {
-        self.pending.len() >= VERDICTS_MAX
+        self.pending.len() >= SETTLEMENTS_MAX
     }
 
     fn insert(&mut self, id: RequestId, reply: ReplyTo) {

@@ -1,11 +1,11 @@
 //! Inputs from storage: completed reads and seeks, and changes in free disk space.
 
 use super::{InputContext, Shard};
-use crate::broker::context::{Asked, Desk, Reading};
+use crate::broker::context::{Context, PendingRead, ReadPurpose};
 use crate::broker::log::Record;
 use crate::broker::partition::Partition;
 use crate::broker::request::Response;
-use crate::error::{Refused, Unreadable};
+use crate::error::{ReadFailure, Refused};
 use crate::ids::{Offset, ReadId, SubscriptionId};
 use crate::state_machine::DiskSpace;
 
@@ -18,7 +18,7 @@ impl Shard {
         for id in self.partitions.ids() {
             self.with_partition(id, ctx, |partition, ctx| {
                 partition.plan_archiving(ctx);
-                partition.start_burials(ctx);
+                partition.start_dead_letters(ctx);
             });
         }
     }
@@ -26,22 +26,22 @@ impl Shard {
     pub(super) fn on_read_done(
         &mut self,
         read: ReadId,
-        result: Result<Vec<Record>, Unreadable>,
+        result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut InputContext<'_>,
     ) {
         self.finish_read(read, ctx, |partition, purpose, is_remote, ctx| {
-            partition.read_done(purpose, is_remote, result, ctx);
+            partition.on_read_done(purpose, is_remote, result, ctx);
         });
     }
 
     pub(super) fn on_seek_done(
         &mut self,
         read: ReadId,
-        result: Result<Option<Offset>, Unreadable>,
+        result: Result<Option<Offset>, ReadFailure>,
         ctx: &mut InputContext<'_>,
     ) {
         self.finish_read(read, ctx, |partition, purpose, is_remote, ctx| {
-            partition.sought(purpose, is_remote, result, ctx);
+            partition.on_seek_done(purpose, is_remote, result, ctx);
         });
     }
 
@@ -50,10 +50,10 @@ impl Shard {
         &mut self,
         read: ReadId,
         ctx: &mut InputContext<'_>,
-        deliver: impl FnOnce(&mut Partition, Reading, bool, &mut Desk<'_>),
+        deliver: impl FnOnce(&mut Partition, ReadPurpose, bool, &mut Context<'_>),
     ) {
         let pending = self.resources.reads.remove(&read).expect("a read or seek completes once");
-        let Asked { partition: id, what: purpose, is_recalled: is_remote } = pending;
+        let PendingRead { partition: id, purpose, is_remote } = pending;
         if self.partitions.contains(id) {
             self.with_partition(id, ctx, |partition, ctx| {
                 deliver(partition, purpose, is_remote, ctx);
@@ -62,27 +62,29 @@ impl Shard {
             self.abort_read(&purpose, ctx);
         }
         self.init_deferred_cursors(ctx);
-        self.resources.desk(ctx.now, ctx.effects).scan_put_off();
+        self.resources.context(ctx.now, ctx.effects).start_deferred_scans();
     }
 
     /// Responds to a read whose partition was removed while the read was in flight.
-    fn abort_read(&mut self, purpose: &Reading, ctx: &mut InputContext<'_>) {
+    fn abort_read(&mut self, purpose: &ReadPurpose, ctx: &mut InputContext<'_>) {
         match purpose {
-            Reading::Fetch(fetch) | Reading::FetchFrom(fetch, _) => {
+            ReadPurpose::Fetch(fetch) | ReadPurpose::FetchSeek(fetch, _) => {
                 self.reject(fetch.reply, Refused::NotReady, ctx);
             }
-            Reading::Pull(pull) => self.respond(pull.reply, Response::Pulled(Vec::new()), ctx),
-            Reading::Begin(..) | Reading::Bury(_) | Reading::Carry(_) | Reading::Entries { .. } => {
-            }
+            ReadPurpose::Pull(pull) => self.respond(pull.reply, Response::Pulled(Vec::new()), ctx),
+            ReadPurpose::CursorSeek(..)
+            | ReadPurpose::DeadLetter(_)
+            | ReadPurpose::Carry(_)
+            | ReadPurpose::Entries { .. } => {}
         }
     }
 
     /// Creates the cursors that were deferred because too many reads were in flight.
     fn init_deferred_cursors(&mut self, ctx: &mut InputContext<'_>) {
-        while let Some((partition, id)) = self.resources.next_put_off() {
+        while let Some((partition, id)) = self.resources.next_deferred_seek() {
             self.with_partition(partition, ctx, |partition, ctx| {
-                if let Some(subscription) = ctx.bench.view.subscriptions.get(&id).cloned() {
-                    partition.fix_cursor(&subscription, ctx);
+                if let Some(subscription) = ctx.resources.view.subscriptions.get(&id).cloned() {
+                    partition.ensure_cursor(&subscription, ctx);
                 }
             });
         }

@@ -63,7 +63,7 @@ impl Shard {
         let Some(subscription) = view.subscriptions.get(id) else { return };
         for metadata in view.partitions_of(subscription) {
             self.with_partition(metadata.id, ctx, |partition, ctx| {
-                partition.fix_cursor(subscription, ctx);
+                partition.ensure_cursor(subscription, ctx);
             });
         }
     }
@@ -74,7 +74,7 @@ impl Shard {
         let Some(subscription) = view.subscriptions.get(id) else { return };
         for metadata in view.partitions_of(subscription) {
             self.with_partition(metadata.id, ctx, |partition, ctx| {
-                partition.begin_late(subscription, ctx);
+                partition.create_cursor_on_pull(subscription, ctx);
             });
         }
     }
@@ -121,9 +121,9 @@ impl Shard {
         self.partitions.open(metadata, node, self.resources.options.thresholds());
         let early_message = self.partitions.take_early_message(id);
         self.with_partition(id, ctx, |partition, ctx| {
-            partition.adopt(metadata.clone(), node, ctx);
+            partition.on_metadata(metadata.clone(), node, ctx);
             if let Some((from, message)) = early_message {
-                partition.received(from, message, ctx);
+                partition.on_replica_message(from, message, ctx);
             }
         });
     }
@@ -132,7 +132,7 @@ impl Shard {
     fn remove_partition(&mut self, id: PartitionId, ctx: &mut InputContext<'_>) {
         self.watchers.remove_partition(id);
         if let Some(partition) = self.partitions.remove(id) {
-            partition.dissolve(&mut self.resources.desk(ctx.now, ctx.effects));
+            partition.remove(&mut self.resources.context(ctx.now, ctx.effects));
         }
     }
 
@@ -182,7 +182,7 @@ impl Shard {
         for metadata in self.view.clone().partitions_of(old) {
             self.with_partition(metadata.id, ctx, |partition, ctx| partition.drop_cursor(id, ctx));
         }
-        self.resources.put_off.retain(|(_, other)| other != id);
+        self.resources.deferred_seeks.retain(|(_, other)| other != id);
         self.watchers.remove_subscription(id);
         self.reject_pulls_of(id, ctx);
     }

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use super::wishes::{CREATIONS_MAX, Subscribing, create};
-use super::{CREATE_AGAIN, Control};
+use super::admin::{CREATIONS_MAX, PendingSubscribe, propose_default_topic};
+use super::{CREATE_RETRY_INTERVAL, Control};
 use crate::cluster::creation::CreationPolicy;
 use crate::cluster::event::ControlEffect;
 use crate::cluster::metadata::{Change, RestoredTopic};
@@ -41,14 +41,14 @@ impl Control {
         if known || self.creating.len() >= CREATIONS_MAX {
             return;
         }
-        self.creating.insert(name.clone(), self.now + CREATE_AGAIN);
+        self.creating.insert(name.clone(), self.now + CREATE_RETRY_INTERVAL);
         if self.registered() {
-            effects.push(create(name));
+            effects.push(propose_default_topic(name));
         }
     }
 
     /// Checks a new subscription, and the topics that it would create.
-    pub(super) fn check_subscribe(&self, wanted: &Subscribing) -> Result<(), Refused> {
+    pub(super) fn check_subscribe(&self, wanted: &PendingSubscribe) -> Result<(), Refused> {
         let named = wanted.topics.iter().filter_map(TopicPattern::plain);
         let missing: Vec<_> = named.filter(|name| !self.view.topics.contains_key(name)).collect();
         missing.iter().try_for_each(|name| self.policy.check_auto_create(name))?;
@@ -77,7 +77,7 @@ impl Control {
         if new.is_empty() {
             return Ok(());
         }
-        for waiting in self.changing.values() {
+        for waiting in self.pending_changes.values() {
             if let Change::ConfigureTopic { name, .. }
             | Change::RestoreTopic { topic: RestoredTopic { name, .. }, .. } = &waiting.change
                 && is_new(name)
@@ -85,7 +85,7 @@ impl Control {
                 new.insert(name.clone());
             }
         }
-        let patterns = self.undecided_subscribes().flat_map(|waiting| &waiting.topics);
+        let patterns = self.uncommitted_subscribes().flat_map(|waiting| &waiting.topics);
         new.extend(patterns.filter_map(TopicPattern::plain).filter(is_new));
         self.policy.check_topics(self.view.topics.len() + self.creating.len() + new.len())
     }
@@ -100,17 +100,17 @@ impl Control {
         if new.is_empty() {
             return Ok(());
         }
-        for waiting in self.changing.values() {
+        for waiting in self.pending_changes.values() {
             if let Change::RestoreTopic { topic, .. } = &waiting.change {
                 new.extend(topic.subscribers.iter().map(|one| &one.id).filter(is_new));
             }
         }
-        new.extend(self.undecided_subscribes().map(|waiting| &waiting.subscription));
+        new.extend(self.uncommitted_subscribes().map(|waiting| &waiting.subscription));
         self.policy.check_subscriptions(self.view.subscriptions.len() + new.len())
     }
 
-    fn undecided_subscribes(&self) -> impl Iterator<Item = &Subscribing> {
-        let waiting = self.subscribing.values();
+    fn uncommitted_subscribes(&self) -> impl Iterator<Item = &PendingSubscribe> {
+        let waiting = self.pending_subscribes.values();
         waiting.filter(|one| !self.view.subscriptions.contains_key(&one.subscription))
     }
 }

@@ -2,51 +2,54 @@
 //! metadata log, publishes each new view to the shards, and runs the controller while the node is
 //! the Raft leader.
 
-mod beats;
-mod beginnings;
+mod admin;
 mod creation;
-mod enrolment;
-mod farewell;
+mod expiry;
+mod heartbeat;
+mod registration;
 mod replicas;
-mod unused;
-mod wishes;
+mod shutdown;
+mod start_offsets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use beats::HEARTBEAT_INTERVAL;
-pub use enrolment::{JOIN_INTERVAL, REFUSAL_PATIENCE};
-pub use farewell::FAREWELL_WAIT;
-pub use wishes::{
-    CHANGE_WAIT, CHANGES_MAX, CREATIONS_MAX, EARLY_MAX, SUBSCRIBE_WAIT, SUBSCRIBES_MAX,
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::control::*;
+pub use admin::{
+    CHANGE_WAIT, CHANGES_MAX, CREATIONS_MAX, DEFERRED_REQUESTS_MAX, SUBSCRIBE_WAIT, SUBSCRIBES_MAX,
 };
+pub use heartbeat::HEARTBEAT_INTERVAL;
+pub use registration::{JOIN_INTERVAL, REFUSAL_PATIENCE};
+pub use shutdown::HANDOVER_TIMEOUT;
 
-use self::beginnings::{CURIOUS_MAX, Curious, Fixed};
-use self::enrolment::Enrolment;
-use self::farewell::Farewell;
-use self::replicas::Replicas;
-use self::wishes::{Changing, Early, Subscribing, create, refuse};
 use super::controller::{Controller, is_registered};
 use super::creation::CreationPolicy;
 use super::event::{ControlEffect, ControlInput, ControlResponse};
+use super::liveness::LivenessMap;
 use super::message::ControlMessage;
 use super::metadata::{Change, Registration, View};
 use super::time::{ClusterClock, VoterClocks};
-use super::verdicts::Verdicts;
 use crate::digest::Digest;
 use crate::error::Refused;
 use crate::ids::{Boot, ClusterId, DiskId, RequestId, SubscriptionId, TopicName};
-use crate::state_machine::{Broken, DiskSpace, Machine};
+use crate::state_machine::{DiskSpace, InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
+use admin::{PendingChange, PendingSubscribe, ReceivedRequest, propose_default_topic, reject};
+use registration::PendingRegistration;
+use replicas::ReplicaRequests;
+use shutdown::ControlledShutdown;
+use start_offsets::{CommittedStarts, REMOTE_WAITERS_MAX, RemoteWaiter};
 
 /// The retry interval for proposing a topic that was requested and does not exist yet.
-const CREATE_AGAIN: Duration = Duration::from_secs(1);
+const CREATE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The initial state of a control machine.
 #[derive(Debug)]
-pub struct ControlSeed {
+pub struct ControlInit {
     /// The registration of this node and boot.
     pub said: Registration,
     /// The id of the cluster to bootstrap; `None` if the node joins a cluster or already belongs to
@@ -66,45 +69,45 @@ pub struct ControlSeed {
 /// requests hold, and so do the controller's.
 #[derive(Debug)]
 pub struct Control {
-    said: Registration,
-    founds: Option<ClusterId>,
+    registration: Registration,
+    bootstrap_cluster: Option<ClusterId>,
     view: Arc<View>,
     controller: Controller,
-    enrolment: Enrolment,
-    verdicts: Arc<Verdicts>,
+    joining: PendingRegistration,
+    liveness: Arc<LivenessMap>,
     /// The time of the next tick; `None` on an idle single node.
     tick_at: Option<Time>,
     /// The time of the next heartbeat.
-    beat_at: Time,
+    heartbeat_at: Time,
     /// The time of the next correction of cluster time.
     correct_at: Time,
     /// The last time at which a voter reported being the active controller.
-    led_at: Option<Time>,
+    controller_seen_at: Option<Time>,
     space: DiskSpace,
     policy: CreationPolicy,
     failed: bool,
     /// Requests that wait for this boot's registration, in arrival order.
-    early: VecDeque<Early>,
+    deferred: VecDeque<ReceivedRequest>,
     /// Topics that were requested and do not exist yet, each with the time of its next proposal.
     creating: BTreeMap<TopicName, Time>,
-    subscribing: BTreeMap<RequestId, Subscribing>,
+    pending_subscribes: BTreeMap<RequestId, PendingSubscribe>,
     deadlines: BTreeSet<(Time, RequestId)>,
     /// The partitions that have committed each subscription's start offset.
-    fixed: Fixed,
+    committed_starts: CommittedStarts,
     /// Other nodes that wait for start offsets to be committed.
-    curious: BTreeMap<(SubscriptionId, DiskId), Curious>,
-    changing: BTreeMap<RequestId, Changing>,
-    replicas: Replicas,
+    remote_waiters: BTreeMap<(SubscriptionId, DiskId), RemoteWaiter>,
+    pending_changes: BTreeMap<RequestId, PendingChange>,
+    replicas: ReplicaRequests,
     /// The controlled shutdown, if one is in progress.
-    farewell: Option<Farewell>,
+    shutdown: Option<ControlledShutdown>,
     clock: ClusterClock,
     clocks: VoterClocks,
     /// The last use of each subscription on this node during this boot.
-    used: BTreeMap<SubscriptionId, WallTime>,
+    last_used: BTreeMap<SubscriptionId, WallTime>,
     /// The time of the next sweep for expired subscriptions.
     sweep_at: Option<Time>,
     /// The first sweep of the current period in which this node is the active controller.
-    removes_since: Option<WallTime>,
+    expiring_since: Option<WallTime>,
     /// The number of messages from other nodes that were invalid or stale.
     ignored: u64,
     /// The time of the current input.
@@ -114,112 +117,118 @@ pub struct Control {
 impl Control {
     /// Creates a control machine from the state on disk. It starts registering when first woken.
     #[must_use]
-    pub fn recover(seed: ControlSeed) -> Self {
-        let ControlSeed { said, founds, view, origin, newest } = seed;
-        let mut controller = Controller::new(said.disk);
-        controller.adopt(&view, origin);
+    pub fn recover(init: ControlInit) -> Self {
+        let ControlInit { said: registration, founds: bootstrap_cluster, view, origin, newest } =
+            init;
+        let mut controller = Controller::new(registration.disk);
+        controller.on_view(&view, origin);
         Self {
-            said,
-            founds,
+            registration,
+            bootstrap_cluster,
             view,
             controller,
-            enrolment: Enrolment::default(),
-            verdicts: Arc::default(),
+            joining: PendingRegistration::default(),
+            liveness: Arc::default(),
             tick_at: Some(Time(0)),
-            beat_at: Time(0),
+            heartbeat_at: Time(0),
             correct_at: Time(0),
-            led_at: None,
+            controller_seen_at: None,
             space: DiskSpace::Free,
             policy: CreationPolicy::default(),
             failed: false,
-            early: VecDeque::new(),
+            deferred: VecDeque::new(),
             creating: BTreeMap::new(),
-            subscribing: BTreeMap::new(),
+            pending_subscribes: BTreeMap::new(),
             deadlines: BTreeSet::new(),
-            fixed: Fixed::default(),
-            curious: BTreeMap::new(),
-            changing: BTreeMap::new(),
-            replicas: Replicas::default(),
-            farewell: None,
+            committed_starts: CommittedStarts::default(),
+            remote_waiters: BTreeMap::new(),
+            pending_changes: BTreeMap::new(),
+            replicas: ReplicaRequests::default(),
+            shutdown: None,
             clock: ClusterClock::new(origin),
             clocks: VoterClocks::after(newest),
-            used: BTreeMap::new(),
+            last_used: BTreeMap::new(),
             sweep_at: None,
-            removes_since: None,
+            expiring_since: None,
             ignored: 0,
             now: origin.since_start,
         }
     }
 
     /// Switches to a newer view, which results from one change or from a snapshot.
-    fn adopt(&mut self, view: Arc<View>, now: Now, effects: &mut Vec<ControlEffect>) {
+    fn set_view(&mut self, view: Arc<View>, now: Now, effects: &mut Vec<ControlEffect>) {
         assert!(view.version >= self.view.version, "the metadata version must not decrease");
         self.view = view.clone();
-        self.controller.adopt(&self.view, now);
-        self.check_standing(effects);
-        self.begin(now, effects);
-        let waits = is_registered(&view, &self.said) && !self.registered();
+        self.controller.on_view(&self.view, now);
+        self.halt_if_superseded(effects);
+        self.try_start(now, effects);
+        let waits = is_registered(&view, &self.registration) && !self.registered();
         effects.push(if waits { ControlEffect::Meet(view) } else { ControlEffect::Show(view) });
-        self.answer_joins(now, effects);
+        self.complete_joins(now, effects);
     }
 
     /// Advances the pending requests after the view has changed.
-    fn adopted(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
-        self.plan_sweep();
-        self.take_leave(now, effects);
-        self.answer_subscribed(effects);
-        self.ask_begun(now, effects);
+    fn after_view_change(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        self.schedule_sweep();
+        self.advance_shutdown(now, effects);
+        self.complete_subscribes(effects);
+        self.query_starts(now, effects);
         if self.registered() {
-            self.serve_early(now, effects);
+            self.serve_deferred(now, effects);
         }
     }
 
     /// Starts serving if this boot is registered and was only waiting for cluster time.
-    fn begin_late(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
-        if self.begin(now, effects) {
+    fn start_if_time_known(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        if self.try_start(now, effects) {
             effects.push(ControlEffect::Show(self.view.clone()));
-            self.adopted(now, effects);
+            self.after_view_change(now, effects);
         }
     }
 
     /// Handles a snapshot that replaces changes this node has not seen individually. Clients whose
     /// changes were among them get an unknown outcome at their deadline.
-    fn installed(&mut self, view: Arc<View>, now: Now, effects: &mut Vec<ControlEffect>) {
-        self.adopt(view, now, effects);
+    fn on_snapshot_installed(
+        &mut self,
+        view: Arc<View>,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        self.set_view(view, now, effects);
         let view = &self.view;
         self.creating.retain(|name, _| !view.topics.contains_key(name));
-        self.fixed.retain(view);
-        self.used.retain(|id, _| view.subscriptions.contains_key(id));
-        self.adopted(now, effects);
+        self.committed_starts.retain(view);
+        self.last_used.retain(|id, _| view.subscriptions.contains_key(id));
+        self.after_view_change(now, effects);
     }
 
-    fn decided(
+    fn on_change_committed(
         &mut self,
         change: &Change,
         view: Arc<View>,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
-        self.adopt(view, now, effects);
+        self.set_view(view, now, effects);
         if let Change::CreateTopic { name, .. } = change {
             self.creating.remove(name);
         }
         if let Change::Unsubscribe { id, .. } = change
             && !self.view.subscriptions.contains_key(id)
         {
-            self.fixed.remove(id);
-            self.used.remove(id);
+            self.committed_starts.remove(id);
+            self.last_used.remove(id);
         }
-        let decided = self.changing.extract_if(.., |_, waiting| waiting.change == *change);
-        for (id, Changing { change, deadline }) in decided.collect::<Vec<_>>() {
+        let completed = self.pending_changes.extract_if(.., |_, waiting| waiting.change == *change);
+        for (id, PendingChange { change, deadline }) in completed.collect::<Vec<_>>() {
             self.deadlines.remove(&(deadline, id));
             let response = self.outcome(&change);
             effects.push(ControlEffect::Reply { id, response });
         }
-        self.adopted(now, effects);
+        self.after_view_change(now, effects);
     }
 
-    fn heard(
+    fn on_message(
         &mut self,
         from: (DiskId, Boot),
         message: ControlMessage,
@@ -227,75 +236,79 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         match message {
-            ControlMessage::Heartbeat(beat) => self.beaten(from, &beat, now, effects),
-            ControlMessage::HeartbeatAnswer(answer) => {
-                self.beat_answered(from.0, &answer, now, effects);
+            ControlMessage::Heartbeat(heartbeat) => {
+                self.on_heartbeat(from, &heartbeat, now, effects)
             }
-            ControlMessage::Join { said, cluster, via } => {
-                self.asked_to_join(from, said, (cluster, via), now, effects);
+            ControlMessage::HeartbeatAnswer(answer) => {
+                self.on_heartbeat_response(from.0, &answer, now, effects);
+            }
+            ControlMessage::Join { said: registration, cluster, via } => {
+                self.on_join_request(from, registration, (cluster, via), now, effects);
             }
             ControlMessage::JoinAnswer { disk, boot, answer } => {
-                self.join_answered((disk, boot), answer, now, effects);
+                self.on_join_response((disk, boot), answer, now, effects);
             }
-            ControlMessage::AskBegun(asked) => self.asked_begun(from.0, asked, now, effects),
-            ControlMessage::Begun(begun) => self.begun(begun, now, effects),
-            ControlMessage::AskLogEnds(ask) => self.asked_log_ends(from.0, ask, effects),
-            ControlMessage::LogEnds(ends) => self.log_ends_told(from.0, ends, now, effects),
-            ControlMessage::Complaint(complaint) => self.complained(from.0, &complaint),
-            ControlMessage::Farewell => self.controller.bid_farewell(from, now),
+            ControlMessage::AskBegun(request) => {
+                self.on_starts_request(from.0, request, now, effects)
+            }
+            ControlMessage::Begun(begun) => self.on_starts_response(begun, now, effects),
+            ControlMessage::AskLogEnds(ask) => self.on_log_ends_request(from.0, ask, effects),
+            ControlMessage::LogEnds(ends) => self.on_log_ends_response(from.0, ends, now, effects),
+            ControlMessage::Complaint(report) => self.on_replica_report(from.0, &report),
+            ControlMessage::Farewell => self.controller.on_shutdown_announced(from, now),
             ControlMessage::Rebalance => self.controller.failover().rebalance(),
         }
     }
 
     /// Runs the periodic work. Messages that arrived earlier have been handled by now.
     fn tick(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
-        self.check_standing(effects);
+        self.halt_if_superseded(effects);
         self.correct_time(now, effects);
-        self.begin_late(now, effects);
-        self.beat(now, effects);
-        self.enrol(now, effects);
+        self.start_if_time_known(now, effects);
+        self.send_heartbeats(now, effects);
+        self.try_register(now, effects);
         let time = self.clock.at(now);
         self.controller.decide(&self.view, now, time, effects);
-        self.say_again(now, effects);
-        self.take_leave(now, effects);
+        self.retry_reports(now, effects);
+        self.advance_shutdown(now, effects);
         if self.registered() {
-            for (name, again) in &mut self.creating {
-                if *again <= now.since_start {
-                    *again = now.since_start + CREATE_AGAIN;
-                    effects.push(create(name.clone()));
+            for (name, retry_at) in &mut self.creating {
+                if *retry_at <= now.since_start {
+                    *retry_at = now.since_start + CREATE_RETRY_INTERVAL;
+                    effects.push(propose_default_topic(name.clone()));
                 }
             }
         }
-        self.tick_at = self.rhythm().map(|rhythm| now.since_start + rhythm);
+        self.tick_at = self.tick_interval().map(|interval| now.since_start + interval);
     }
 
     /// Schedules a tick if one is needed and none is scheduled.
-    fn keep_rhythm(&mut self) {
-        if self.tick_at.is_none() && self.rhythm().is_some() {
+    fn ensure_tick_scheduled(&mut self) {
+        if self.tick_at.is_none() && self.tick_interval().is_some() {
             self.tick_at = Some(self.now);
         }
     }
 
-    fn wake(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+    fn on_wake(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         if self.tick_at.is_some_and(|at| at <= now.since_start) {
             self.tick(now, effects);
         }
-        let is_late = |early: &mut Early| early.deadline() <= now.since_start;
-        while let Some(Early { id, .. }) = self.early.pop_front_if(is_late) {
-            refuse(id, Refused::NotReady, effects);
+        let is_late = |deferred: &mut ReceivedRequest| deferred.deadline() <= now.since_start;
+        while let Some(ReceivedRequest { id, .. }) = self.deferred.pop_front_if(is_late) {
+            reject(id, Refused::NotReady, effects);
         }
         while let Some(&(deadline, id)) = self.deadlines.first() {
             if deadline > now.since_start {
                 break;
             }
             self.deadlines.pop_first();
-            self.subscribing.remove(&id);
-            self.changing.remove(&id);
+            self.pending_subscribes.remove(&id);
+            self.pending_changes.remove(&id);
             effects.push(ControlEffect::Reply { id, response: ControlResponse::Unknown });
         }
-        self.ask_begun(now, effects);
-        self.take_leave(now, effects);
-        self.propose_adjustments(now, effects);
+        self.query_starts(now, effects);
+        self.advance_shutdown(now, effects);
+        self.propose_isr_changes(now, effects);
         if self.sweep_at.is_some_and(|at| at <= now.since_start) {
             self.sweep(now, effects);
         }
@@ -310,39 +323,44 @@ impl Machine for Control {
         if self.failed {
             return;
         }
-        crate::zoo::sit(self.said.disk.0);
+        crate::zoo::sit(self.registration.disk.0);
         self.now = now.since_start;
         if let Some(at) = self.tick_at {
-            self.controller.was_late(now.since_start.since(at), now);
+            self.controller.on_late_wake(now.since_start.since(at), now);
         }
         match input {
-            ControlInput::Requested { id, request } => self.requested(id, request, now, effects),
+            ControlInput::Requested { id, request } => self.on_request(id, request, now, effects),
             ControlInput::Decided { index, change, view } => {
-                assert_eq!(index, view.version, "the view must be the result of the committed change");
-                self.decided(&change, view, now, effects);
+                assert_eq!(
+                    index, view.version,
+                    "the view must be the result of the committed change"
+                );
+                self.on_change_committed(&change, view, now, effects);
             }
-            ControlInput::Installed { view } => self.installed(view, now, effects),
+            ControlInput::Installed { view } => self.on_snapshot_installed(view, now, effects),
             ControlInput::Raft(status) => {
                 let known = self.controller.status();
                 let leads = status.leader.is_some();
                 let is_new = leads && (known.term, known.leader) != (status.term, status.leader);
-                self.controller.raft(status, &self.view, now);
+                self.controller.on_raft_status(status, &self.view, now);
                 if is_new {
-                    self.propose_to_next();
+                    self.requeue_proposals();
                 }
                 self.tick(now, effects);
             }
-            ControlInput::Heard { from, message } => self.heard(from, message, now, effects),
-            ControlInput::Judged(verdicts) => self.verdicts = verdicts,
-            ControlInput::Reported { from: _, report } => self.reported(report, now, effects),
+            ControlInput::Heard { from, message } => self.on_message(from, message, now, effects),
+            ControlInput::Judged(liveness) => self.liveness = liveness,
+            ControlInput::Reported { from: _, report } => {
+                self.on_shard_report(report, now, effects)
+            }
             ControlInput::DiskSpace(space) => {
                 self.space = space;
-                self.controller.is_full(space == DiskSpace::Full);
+                self.controller.set_disk_full(space == DiskSpace::Full);
             }
             ControlInput::DiskFailed => self.failed = true,
-            ControlInput::Woke => self.wake(now, effects),
+            ControlInput::Woke => self.on_wake(now, effects),
         }
-        self.keep_rhythm();
+        self.ensure_tick_scheduled();
     }
 
     fn wakeup(&self) -> Option<Time> {
@@ -350,32 +368,38 @@ impl Machine for Control {
             return None;
         }
         let deadline = self.deadlines.first().map(|&(deadline, _)| deadline);
-        let early = self.early.front().map(Early::deadline);
-        let ask = self.next_ask_begun();
+        let deferred = self.deferred.front().map(ReceivedRequest::deadline);
+        let ask = self.next_start_query_at();
         let adjust = self.replicas.wakeup();
-        let next = [deadline, early, ask, adjust, self.sweep_at, self.tick_at, self.leaves_by()];
+        let next =
+            [deadline, deferred, ask, adjust, self.sweep_at, self.tick_at, self.shutdown_wakeup()];
         next.into_iter().flatten().min()
     }
 
     fn digest(&self, hash: &mut Digest) {
-        (self.view.fingerprint(), self.tick_at, self.failed, self.subscribing.len()).hash(hash);
+        (self.view.fingerprint(), self.tick_at, self.failed, self.pending_subscribes.len())
+            .hash(hash);
         (self.controller.status(), self.clock, self.ignored).hash(hash);
     }
 
-    fn check(&self) -> Result<(), Broken> {
-        let broken = |detail| Broken { invariant: "BoundsHold", detail };
-        self.controller.check().map_err(broken)?;
-        self.replicas.check().map_err(broken)?;
+    fn check(&self) -> Result<(), InvariantViolation> {
+        let violation = |detail| InvariantViolation { invariant: "BoundsHold", detail };
+        self.controller.check().map_err(violation)?;
+        self.replicas.check().map_err(violation)?;
         let bounds = [
-            ("pending subscribe requests", self.subscribing.len(), SUBSCRIBES_MAX),
+            ("pending subscribe requests", self.pending_subscribes.len(), SUBSCRIBES_MAX),
             ("pending topic creations", self.creating.len(), CREATIONS_MAX),
-            ("requests waiting for registration", self.early.len(), EARLY_MAX),
-            ("nodes waiting for start offsets", self.curious.len(), CURIOUS_MAX),
-            ("pending metadata changes", self.changing.len(), CHANGES_MAX),
-            ("deadlines", self.deadlines.len(), self.subscribing.len() + self.changing.len()),
+            ("requests waiting for registration", self.deferred.len(), DEFERRED_REQUESTS_MAX),
+            ("nodes waiting for start offsets", self.remote_waiters.len(), REMOTE_WAITERS_MAX),
+            ("pending metadata changes", self.pending_changes.len(), CHANGES_MAX),
+            (
+                "deadlines",
+                self.deadlines.len(),
+                self.pending_subscribes.len() + self.pending_changes.len(),
+            ),
         ];
         match bounds.iter().find(|(_, len, max)| len > max) {
-            Some((what, len, max)) => Err(broken(format!("{len} {what}; the limit is {max}"))),
+            Some((what, len, max)) => Err(violation(format!("{len} {what}; the limit is {max}"))),
             None => Ok(()),
         }
     }

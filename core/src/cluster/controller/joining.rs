@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::Controller;
 use crate::cluster::event::ControlEffect;
-use crate::cluster::message::{JoinRefused, Joined, MemberAddress};
-use crate::cluster::metadata::{Change, Registration, Unfit, View};
+use crate::cluster::message::{JoinError, Joined, MemberAddress};
+use crate::cluster::metadata::{Change, Registration, RegistrationError, View};
 use crate::ids::{Boot, ClusterId, DiskId};
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
@@ -15,11 +15,11 @@ use crate::zoo::{Bug, planted};
 /// The maximum number of pending registrations.
 pub const JOINS_MAX: usize = 1_000;
 /// The time for which a pending registration is kept. By then its node has retried.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+const PENDING_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The recipient of a registration's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cluster) enum Asker {
+pub(in crate::cluster) enum JoinRequester {
     /// This node, which is registering itself.
     Me,
     /// The joining node, or the node that forwarded its request, with that node's boot.
@@ -28,33 +28,33 @@ pub(in crate::cluster) enum Asker {
 
 /// The outcome of a registration.
 #[derive(Debug)]
-pub(in crate::cluster) enum Outcome {
+pub(in crate::cluster) enum JoinOutcome {
     Joined(Joined),
-    Refused(JoinRefused),
+    Refused(JoinError),
     /// The registration cannot be decided now, and the node should retry.
-    Later,
+    Retry,
 }
 
 #[derive(Debug)]
-struct Join {
-    said: Registration,
-    asker: Asker,
+struct PendingJoin {
+    registration: Registration,
+    requester: JoinRequester,
     /// The time at which this entry expires.
     until: Time,
 }
 
 /// The registrations that were proposed and have not committed yet.
 #[derive(Debug, Default)]
-pub(super) struct Joins {
-    waiting: BTreeMap<DiskId, Join>,
+pub(super) struct PendingJoins {
+    waiting: BTreeMap<DiskId, PendingJoin>,
 }
 
-impl Joins {
+impl PendingJoins {
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
     }
 
-    pub(super) fn forget(&mut self, now: Time) {
+    pub(super) fn expire(&mut self, now: Time) {
         self.waiting.retain(|_, join| join.until > now);
     }
 
@@ -68,57 +68,59 @@ impl Controller {
     /// [`Controller::take_decided_joins`] returns it later.
     pub(in crate::cluster) fn join(
         &mut self,
-        said: &Registration,
+        registration: &Registration,
         cluster: Option<ClusterId>,
-        asker: Asker,
+        requester: JoinRequester,
         (view, now, time): (&View, Now, Option<u64>),
         effects: &mut Vec<ControlEffect>,
-    ) -> Option<Outcome> {
-        if let Some(joined) = already(view, said, time) {
+    ) -> Option<JoinOutcome> {
+        if let Some(joined) = outcome_if_registered(view, registration, time) {
             return Some(joined);
         }
         if let (Some(theirs), Some(ours)) = (cluster, view.cluster)
             && theirs != ours
         {
-            return Some(Outcome::Refused(JoinRefused::OtherCluster(theirs, ours)));
+            return Some(JoinOutcome::Refused(JoinError::OtherCluster(theirs, ours)));
         }
         // A single node does not tick, so old entries are expired here.
-        self.joins.forget(now.since_start);
-        let waits = self.joins.waiting.get(&said.disk);
-        if waits.is_some_and(|join| join.said == *said) {
+        self.joins.expire(now.since_start);
+        let pending = self.joins.waiting.get(&registration.disk);
+        if pending.is_some_and(|join| join.registration == *registration) {
             return None;
         }
         // The first node to register gets the bootstrap node's Raft id, so no other node may be
         // first. The joining node is admitted on a retry.
-        if view.nodes.is_empty() && !matches!(asker, Asker::Me) {
-            return Some(Outcome::Later);
+        if view.nodes.is_empty() && !matches!(requester, JoinRequester::Me) {
+            return Some(JoinOutcome::Retry);
         }
-        let unfit = view.unfit(said);
-        let is_known = view.nodes.contains_key(&said.disk);
+        let error = view.unfit(registration);
+        let is_known = view.nodes.contains_key(&registration.disk);
         let mut replaced = None;
-        match unfit {
+        match error {
             None => {}
-            Some(Unfit::Unfounded) => return Some(Outcome::Later),
-            Some(Unfit::Name(other)) if !self.lives(other, now) => {
-                let alone = view.alone_on(other);
+            Some(RegistrationError::Unfounded) => return Some(JoinOutcome::Retry),
+            Some(RegistrationError::Name(other)) if !self.is_alive(other, now) => {
+                let alone = view.partitions_lost_with(other);
                 if alone > 0 {
-                    let refused = JoinRefused::HoldsAlone(said.name.clone(), alone);
-                    return Some(Outcome::Refused(refused));
+                    let refused = JoinError::HoldsAlone(registration.name.clone(), alone);
+                    return Some(JoinOutcome::Refused(refused));
                 }
                 if is_known && !view.can_spare(other) {
-                    return Some(Outcome::Refused(JoinRefused::NameNeeded(said.name.clone())));
+                    return Some(JoinOutcome::Refused(JoinError::NameNeeded(
+                        registration.name.clone(),
+                    )));
                 }
                 replaced = view.nodes.get(&other).map(|node| (other, node.boot));
             }
-            Some(unfit) => return refused(view, said, &unfit).map(Outcome::Refused),
+            Some(error) => return join_error(view, registration, &error).map(JoinOutcome::Refused),
         }
-        if let Some(copied) = self.copied(view, said, now) {
-            return Some(Outcome::Refused(copied));
+        if let Some(copied) = self.copied_directory_error(view, registration, now) {
+            return Some(JoinOutcome::Refused(copied));
         }
         if self.joins.waiting.len() >= JOINS_MAX {
-            return Some(Outcome::Later);
+            return Some(JoinOutcome::Retry);
         }
-        let by = said.clone();
+        let by = registration.clone();
         let changes = match replaced {
             // A registered node takes over another node's name, so the cluster shrinks by one.
             Some((disk, boot)) if is_known => {
@@ -128,70 +130,81 @@ impl Controller {
             None => vec![Change::Register(by)],
         };
         effects.extend(changes.into_iter().map(ControlEffect::Decide));
-        let until = now.since_start + ANSWER_WAIT;
-        self.joins.waiting.insert(said.disk, Join { said: said.clone(), asker, until });
+        let until = now.since_start + PENDING_JOIN_TIMEOUT;
+        self.joins.waiting.insert(
+            registration.disk,
+            PendingJoin { registration: registration.clone(), requester, until },
+        );
         None
     }
 
     /// Removes and returns the pending registrations that `view` has decided.
-    pub(in crate::cluster) fn settled(
+    pub(in crate::cluster) fn take_decided_joins(
         &mut self,
         view: &View,
         time: Option<u64>,
-    ) -> Vec<(DiskId, Boot, Asker, Outcome)> {
-        let mut settled = Vec::new();
+    ) -> Vec<(DiskId, Boot, JoinRequester, JoinOutcome)> {
+        let mut decided = Vec::new();
         self.joins.waiting.retain(|disk, join| {
-            let verdict = already(view, &join.said, time).or_else(|| {
+            let outcome = outcome_if_registered(view, &join.registration, time).or_else(|| {
                 // A name that is still taken may be about to be released.
-                let unfit = view.unfit(&join.said);
-                let unfit = unfit.filter(|unfit| !matches!(unfit, Unfit::Name(_)));
-                unfit.and_then(|unfit| refused(view, &join.said, &unfit)).map(Outcome::Refused)
+                let error = view.unfit(&join.registration);
+                let error = error.filter(|error| !matches!(error, RegistrationError::Name(_)));
+                error
+                    .and_then(|error| join_error(view, &join.registration, &error))
+                    .map(JoinOutcome::Refused)
             });
-            match verdict {
+            match outcome {
                 None => true,
-                Some(verdict) => {
-                    settled.push((*disk, join.said.boot, join.asker, verdict));
+                Some(outcome) => {
+                    decided.push((*disk, join.registration.boot, join.requester, outcome));
                     false
                 }
             }
         });
-        settled
+        decided
     }
 
     /// Returns an error if the previous boot of this disk id is still alive at another address.
-    fn copied(&self, view: &View, said: &Registration, now: Now) -> Option<JoinRefused> {
-        let node = view.nodes.get(&said.disk)?;
-        let lives = said.disk != self.me && self.lives(said.disk, now);
-        let is_copied = lives && node.address != said.address && !planted(Bug::CopiesTakenIn);
-        is_copied.then_some(JoinRefused::Copied(node.address))
+    fn copied_directory_error(
+        &self,
+        view: &View,
+        registration: &Registration,
+        now: Now,
+    ) -> Option<JoinError> {
+        let node = view.nodes.get(&registration.disk)?;
+        let is_alive = registration.disk != self.me && self.is_alive(registration.disk, now);
+        let is_copied =
+            is_alive && node.address != registration.address && !planted(Bug::CopiesTakenIn);
+        is_copied.then_some(JoinError::Copied(node.address))
     }
 
-    fn lives(&self, disk: DiskId, now: Now) -> bool {
+    fn is_alive(&self, disk: DiskId, now: Now) -> bool {
         disk == self.me || self.sessions.is_live(disk, now)
     }
 }
 
 /// Returns the success outcome if this boot is already registered. Any node may send it.
-pub(in crate::cluster) fn already(
+pub(in crate::cluster) fn outcome_if_registered(
     view: &View,
-    said: &Registration,
+    registration: &Registration,
     time: Option<u64>,
-) -> Option<Outcome> {
-    is_registered(view, said).then(|| joined(view, said, time))
+) -> Option<JoinOutcome> {
+    is_registered(view, registration).then(|| joined_outcome(view, registration, time))
 }
 
 /// Returns whether the metadata has registered exactly this boot and process.
-pub(in crate::cluster) fn is_registered(view: &View, said: &Registration) -> bool {
-    let node = view.nodes.get(&said.disk);
-    node.is_some_and(|node| node.boot == said.boot && node.run == said.run)
+pub(in crate::cluster) fn is_registered(view: &View, registration: &Registration) -> bool {
+    let node = view.nodes.get(&registration.disk);
+    node.is_some_and(|node| node.boot == registration.boot && node.run == registration.run)
 }
 
-fn joined(view: &View, said: &Registration, time: Option<u64>) -> Outcome {
+fn joined_outcome(view: &View, registration: &Registration, time: Option<u64>) -> JoinOutcome {
     let address = |(disk, node): (&DiskId, &std::sync::Arc<crate::cluster::metadata::Node>)| {
         MemberAddress { node: node.id, disk: *disk, address: node.address }
     };
-    Outcome::Joined(Joined {
-        node: view.nodes[&said.disk].id,
+    JoinOutcome::Joined(Joined {
+        node: view.nodes[&registration.disk].id,
         cluster: view.cluster.expect("nodes register only after the cluster is bootstrapped"),
         index: view.version,
         time,
@@ -201,16 +214,22 @@ fn joined(view: &View, said: &Registration, time: Option<u64>) -> Outcome {
 
 /// Converts a registration error to the error for the joining node; `None` before the cluster is
 /// bootstrapped.
-fn refused(view: &View, said: &Registration, unfit: &Unfit) -> Option<JoinRefused> {
-    Some(match unfit {
-        Unfit::Unfounded => return None,
-        Unfit::Retired => JoinRefused::Retired,
-        Unfit::Boot(known) => JoinRefused::OldBoot { asked: said.boot, known: *known },
-        Unfit::Name(other) => {
-            JoinRefused::NameTaken(said.name.clone(), view.nodes.get(other)?.address)
+fn join_error(
+    view: &View,
+    registration: &Registration,
+    error: &RegistrationError,
+) -> Option<JoinError> {
+    Some(match error {
+        RegistrationError::Unfounded => return None,
+        RegistrationError::Retired => JoinError::Retired,
+        RegistrationError::Boot(known) => {
+            JoinError::OldBoot { asked: registration.boot, known: *known }
         }
-        Unfit::Full => JoinRefused::Full,
-        Unfit::Level(level) => JoinRefused::Level(*level),
-        Unfit::Range => JoinRefused::Range,
+        RegistrationError::Name(other) => {
+            JoinError::NameTaken(registration.name.clone(), view.nodes.get(other)?.address)
+        }
+        RegistrationError::Full => JoinError::Full,
+        RegistrationError::Level(level) => JoinError::Level(*level),
+        RegistrationError::Range => JoinError::Range,
     })
 }

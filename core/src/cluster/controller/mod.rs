@@ -13,18 +13,19 @@ mod voters;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::controller::*;
 pub use failover::{
-    ASKED_MAX, BALANCE_AFTER, BALANCE_INTERVAL, COMPLAINTS_MAX, Failover, LOG_ENDS_WAIT,
-    LOG_ENDS_WAIT_MAX, MOVES_MAX, REPLACE_AFTER, Remedy, SLOW_ELECTION_INTERVAL, SLOW_REST,
+    BALANCE_AFTER, BALANCE_INTERVAL, Failover, FailoverAction, LOG_ENDS_PARTITIONS_MAX,
+    LOG_ENDS_WAIT, LOG_ENDS_WAIT_MAX, MOVES_MAX, REPLACE_AFTER, REPLICA_REPORTS_MAX,
+    SLOW_ELECTION_INTERVAL, SLOW_NODE_COOLDOWN,
 };
 pub use joining::JOINS_MAX;
-pub(super) use joining::{Asker, Outcome, already, is_registered};
+pub(super) use joining::{JoinOutcome, JoinRequester, is_registered, outcome_if_registered};
 pub use sessions::{LATENESS_MAX, SILENCE_MAX, STEADY_MIN};
 pub use voters::{VOTERS_MAX, voters_wanted};
 
-use self::joining::Joins;
-use self::sessions::Sessions;
-use self::voters::Peer;
 use super::consensus::{RaftChange, RaftStatus};
 use super::event::{ControlEffect, SessionStatus};
 use super::message::{ControlMessage, Heartbeat};
@@ -32,6 +33,9 @@ use super::metadata::{Change, FEATURE_LEVEL, Leaving, NODES_MAX, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
+use joining::PendingJoins;
+use sessions::Sessions;
+use voters::Peer;
 
 /// The maximum age of the last quorum acknowledgement for the controller to act.
 pub const QUORUM_AGE_MAX: Duration = Duration::from_millis(600);
@@ -39,15 +43,15 @@ pub const QUORUM_AGE_MAX: Duration = Duration::from_millis(600);
 pub const TICK: Duration = Duration::from_millis(50);
 /// The time for which the first expired session waits for others, so that one change covers all.
 /// The last heartbeats of nodes that failed together lie within one heartbeat interval.
-const GATHER: Duration = Duration::from_millis(200);
+const FAILURE_BATCH_WINDOW: Duration = Duration::from_millis(200);
 /// The time without heartbeats after which a voter is replaced.
 pub const VOTER_LOST: Duration = Duration::from_secs(30);
 /// The maximum number of entries by which a learner may lag to become a voter.
 const CATCH_UP_MAX: u64 = 100;
 /// The retry interval for a decision that does not appear in the metadata.
-const AGAIN: Duration = Duration::from_secs(1);
+const DECISION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The retry interval for a Raft membership change that does not appear in the status.
-const RECONFIGURE_AGAIN: Duration = Duration::from_secs(5);
+const RECONFIGURE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A decision that was proposed and is not in the metadata yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,8 +59,8 @@ enum Decision {
     Fail(DiskId, Boot),
     Revive(DiskId, Boot),
     Retire(DiskId, Boot),
-    Fill(DiskId, Boot, bool),
-    Raise(u32),
+    DiskFull(DiskId, Boot, bool),
+    RaiseLevel(u32),
 }
 
 /// This node's controller. It exists on every node, and tracks sessions on every voter, leader or
@@ -69,13 +73,13 @@ pub(super) struct Controller {
     me: DiskId,
     status: RaftStatus,
     sessions: Sessions,
-    joins: Joins,
+    joins: PendingJoins,
     /// Whether this node is a voter, and so receives heartbeats.
-    listens: bool,
+    is_voter: bool,
     /// Whether this node's disk is full.
     is_full: bool,
     /// The pending decisions, each with its retry time.
-    decided: BTreeMap<Decision, Time>,
+    pending: BTreeMap<Decision, Time>,
     /// Elects partition leaders and reassigns replicas.
     failover: Failover,
     /// The Raft status before a pending membership change, and the retry time.
@@ -88,10 +92,10 @@ impl Controller {
             me,
             status: RaftStatus::default(),
             sessions: Sessions::default(),
-            joins: Joins::default(),
-            listens: false,
+            joins: PendingJoins::default(),
+            is_voter: false,
             is_full: false,
-            decided: BTreeMap::new(),
+            pending: BTreeMap::new(),
             failover: Failover::default(),
             reconfiguring: None,
         }
@@ -106,77 +110,82 @@ impl Controller {
     }
 
     /// Handles a new Raft status.
-    pub(super) fn raft(&mut self, status: RaftStatus, view: &View, now: Now) {
+    pub(super) fn on_raft_status(&mut self, status: RaftStatus, view: &View, now: Now) {
         let was_ready = self.status.is_leader_ready;
         let is_other_term = self.status.term != status.term;
         self.status = status;
         if !self.status.is_leader_ready || is_other_term || !was_ready {
             // Proposals from an earlier term have either committed or been lost.
-            self.decided.clear();
+            self.pending.clear();
             self.failover.clear();
             self.reconfiguring = None;
         }
         if !self.status.is_leader_ready {
             self.joins.clear();
         }
-        self.listen(view, now);
+        self.update_voter_role(view, now);
     }
 
     /// Starts tracking sessions when this node becomes a voter.
-    fn listen(&mut self, view: &View, now: Now) {
+    fn update_voter_role(&mut self, view: &View, now: Now) {
         let id = view.nodes.get(&self.me).map(|node| node.id);
         let votes = id.is_some_and(|id| self.status.voters.contains(&id));
-        if votes && !self.listens {
-            self.sessions.begin(view, now);
+        if votes && !self.is_voter {
+            self.sessions.reset(view, now);
         }
-        self.listens = votes;
+        self.is_voter = votes;
     }
 
     /// Handles a new metadata view.
-    pub(super) fn adopt(&mut self, view: &View, now: Now) {
-        self.listen(view, now);
-        self.sessions.meet(view, now);
+    pub(super) fn on_view(&mut self, view: &View, now: Now) {
+        self.update_voter_role(view, now);
+        self.sessions.sync_with_view(view, now);
     }
 
     /// Compensates for this machine having been woken `late`.
-    pub(super) fn was_late(&mut self, late: Duration, now: Now) {
+    pub(super) fn on_late_wake(&mut self, late: Duration, now: Now) {
         if late > LATENESS_MAX {
-            self.sessions.set_back(late, now);
+            self.sessions.extend(late, now);
         }
     }
 
     /// Records a heartbeat. Returns `false` if it is not from a registered boot.
-    pub(super) fn hear(&mut self, from: (DiskId, Boot), beat: &Heartbeat, now: Now) -> bool {
-        self.sessions.hear(from, beat, now)
+    pub(super) fn on_heartbeat(
+        &mut self,
+        from: (DiskId, Boot),
+        heartbeat: &Heartbeat,
+        now: Now,
+    ) -> bool {
+        self.sessions.on_heartbeat(from, heartbeat, now)
     }
 
     /// Records whether this node's disk is full.
-    pub(super) fn is_full(&mut self, is_full: bool) {
+    pub(super) fn set_disk_full(&mut self, is_full: bool) {
         self.is_full = is_full;
     }
 
     /// Handles a controlled shutdown: declares the boot failed without waiting for its session to
     /// expire.
-    pub(super) fn bid_farewell(&mut self, (disk, boot): (DiskId, Boot), now: Now) {
+    pub(super) fn on_shutdown_announced(&mut self, (disk, boot): (DiskId, Boot), now: Now) {
         if planted(Bug::FarewellUnheard) {
             return;
         }
-        let is_known = self.sessions.end(disk, boot);
+        let is_known = self.sessions.mark_shutting_down(disk, boot);
         let leads = self.status.is_leader_ready;
-        if is_known && leads && self.once(Decision::Fail(disk, boot), now) {
+        if is_known && leads && self.mark_pending(Decision::Fail(disk, boot), now) {
             self.failover.fail([(disk, boot)]);
         }
     }
 
     /// Returns whether all other live nodes have applied the metadata up to `index`.
-    pub(super) fn others_have(&self, index: ChangeIndex, view: &View) -> bool {
+    pub(super) fn others_have_applied(&self, index: ChangeIndex, view: &View) -> bool {
         let is_up = |disk: &DiskId| view.nodes.get(disk).is_some_and(|node| node.down.is_none());
         let mut others = self.sessions.iter().filter(|(disk, _)| **disk != self.me && is_up(disk));
         others.all(|(_, session)| session.applied >= index)
     }
 
     /// Returns whether this node may act as the controller now.
-    pub(super) fn acts(&self, view: &View, now: Now) -> bool {
+    pub(super) fn is_active(&self, view: &View, now: Now) -> bool {
         let me = view.nodes.get(&self.me).map(|node| node.id);
         // Heartbeats go only to voters, so a leader that is no longer a voter receives none.
         let votes = me.is_none_or(|me| self.status.voters.contains(&me));
@@ -199,53 +208,55 @@ impl Controller {
         time: WallTime,
         effects: &mut Vec<ControlEffect>,
     ) {
-        self.decided.retain(|_, again| *again > now.since_start);
-        self.joins.forget(now.since_start);
-        if !self.acts(view, now) || !view.nodes.contains_key(&self.me) {
+        self.pending.retain(|_, retry_at| *retry_at > now.since_start);
+        self.joins.expire(now.since_start);
+        if !self.is_active(view, now) || !view.nodes.contains_key(&self.me) {
             return;
         }
-        self.fail(view, now);
-        self.fill(view, now, effects);
+        self.detect_failures(view, now);
+        self.update_full_disks(view, now, effects);
         self.fail_over(view, now, time, effects);
         self.revive(view, now, effects);
         self.retire(view, now, effects);
-        self.raise(view, now, effects);
+        self.raise_feature_level(view, now, effects);
         self.reconfigure(view, now, effects);
     }
 
     /// Records a decision as pending. Returns `false` if it already is.
-    fn once(&mut self, decision: Decision, now: Now) -> bool {
-        let is_new = !self.decided.contains_key(&decision);
+    fn mark_pending(&mut self, decision: Decision, now: Now) -> bool {
+        let is_new = !self.pending.contains_key(&decision);
         if is_new {
-            self.decided.insert(decision, now.since_start + AGAIN);
+            self.pending.insert(decision, now.since_start + DECISION_RETRY_INTERVAL);
         }
         is_new
     }
 
     /// Finds the nodes whose sessions have expired, to be declared failed in one change.
-    fn fail(&mut self, view: &View, now: Now) {
+    fn detect_failures(&mut self, view: &View, now: Now) {
         let up = view.nodes.iter().filter(|(disk, node)| node.down.is_none() && **disk != self.me);
         let aged = up.filter_map(|(disk, node)| {
             let decision = Decision::Fail(*disk, node.boot);
             let age = self.sessions.age(*disk, now)?;
-            (!self.decided.contains_key(&decision)).then_some((*disk, node.boot, age))
+            (!self.pending.contains_key(&decision)).then_some((*disk, node.boot, age))
         });
-        let silent: Vec<(DiskId, Boot, Duration)> =
-            aged.filter(|(_, _, age)| *age >= SILENCE_MAX - GATHER).collect();
-        let due: Vec<(DiskId, Boot)> = silent
+        let unresponsive: Vec<(DiskId, Boot, Duration)> =
+            aged.filter(|(_, _, age)| *age >= SILENCE_MAX - FAILURE_BATCH_WINDOW).collect();
+        let due: Vec<(DiskId, Boot)> = unresponsive
             .iter()
             .filter(|(_, _, age)| *age >= SILENCE_MAX)
             .map(|(disk, boot, _)| (*disk, *boot))
             .collect();
-        let oldest = silent.iter().map(|(_, _, age)| *age).max().unwrap_or_default();
-        if due.is_empty() || due.len() < silent.len() && oldest < SILENCE_MAX + GATHER {
+        let oldest = unresponsive.iter().map(|(_, _, age)| *age).max().unwrap_or_default();
+        if due.is_empty()
+            || due.len() < unresponsive.len() && oldest < SILENCE_MAX + FAILURE_BATCH_WINDOW
+        {
             return;
         }
         if planted(Bug::FailsWhenReplaced) && oldest < REPLACE_AFTER {
             return;
         }
         for &(disk, boot) in &due {
-            self.once(Decision::Fail(disk, boot), now);
+            self.mark_pending(Decision::Fail(disk, boot), now);
         }
         self.failover.fail(due);
     }
@@ -258,30 +269,34 @@ impl Controller {
         time: WallTime,
         effects: &mut Vec<ControlEffect>,
     ) {
-        let mut remedies = Vec::new();
-        self.failover.decide(view, now.since_start, time, &mut remedies);
-        let asker = self.me;
-        effects.extend(remedies.into_iter().map(|remedy| match remedy {
-            Remedy::Decide(change) => ControlEffect::Decide(change),
-            Remedy::Ask { to, ask } if to == asker => ControlEffect::AskShards { asker, ask },
-            Remedy::Ask { to, ask } => {
-                ControlEffect::Send { to, run: None, message: ControlMessage::AskLogEnds(ask) }
+        let mut actions = Vec::new();
+        self.failover.decide(view, now.since_start, time, &mut actions);
+        let requester = self.me;
+        effects.extend(actions.into_iter().map(|action| match action {
+            FailoverAction::Decide(change) => ControlEffect::Decide(change),
+            FailoverAction::Ask { to, ask: request } if to == requester => {
+                ControlEffect::AskShards { asker: requester, ask: request }
+            }
+            FailoverAction::Ask { to, ask: request } => {
+                ControlEffect::Send { to, run: None, message: ControlMessage::AskLogEnds(request) }
             }
         }));
     }
 
     /// Proposes a change for the nodes whose disks have become full or have free space again.
-    fn fill(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
+    fn update_full_disks(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         for is_full in [true, false] {
-            let says = |disk| match disk == self.me {
+            let reported = |disk| match disk == self.me {
                 true => Some(self.is_full),
                 false => self.sessions.is_full(disk),
             };
             let others = view.nodes.iter().filter(|(_, node)| node.is_full != is_full);
-            let changed = others.filter(|(disk, _)| says(**disk) == Some(is_full));
+            let changed = others.filter(|(disk, _)| reported(**disk) == Some(is_full));
             let mut nodes: Vec<(DiskId, Boot)> =
                 changed.map(|(disk, node)| (*disk, node.boot)).collect();
-            nodes.retain(|&(disk, boot)| self.once(Decision::Fill(disk, boot, is_full), now));
+            nodes.retain(|&(disk, boot)| {
+                self.mark_pending(Decision::DiskFull(disk, boot, is_full), now)
+            });
             if !nodes.is_empty() {
                 effects.push(ControlEffect::Decide(Change::Fill { nodes, is_full }));
             }
@@ -290,13 +305,13 @@ impl Controller {
 
     fn revive(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         let down = view.nodes.iter().filter(|(_, node)| node.down.is_some());
-        let back = |(disk, boot): &(DiskId, Boot)| {
-            let is_here = *disk == self.me && !self.sessions.has_ended(*disk);
+        let is_back = |(disk, boot): &(DiskId, Boot)| {
+            let is_here = *disk == self.me && !self.sessions.is_shutting_down(*disk);
             is_here || self.sessions.is_steady(*disk, *boot, now)
         };
         let mut nodes: Vec<(DiskId, Boot)> =
-            down.map(|(disk, node)| (*disk, node.boot)).filter(back).collect();
-        nodes.retain(|&(disk, boot)| self.once(Decision::Revive(disk, boot), now));
+            down.map(|(disk, node)| (*disk, node.boot)).filter(is_back).collect();
+        nodes.retain(|&(disk, boot)| self.mark_pending(Decision::Revive(disk, boot), now));
         if !nodes.is_empty() {
             effects.push(ControlEffect::Decide(Change::Revive { nodes }));
         }
@@ -306,15 +321,15 @@ impl Controller {
     /// no data that other nodes lack or was given up by the operator.
     fn retire(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         for (&disk, node) in &view.nodes {
-            let may_go = node.leaving.is_some_and(|how| match how {
+            let may_retire = node.leaving.is_some_and(|how| match how {
                 Leaving::Empty => view.partitions_held(disk) == 0,
-                Leaving::AtOnce => self.hears_heirs(view, disk, now),
+                Leaving::AtOnce => self.isr_peers_are_fresh(view, disk, now),
                 Leaving::GivenUp => true,
             });
             let (boot, votes) = (node.boot, self.status.voters.contains(&node.id));
-            if may_go
+            if may_retire
                 && !votes
-                && self.once(Decision::Retire(disk, boot), now)
+                && self.mark_pending(Decision::Retire(disk, boot), now)
                 && view.can_spare(disk)
             {
                 effects.push(ControlEffect::Decide(Change::Retire { disk, boot }));
@@ -324,26 +339,26 @@ impl Controller {
 
     /// Returns whether all live nodes that share an ISR with `disk` have a fresh heartbeat. A node
     /// without one may have lost its disk; it will soon send a heartbeat or be declared failed.
-    fn hears_heirs(&self, view: &View, disk: DiskId, now: Now) -> bool {
-        let members = view.held_by(disk).flat_map(|held| held.members());
-        let mut heirs = members.filter(|heir| *heir != disk && view.is_up(*heir));
-        heirs.all(|heir| heir == self.me || self.sessions.is_fresh(heir, now))
+    fn isr_peers_are_fresh(&self, view: &View, disk: DiskId, now: Now) -> bool {
+        let members = view.held_by(disk).flat_map(|partition| partition.members());
+        let mut peers = members.filter(|peer| *peer != disk && view.is_up(*peer));
+        peers.all(|peer| peer == self.me || self.sessions.is_fresh(peer, now))
     }
 
-    fn raise(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
+    fn raise_feature_level(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
         let common = view.nodes.values().map(|node| node.level).min().unwrap_or(0);
         let level = common.min(FEATURE_LEVEL);
-        if level > view.level && self.once(Decision::Raise(level), now) {
+        if level > view.level && self.mark_pending(Decision::RaiseLevel(level), now) {
             effects.push(ControlEffect::Decide(Change::Raise { level }));
         }
     }
 
     /// Moves the Raft membership one step towards its target.
     fn reconfigure(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
-        if let Some((before, again)) = &self.reconfiguring {
+        if let Some((before, retry_at)) = &self.reconfiguring {
             let same = before.voters == self.status.voters
                 && before.learners.keys().eq(self.status.learners.keys());
-            if same && *again > now.since_start {
+            if same && *retry_at > now.since_start {
                 return;
             }
         }
@@ -351,32 +366,33 @@ impl Controller {
         if self.status.is_joint {
             return;
         }
-        let change = self.admit(view).or_else(|| self.dismiss(view));
-        let change = change.or_else(|| self.elect_voters(view, now).map(RaftChange::Voters));
+        let change = self.learner_to_add(view).or_else(|| self.learner_to_remove(view));
+        let change = change.or_else(|| self.choose_voters(view, now).map(RaftChange::Voters));
         if let Some(change) = change {
-            self.reconfiguring = Some((self.status.clone(), now.since_start + RECONFIGURE_AGAIN));
+            self.reconfiguring =
+                Some((self.status.clone(), now.since_start + RECONFIGURE_RETRY_INTERVAL));
             effects.push(ControlEffect::Reconfigure(change));
         }
     }
 
-    fn has(&self, id: NodeId) -> bool {
+    fn is_raft_member(&self, id: NodeId) -> bool {
         self.status.voters.contains(&id) || self.status.learners.contains_key(&id)
     }
 
     /// Adds a registered node that does not receive the log yet as a learner.
-    fn admit(&self, view: &View) -> Option<RaftChange> {
-        let (disk, node) = view.nodes.iter().find(|(_, node)| !self.has(node.id))?;
+    fn learner_to_add(&self, view: &View) -> Option<RaftChange> {
+        let (disk, node) = view.nodes.iter().find(|(_, node)| !self.is_raft_member(node.id))?;
         Some(RaftChange::AddLearner { node: node.id, disk: *disk, address: node.address })
     }
 
     /// Removes a learner that is not a node of the cluster.
-    fn dismiss(&self, view: &View) -> Option<RaftChange> {
+    fn learner_to_remove(&self, view: &View) -> Option<RaftChange> {
         let is_node = |id: &NodeId| view.disk_of(*id).is_some_and(|d| view.nodes.contains_key(&d));
-        let stranger = self.status.learners.keys().find(|id| !is_node(id));
-        stranger.map(|id| RaftChange::Remove(*id))
+        let unknown = self.status.learners.keys().find(|id| !is_node(id));
+        unknown.map(|id| RaftChange::Remove(*id))
     }
 
-    fn elect_voters(&self, view: &View, now: Now) -> Option<BTreeSet<NodeId>> {
+    fn choose_voters(&self, view: &View, now: Now) -> Option<BTreeSet<NodeId>> {
         let end = self.status.applied.0;
         let nodes = view.nodes.iter().map(|(disk, node)| {
             let is_me = *disk == self.me;
@@ -391,8 +407,8 @@ impl Controller {
                 is_gone: node.leaving.is_some(),
                 is_caught_up: self.sessions.is_steady(*disk, node.boot, now)
                     && matched.is_some_and(|at| *at > 0 && at.saturating_add(CATCH_UP_MAX) >= end),
-                votes: self.status.voters.contains(&node.id),
-                leads: is_me,
+                is_voter: self.status.voters.contains(&node.id),
+                is_leader: is_me,
             }
         });
         let retired = view.retired.values().filter(|old| self.status.voters.contains(&old.id));
@@ -405,8 +421,8 @@ impl Controller {
                 is_lost: true,
                 is_gone: true,
                 is_caught_up: false,
-                votes: true,
-                leads: false,
+                is_voter: true,
+                is_leader: false,
             })
             .collect();
         // A retired voter counts until it is replaced, so that the number of voters does not drop.
@@ -417,9 +433,9 @@ impl Controller {
     }
 
     /// Returns the sessions for the status API.
-    pub(super) fn shown(&self, now: Now) -> Vec<SessionStatus> {
-        let sessions = self.sessions.iter().filter(|_| self.listens);
-        let shown = sessions.map(|(disk, session)| {
+    pub(super) fn session_statuses(&self, now: Now) -> Vec<SessionStatus> {
+        let sessions = self.sessions.iter().filter(|_| self.is_voter);
+        let statuses = sessions.map(|(disk, session)| {
             // A node sends no heartbeats to itself.
             let is_me = *disk == self.me;
             let age = self.sessions.age(*disk, now).filter(|_| !is_me);
@@ -431,13 +447,13 @@ impl Controller {
                 wall: session.wall,
             }
         });
-        shown.collect()
+        statuses.collect()
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
         let bounds = [
             ("sessions", self.sessions.len(), NODES_MAX),
-            ("pending decisions", self.decided.len(), 6 * NODES_MAX),
+            ("pending decisions", self.pending.len(), 6 * NODES_MAX),
             ("pending joins", self.joins.len(), JOINS_MAX),
         ];
         match bounds.iter().find(|(_, len, max)| len > max) {

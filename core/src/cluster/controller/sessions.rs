@@ -25,7 +25,7 @@ pub(super) struct Session {
     /// The registered boot.
     pub(super) boot: Boot,
     /// The time of the last heartbeat, or initially of the session's creation.
-    heard: Time,
+    last_heartbeat: Time,
     /// The start of the current unbroken run of heartbeats; `None` until the first heartbeat after
     /// the session's creation or after a stall of this machine.
     since: Option<Time>,
@@ -34,7 +34,7 @@ pub(super) struct Session {
     /// The node's wall clock, and the local monotonic time at which it was received.
     pub(super) wall: Option<(WallTime, Time)>,
     /// Whether the node has announced a controlled shutdown.
-    ends: bool,
+    shutting_down: bool,
     /// Whether the node's disk is full.
     is_full: bool,
 }
@@ -58,15 +58,23 @@ pub(super) fn clock(now: Now) -> Time {
 
 impl Sessions {
     /// Matches the sessions to the nodes in `view`. A new session's timeout starts now.
-    pub(super) fn meet(&mut self, view: &View, now: Now) {
+    pub(super) fn sync_with_view(&mut self, view: &View, now: Now) {
         self.sessions.retain(|disk, _| view.nodes.contains_key(disk));
         for (disk, node) in &view.nodes {
             let known = self.sessions.get(disk);
             if known.is_none_or(|session| session.boot < node.boot) {
                 let (boot, heard, since) = (node.boot, clock(now), None);
-                let (applied, wall, ends) = (ChangeIndex::default(), None, false);
+                let (applied, wall, shutting_down) = (ChangeIndex::default(), None, false);
                 let is_full = false;
-                let session = Session { boot, heard, since, applied, wall, ends, is_full };
+                let session = Session {
+                    boot,
+                    last_heartbeat: heard,
+                    since,
+                    applied,
+                    wall,
+                    shutting_down,
+                    is_full,
+                };
                 self.sessions.insert(*disk, session);
             }
         }
@@ -74,54 +82,64 @@ impl Sessions {
 
     /// Restarts all sessions when this node becomes a voter, because it received no heartbeats
     /// before.
-    pub(super) fn begin(&mut self, view: &View, now: Now) {
+    pub(super) fn reset(&mut self, view: &View, now: Now) {
         self.sessions.clear();
-        self.meet(view, now);
+        self.sync_with_view(view, now);
     }
 
     /// Extends all sessions after this machine was woken `late`, because heartbeats may be queued.
     /// The extension does not make any node steady.
-    pub(super) fn set_back(&mut self, late: Duration, now: Now) {
+    pub(super) fn extend(&mut self, late: Duration, now: Now) {
         for session in self.sessions.values_mut() {
-            session.heard = (session.heard + late).min(clock(now)).max(session.heard);
+            session.last_heartbeat =
+                (session.last_heartbeat + late).min(clock(now)).max(session.last_heartbeat);
             session.since = None;
         }
     }
 
     /// Records a heartbeat and returns whether it counted. Only the registered boot counts: any
     /// other may come from a copied directory.
-    pub(super) fn hear(
+    pub(super) fn on_heartbeat(
         &mut self,
         (disk, boot): (DiskId, Boot),
-        beat: &Heartbeat,
+        heartbeat: &Heartbeat,
         now: Now,
     ) -> bool {
         let at = clock(now);
         let Some(session) = self.sessions.get_mut(&disk).filter(|held| held.boot == boot) else {
             return false;
         };
-        let broken = at.since(session.heard) >= SILENCE_MAX;
-        let since = session.since.filter(|_| !broken).unwrap_or(at);
-        let wall = Some((beat.wall, now.since_start));
-        let (applied, is_full, ends) = (beat.applied, beat.is_full, session.ends);
-        *session = Session { boot, heard: at, since: Some(since), applied, wall, ends, is_full };
+        let has_gap = at.since(session.last_heartbeat) >= SILENCE_MAX;
+        let since = session.since.filter(|_| !has_gap).unwrap_or(at);
+        let wall = Some((heartbeat.wall, now.since_start));
+        let (applied, is_full, shutting_down) =
+            (heartbeat.applied, heartbeat.is_full, session.shutting_down);
+        *session = Session {
+            boot,
+            last_heartbeat: at,
+            since: Some(since),
+            applied,
+            wall,
+            shutting_down,
+            is_full,
+        };
         true
     }
 
     /// Records a controlled shutdown. Returns `false` if the boot is not the registered one.
-    pub(super) fn end(&mut self, disk: DiskId, boot: Boot) -> bool {
+    pub(super) fn mark_shutting_down(&mut self, disk: DiskId, boot: Boot) -> bool {
         let session = self.sessions.get_mut(&disk).filter(|session| session.boot == boot);
-        session.map(|session| session.ends = true).is_some()
+        session.map(|session| session.shutting_down = true).is_some()
     }
 
     /// Returns whether the node has announced a controlled shutdown.
-    pub(super) fn has_ended(&self, disk: DiskId) -> bool {
-        self.sessions.get(&disk).is_some_and(|session| session.ends)
+    pub(super) fn is_shutting_down(&self, disk: DiskId) -> bool {
+        self.sessions.get(&disk).is_some_and(|session| session.shutting_down)
     }
 
     /// Returns the time since the node's last heartbeat; `None` if the node is not in the metadata.
     pub(super) fn age(&self, disk: DiskId, now: Now) -> Option<Duration> {
-        self.sessions.get(&disk).map(|session| clock(now).since(session.heard))
+        self.sessions.get(&disk).map(|session| clock(now).since(session.last_heartbeat))
     }
 
     /// Returns whether the node's session has not expired.
@@ -133,17 +151,17 @@ impl Sessions {
     /// session does not count.
     pub(super) fn is_fresh(&self, disk: DiskId, now: Now) -> bool {
         let heard = self.sessions.get(&disk).filter(|session| session.since.is_some());
-        heard.is_some_and(|session| clock(now).since(session.heard) < FRESH_MAX)
+        heard.is_some_and(|session| clock(now).since(session.last_heartbeat) < FRESH_MAX)
     }
 
     /// Returns whether this boot has sent heartbeats without a gap for `STEADY_MIN`, and still
     /// does.
     pub(super) fn is_steady(&self, disk: DiskId, boot: Boot, now: Now) -> bool {
         let session = self.sessions.get(&disk).filter(|session| session.boot == boot);
-        let session = session.filter(|session| !session.ends);
+        let session = session.filter(|session| !session.shutting_down);
         // A single heartbeat, or bursts with gaps between them, do not count.
-        let heard = session.and_then(|session| Some(session.heard.since(session.since?)));
-        self.is_fresh(disk, now) && heard.is_some_and(|span| span >= STEADY_MIN)
+        let heard = session.and_then(|session| Some(session.last_heartbeat.since(session.since?)));
+        self.is_fresh(disk, now) && heard.is_some_and(|duration| duration >= STEADY_MIN)
     }
 
     /// Returns whether the node has reported a full disk; `None` if it has not reported yet.
@@ -166,15 +184,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_given_the_benefit_of_the_doubt_lives_and_was_not_heard() {
+    fn extended_session_is_live_but_not_fresh() {
         let (disk, boot) = (DiskId(1), Boot(1));
         let at = |ms: u64| Now { since_start: Time(ms * 1_000), wall: WallTime(0) };
         let (heard, applied) = (Time(0), ChangeIndex::default());
-        let (since, wall, ends, is_full) = (Some(heard), None, false, false);
-        let session = Session { boot, heard, since, applied, wall, ends, is_full };
+        let (since, wall, shutting_down, is_full) = (Some(heard), None, false, false);
+        let session =
+            Session { boot, last_heartbeat: heard, since, applied, wall, shutting_down, is_full };
         let mut sessions = Sessions { sessions: [(disk, session)].into() };
         assert!(sessions.is_fresh(disk, at(500)) && !sessions.is_fresh(disk, at(600)));
-        sessions.set_back(Duration::from_secs(5), at(5_100));
+        sessions.extend(Duration::from_secs(5), at(5_100));
         assert!(sessions.is_live(disk, at(5_100)) && !sessions.is_fresh(disk, at(5_100)));
     }
 }

@@ -23,8 +23,8 @@ pub(super) struct Peer {
     pub(super) is_gone: bool,
     /// The node's Raft log is nearly up to date.
     pub(super) is_caught_up: bool,
-    pub(super) votes: bool,
-    pub(super) leads: bool,
+    pub(super) is_voter: bool,
+    pub(super) is_leader: bool,
 }
 
 /// Returns the number of voters for a cluster of `nodes`: enough to survive the failure of any
@@ -41,30 +41,30 @@ pub fn voters_wanted(nodes: usize) -> usize {
 /// shrinks, all remaining live voters need a fresh heartbeat: nodes that have just failed were a
 /// minority, but could be a majority of the smaller set.
 pub(super) fn next_voters(nodes: usize, peers: &[Peer]) -> Option<BTreeSet<NodeId>> {
-    let ballot = Ballot { peers };
-    let now: BTreeSet<NodeId> =
-        peers.iter().filter(|peer| peer.votes).map(|peer| peer.id).collect();
+    let planner = VoterPlanner { peers };
+    let current: BTreeSet<NodeId> =
+        peers.iter().filter(|peer| peer.is_voter).map(|peer| peer.id).collect();
     let wanted = voters_wanted(nodes);
-    let resized = if now.len() > wanted {
-        ballot.shrink(now.clone(), wanted)
+    let resized = if current.len() > wanted {
+        planner.shrink(current.clone(), wanted)
     } else {
-        ballot.grow(now.clone(), wanted)
+        planner.grow(current.clone(), wanted)
     };
-    let next = if resized == now {
-        ballot.replace(&now).or_else(|| ballot.balance(&now))?
+    let next = if resized == current {
+        planner.replace(&current).or_else(|| planner.balance(&current))?
     } else {
         resized
     };
-    let is_sure = next.len() >= now.len() || ballot.are_fresh(&next);
-    let may = is_sure && ballot.has_majority(&now) && ballot.has_majority(&next);
-    (next != now && may).then_some(next)
+    let is_confirmed = next.len() >= current.len() || planner.are_fresh(&next);
+    let is_safe = is_confirmed && planner.has_majority(&current) && planner.has_majority(&next);
+    (next != current && is_safe).then_some(next)
 }
 
-struct Ballot<'a> {
+struct VoterPlanner<'a> {
     peers: &'a [Peer],
 }
 
-impl Ballot<'_> {
+impl VoterPlanner<'_> {
     fn has_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
         let live = self.peers.iter().filter(|peer| peer.is_live && voters.contains(&peer.id));
         live.count() * 2 > voters.len()
@@ -94,7 +94,7 @@ impl Ballot<'_> {
     }
 
     /// Returns the candidate whose zone has the fewest voters.
-    fn best(&self, voters: &BTreeSet<NodeId>) -> Option<&Peer> {
+    fn best_candidate(&self, voters: &BTreeSet<NodeId>) -> Option<&Peer> {
         let zones = self.zones(voters);
         let candidates = self.candidates(voters).into_iter();
         candidates.min_by_key(|peer| (zones[&*peer.zone], peer.id))
@@ -102,18 +102,18 @@ impl Ballot<'_> {
 
     /// Returns the voter to remove first: leaving, lost, unresponsive, or in the zone with the most
     /// voters.
-    fn worst(&self, voters: &BTreeSet<NodeId>) -> Option<&Peer> {
+    fn worst_voter(&self, voters: &BTreeSet<NodeId>) -> Option<&Peer> {
         let zones = self.zones(voters);
         let voting = self.peers.iter().filter(|peer| voters.contains(&peer.id));
         voting.max_by_key(|peer| {
-            let crowd = zones[&*peer.zone];
-            (peer.is_gone, peer.is_lost, !peer.is_live, !peer.leads, crowd, peer.id)
+            let zone_voters = zones[&*peer.zone];
+            (peer.is_gone, peer.is_lost, !peer.is_live, !peer.is_leader, zone_voters, peer.id)
         })
     }
 
     fn shrink(&self, mut voters: BTreeSet<NodeId>, wanted: usize) -> BTreeSet<NodeId> {
         while voters.len() > wanted {
-            let Some(worst) = self.worst(&voters) else { break };
+            let Some(worst) = self.worst_voter(&voters) else { break };
             voters.remove(&worst.id);
         }
         voters
@@ -124,7 +124,7 @@ impl Ballot<'_> {
         let most = wanted.min(voters.len() + self.candidates(&voters).len());
         let size = most - usize::from(most.is_multiple_of(2));
         while voters.len() < size {
-            let Some(best) = self.best(&voters) else { break };
+            let Some(best) = self.best_candidate(&voters) else { break };
             voters.insert(best.id);
         }
         voters
@@ -134,15 +134,16 @@ impl Ballot<'_> {
     /// that still responds. Without both, the majority would depend on the new voter, which may
     /// have just failed.
     fn replace(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-        let worst = self.worst(voters).filter(|worst| worst.is_gone || worst.is_lost)?;
-        let mut silent = self.peers.iter().filter(|one| !one.is_live && voters.contains(&one.id));
-        self.exchange(voters, silent.next().filter(|_| worst.is_live).unwrap_or(worst).id)
+        let worst = self.worst_voter(voters).filter(|worst| worst.is_gone || worst.is_lost)?;
+        let mut unresponsive =
+            self.peers.iter().filter(|one| !one.is_live && voters.contains(&one.id));
+        self.exchange(voters, unresponsive.next().filter(|_| worst.is_live).unwrap_or(worst).id)
     }
 
     fn exchange(&self, voters: &BTreeSet<NodeId>, out: NodeId) -> Option<BTreeSet<NodeId>> {
         let mut next = voters.clone();
         next.remove(&out);
-        let best = self.best(&next).filter(|best| best.id != out)?.id;
+        let best = self.best_candidate(&next).filter(|best| best.id != out)?.id;
         next.insert(best);
         Some(next)
     }
@@ -152,8 +153,8 @@ impl Ballot<'_> {
         let zones = self.zones(voters);
         let least = self.candidates(voters).into_iter().map(|peer| zones[&*peer.zone]).min()?;
         let crowded = |peer: &&Peer| voters.contains(&peer.id) && zones[&*peer.zone] >= least + 2;
-        let giver = self.peers.iter().filter(crowded);
-        let out = giver.max_by_key(|peer| (zones[&*peer.zone], !peer.leads, peer.id))?.id;
+        let removable = self.peers.iter().filter(crowded);
+        let out = removable.max_by_key(|peer| (zones[&*peer.zone], !peer.is_leader, peer.id))?.id;
         self.exchange(voters, out)
     }
 }
@@ -164,9 +165,19 @@ mod tests {
 
     fn peer(id: u64, zone: &str, votes: bool) -> Peer {
         let zone = zone.to_owned();
-        let (id, leads) = (NodeId(id), id == 0);
+        let (id, is_leader) = (NodeId(id), id == 0);
         let (is_live, is_fresh, is_lost, is_gone) = (true, true, false, false);
-        Peer { id, zone, is_live, is_fresh, is_lost, is_gone, is_caught_up: true, votes, leads }
+        Peer {
+            id,
+            zone,
+            is_live,
+            is_fresh,
+            is_lost,
+            is_gone,
+            is_caught_up: true,
+            is_voter: votes,
+            is_leader,
+        }
     }
 
     fn next(peers: &[Peer]) -> Option<Vec<u64>> {
@@ -175,14 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn the_number_follows_the_nodes() {
+    fn voter_count_follows_the_cluster_size() {
         let wanted: Vec<usize> = (1..=16).map(voters_wanted).collect();
         assert_eq!(wanted, [1, 1, 3, 3, 3, 5, 5, 5, 7, 7, 7, 9, 9, 9, 11, 11]);
         assert_eq!(voters_wanted(1_000), 11);
     }
 
     #[test]
-    fn two_begin_to_vote_at_once_and_only_when_both_are_caught_up() {
+    fn two_voters_are_added_together_once_both_are_caught_up() {
         let mut peers = [peer(0, "", true), peer(1, "", false), peer(2, "", false)];
         assert_eq!(next(&peers[..2]), None, "two nodes have one voter");
         assert_eq!(next(&peers), Some(vec![0, 1, 2]));
@@ -194,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_voter_is_replaced_one_for_one_and_the_number_stays() {
+    fn lost_voter_is_replaced_without_changing_the_count() {
         let mut peers: Vec<Peer> = (0..4).map(|id| peer(id, "", id < 3)).collect();
         peers[1].is_live = false;
         assert_eq!(next(&peers), None, "unresponsive, but not lost yet");
@@ -208,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_falls_when_nodes_leave() {
+    fn voter_count_drops_when_nodes_leave() {
         let mut peers: Vec<Peer> = (0..3).map(|id| peer(id, "", true)).collect();
         peers[1].is_gone = true;
         assert_eq!(next(&peers), Some(vec![0]));
@@ -218,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_vote_when_those_who_stay_have_been_heard_just_now() {
+    fn voters_shrink_only_when_the_remaining_ones_are_fresh() {
         let mut peers: Vec<Peer> = (0..6).map(|id| peer(id, "", id < 5)).collect();
         peers[0].is_gone = true;
         peers[2].is_fresh = false;
@@ -228,14 +239,14 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_voter_is_replaced_before_one_that_leaves_and_answers() {
+    fn unresponsive_voter_is_replaced_before_a_leaving_one() {
         let mut peers: Vec<Peer> = (0..4).map(|id| peer(id, "", id < 3)).collect();
         (peers[0].is_gone, peers[2].is_live) = (true, false);
         assert_eq!(next(&peers), Some(vec![0, 1, 3]));
     }
 
     #[test]
-    fn zones_share_the_votes() {
+    fn voters_are_spread_over_zones() {
         let zones = ["a", "a", "a", "b", "c"];
         let peers: Vec<Peer> = (0..5).zip(zones).map(|(id, zone)| peer(id, zone, id < 3)).collect();
         assert_eq!(next(&peers), Some(vec![0, 1, 3]));
@@ -249,9 +260,9 @@ mod tests {
         let mut nine: Vec<Peer> =
             (0..9).map(|id| peer(id, ["a", "b", "c"][id as usize % 3], id == 0)).collect();
         let seven = next(&nine).expect("the voters change");
-        nine.iter_mut().for_each(|peer| peer.votes = seven.contains(&peer.id.0));
+        nine.iter_mut().for_each(|peer| peer.is_voter = seven.contains(&peer.id.0));
         for zone in ["a", "b", "c"] {
-            let votes = nine.iter().filter(|peer| peer.zone == zone && peer.votes).count();
+            let votes = nine.iter().filter(|peer| peer.zone == zone && peer.is_voter).count();
             assert!((2..=3).contains(&votes), "{votes} of 7 in zone {zone}");
         }
         assert_eq!(next(&nine), None);

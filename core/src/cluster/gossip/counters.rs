@@ -2,7 +2,7 @@
 
 /// The reason why an incoming message or update was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Drop {
+pub enum DropReason {
     /// The message exceeds the size limit.
     TooLong,
     /// The message uses another gossip version.
@@ -29,7 +29,7 @@ pub enum Drop {
     Full,
 }
 
-impl Drop {
+impl DropReason {
     /// All reasons with their metric labels.
     pub const ALL: [(Self, &'static str); 12] = [
         (Self::TooLong, "too_long"),
@@ -83,12 +83,12 @@ pub struct GossipCounters {
 impl GossipCounters {
     /// Returns the number of messages dropped for this reason.
     #[must_use]
-    pub fn dropped(&self, why: Drop) -> u64 {
-        self.dropped[why as usize]
+    pub fn dropped(&self, reason: DropReason) -> u64 {
+        self.dropped[reason as usize]
     }
 
-    pub(super) fn drop(&mut self, why: Drop) {
-        self.dropped[why as usize] += 1;
+    pub(super) fn record_drop(&mut self, reason: DropReason) {
+        self.dropped[reason as usize] += 1;
     }
 }
 
@@ -97,11 +97,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reason_counts_in_its_own_place() {
+    fn each_drop_reason_has_its_own_counter() {
         let mut counters = GossipCounters::default();
-        for (at, (why, _)) in Drop::ALL.into_iter().enumerate() {
-            counters.drop(why);
-            assert_eq!((why as usize, counters.dropped(why)), (at, 1));
+        for (at, (reason, _)) in DropReason::ALL.into_iter().enumerate() {
+            counters.record_drop(reason);
+            assert_eq!((reason as usize, counters.dropped(reason)), (at, 1));
         }
     }
 }

@@ -5,15 +5,15 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::member::{Incarnation, Load};
-use super::news::News;
+use super::update::MemberUpdate;
 use crate::ids::{ClusterId, DiskId, NUMBER_MAX};
 
 /// The maximum number of members in one exchange message.
-pub(super) const PIECE_MAX: usize = 256;
+pub(super) const PAGE_MEMBERS_MAX: usize = 256;
 
 /// The header of every gossip message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Head {
+pub(super) struct Header {
     /// The sender's cluster, once it has one.
     pub cluster: Option<ClusterId>,
     /// The sender.
@@ -28,7 +28,7 @@ pub(super) struct Head {
 
 /// The type of a datagram.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) enum Word {
+pub(super) enum DatagramKind {
     /// A probe. The node with the disk id `to` responds with `Ack`.
     Ping {
         /// The sender's sequence number.
@@ -43,7 +43,7 @@ pub(super) enum Word {
     },
     /// Asks a helper for an indirect probe. The helper responds with `Ack`, or with `Nack` on
     /// timeout.
-    Ask {
+    PingReq {
         /// The sender's sequence number.
         number: u64,
         /// The node to probe.
@@ -57,31 +57,31 @@ pub(super) enum Word {
         number: u64,
     },
     /// Carries only membership updates.
-    News,
+    Updates,
 }
 
 /// A gossip datagram.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Datagram {
     /// The sender's header.
-    pub head: Head,
+    pub header: Header,
     /// The type of the datagram.
-    pub word: Word,
+    pub kind: DatagramKind,
     /// Piggybacked membership updates.
-    pub news: Vec<News>,
+    pub updates: Vec<MemberUpdate>,
 }
 
 /// The request of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) enum Asking {
+pub(super) enum ExchangeRequest {
     /// Requests only the header, to compare view hashes.
     Compare,
     /// Sends one page of the sender's view, and requests the receiver's page from the same disk id.
-    Piece {
+    Page {
         /// The disk id at which the page starts.
         from: DiskId,
         /// The members, sorted by disk id.
-        members: Vec<News>,
+        members: Vec<MemberUpdate>,
         /// Whether more members follow this page.
         more: bool,
     },
@@ -89,13 +89,13 @@ pub(super) enum Asking {
 
 /// The response of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) enum Answering {
+pub(super) enum ExchangeResponse {
     /// The response to `Compare`. The header carries the view hash.
     Compared,
     /// The responder's page of members.
-    Piece {
+    Page {
         /// The members, sorted by disk id.
-        members: Vec<News>,
+        members: Vec<MemberUpdate>,
         /// Whether more members follow this page.
         more: bool,
     },
@@ -103,14 +103,14 @@ pub(super) enum Answering {
 
 /// A request or response of an exchange, with its header.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Exchanged<T> {
+pub(super) struct ExchangeMessage<T> {
     /// The sender's header.
-    pub head: Head,
+    pub header: Header,
     /// The request or response.
     pub body: T,
 }
 
-impl Head {
+impl Header {
     /// Returns whether all values are within their limits.
     pub(super) fn is_plausible(&self) -> bool {
         self.incarnation.is_plausible() && self.load.waiting_bytes <= NUMBER_MAX
@@ -120,11 +120,11 @@ impl Head {
 impl Datagram {
     /// Returns whether all values are within their limits.
     pub(super) fn is_plausible(&self) -> bool {
-        self.head.is_plausible() && self.news.iter().all(News::is_plausible)
+        self.header.is_plausible() && self.updates.iter().all(MemberUpdate::is_plausible)
     }
 }
 
 /// Returns whether a page and its updates are within their limits.
-pub(super) fn is_plausible_piece(members: &[News]) -> bool {
-    members.len() <= PIECE_MAX && members.iter().all(News::is_plausible)
+pub(super) fn is_plausible_page(members: &[MemberUpdate]) -> bool {
+    members.len() <= PAGE_MEMBERS_MAX && members.iter().all(MemberUpdate::is_plausible)
 }

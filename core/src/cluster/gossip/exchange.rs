@@ -11,15 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Gossip;
-use super::counters::Drop;
-use super::datagram::{Answering, Asking, Exchanged, Head, PIECE_MAX, is_plausible_piece};
+use super::counters::DropReason;
+use super::datagram::{
+    ExchangeMessage, ExchangeRequest, ExchangeResponse, Header, PAGE_MEMBERS_MAX, is_plausible_page,
+};
+use super::dissemination::Urgency;
+use super::envelope::EXCHANGE_BYTES_MAX;
 use super::event::GossipEffect;
 use super::members::CONTACTS_MAX;
-use super::news::News;
-use super::seal::EXCHANGE_BYTES_MAX;
-use super::spread::Spread;
+use super::update::MemberUpdate;
 use crate::ids::{DiskId, ExchangeId, RequestId};
-use crate::state_machine::Broken;
+use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 
 /// The maximum number of concurrent outgoing exchanges.
@@ -29,9 +31,9 @@ pub const EXCHANGE_WAIT: Duration = Duration::from_secs(5);
 /// The number of seeds that a node without peers contacts at once.
 const SEEDS_AT_ONCE: usize = 3;
 /// The interval at which a node without peers looks for the cluster.
-const LONELY_INTERVAL: Duration = Duration::from_millis(500);
+const ISOLATED_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A view mismatch is remembered for this multiple of `repair_after`.
-const DIFFERENCE_LASTS: u32 = 5;
+const MISMATCH_EXPIRY_FACTOR: u32 = 5;
 
 /// The purpose of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +55,7 @@ pub(super) enum Purpose {
 }
 
 #[derive(Debug)]
-struct Open {
+struct PendingExchange {
     to: SocketAddr,
     purpose: Purpose,
     deadline: Time,
@@ -63,13 +65,13 @@ struct Open {
 #[derive(Debug)]
 pub(super) struct Exchanges {
     next: ExchangeId,
-    open: BTreeMap<ExchangeId, Open>,
+    open: BTreeMap<ExchangeId, PendingExchange>,
     /// Addresses at which to look for the cluster: seeds, and members known from the previous boot.
     contacts: Vec<SocketAddr>,
     /// The time of the next periodic view comparison.
     compare_at: Time,
     /// The time of the next attempt to reach a lost address.
-    seek_at: Time,
+    reconnect_at: Time,
     /// The time at which a peer's view first differed from this node's. Reset when this node's view
     /// changes.
     differs_since: Option<Time>,
@@ -78,13 +80,13 @@ pub(super) struct Exchanges {
 }
 
 impl Exchanges {
-    pub(super) fn new(compare_at: Time, seek_at: Time) -> Self {
+    pub(super) fn new(compare_at: Time, reconnect_at: Time) -> Self {
         Self {
             next: ExchangeId(0),
             open: BTreeMap::new(),
             contacts: Vec::new(),
             compare_at,
-            seek_at,
+            reconnect_at,
             differs_since: None,
             lost: None,
         }
@@ -104,8 +106,8 @@ impl Exchanges {
     }
 
     /// Schedules an immediate attempt to reach the contacts.
-    pub(super) fn seek_now(&mut self, now: Time) {
-        self.seek_at = now;
+    pub(super) fn reconnect_now(&mut self, now: Time) {
+        self.reconnect_at = now;
     }
 
     /// Resets the state that depends on this node's view.
@@ -117,25 +119,28 @@ impl Exchanges {
     /// Returns the time of the next timer.
     pub(super) fn due_at(&self) -> Time {
         let open = self.open.first_key_value().map(|(_, open)| open.deadline);
-        open.into_iter().fold(self.compare_at.min(self.seek_at), Time::min)
+        open.into_iter().fold(self.compare_at.min(self.reconnect_at), Time::min)
     }
 
-    pub(super) fn check(&self) -> Result<(), Broken> {
+    pub(super) fn check(&self) -> Result<(), InvariantViolation> {
         let sizes = (self.open.len(), self.contacts.len());
         if sizes.0 <= EXCHANGES_MAX && sizes.1 <= CONTACTS_MAX {
             return Ok(());
         }
-        Err(Broken { invariant: "too many (exchanges, contacts): {sizes:?}", detail: format!("exchanges, contacts: {sizes:?}") })
+        Err(InvariantViolation {
+            invariant: "too many (exchanges, contacts): {sizes:?}",
+            detail: format!("exchanges, contacts: {sizes:?}"),
+        })
     }
 }
 
 impl Gossip {
     /// Starts an exchange, unless too many are pending.
-    pub(super) fn ask(
+    pub(super) fn start_exchange(
         &mut self,
         to: SocketAddr,
         purpose: Purpose,
-        body: Asking,
+        body: ExchangeRequest,
         effects: &mut Vec<GossipEffect>,
     ) {
         if self.exchanges.open.len() >= EXCHANGES_MAX {
@@ -144,97 +149,102 @@ impl Gossip {
         let exchange = self.exchanges.next;
         self.exchanges.next = exchange.next();
         let deadline = self.now.since_start + EXCHANGE_WAIT;
-        self.exchanges.open.insert(exchange, Open { to, purpose, deadline });
+        self.exchanges.open.insert(exchange, PendingExchange { to, purpose, deadline });
         self.counters.exchanges += 1;
-        let request = self.seal.wrap(&Exchanged { head: self.head(), body });
+        let request = self.envelope.encode(&ExchangeMessage { header: self.header(), body });
         effects.push(GossipEffect::Exchange { exchange, to, request });
     }
 
     /// Sends one page of this node's view and requests the peer's.
     fn pull(&mut self, to: SocketAddr, from: DiskId, effects: &mut Vec<GossipEffect>) {
-        let (members, more) = self.piece(from);
-        let last = more.then(|| members.last().expect("a page that is followed by more is not empty").disk);
-        let body = Asking::Piece { from, members, more };
-        self.ask(to, Purpose::Pull { from, to: last }, body, effects);
+        let (members, more) = self.page(from);
+        let last = more
+            .then(|| members.last().expect("a page that is followed by more is not empty").disk);
+        let body = ExchangeRequest::Page { from, members, more };
+        self.start_exchange(to, Purpose::Pull { from, to: last }, body, effects);
     }
 
     /// Returns the page of this node's view that starts at `from`, and whether more members follow.
-    fn piece(&self, from: DiskId) -> (Vec<News>, bool) {
+    fn page(&self, from: DiskId) -> (Vec<MemberUpdate>, bool) {
         let mut above = self.table.from(from);
-        let members = above.by_ref().take(PIECE_MAX);
-        let told = members.map(|m| News::in_full(m, self.suspicions.accusers(m.disk))).collect();
-        (told, above.next().is_some())
+        let members = above.by_ref().take(PAGE_MEMBERS_MAX);
+        let updates = members
+            .map(|m| MemberUpdate::with_description(m, self.suspicions.accusers(m.disk)))
+            .collect();
+        (updates, above.next().is_some())
     }
 
     /// Handles an exchange request.
-    pub(super) fn asked(
+    pub(super) fn on_exchange_request(
         &mut self,
         id: RequestId,
         request: &Bytes,
         effects: &mut Vec<GossipEffect>,
     ) {
-        let asked: Exchanged<Asking> = match self.seal.unwrap(request, EXCHANGE_BYTES_MAX) {
-            Ok(asked) => asked,
-            Err(why) => return self.counters.drop(why),
-        };
-        if !self.admit(&asked.head) {
+        let message: ExchangeMessage<ExchangeRequest> =
+            match self.envelope.decode(request, EXCHANGE_BYTES_MAX) {
+                Ok(message) => message,
+                Err(reason) => return self.counters.record_drop(reason),
+            };
+        if !self.admit(&message.header) {
             return;
         }
-        let body = match asked.body {
-            Asking::Compare => Answering::Compared,
-            Asking::Piece { members, .. } if !is_plausible_piece(&members) => {
-                return self.counters.drop(Drop::Malformed);
+        let body = match message.body {
+            ExchangeRequest::Compare => ExchangeResponse::Compared,
+            ExchangeRequest::Page { members, .. } if !is_plausible_page(&members) => {
+                return self.counters.record_drop(DropReason::Malformed);
             }
-            Asking::Piece { from, members, more: _ } => {
-                for news in members {
-                    self.learn(news, Spread::Eager, effects);
+            ExchangeRequest::Page { from, members, more: _ } => {
+                for update in members {
+                    self.apply_update(update, Urgency::Eager, effects);
                 }
-                let (members, more) = self.piece(from);
-                Answering::Piece { members, more }
+                let (members, more) = self.page(from);
+                ExchangeResponse::Page { members, more }
             }
         };
-        self.hear(&asked.head, effects);
-        let answer = self.seal.wrap(&Exchanged { head: self.head(), body });
-        effects.push(GossipEffect::Answer { id, answer });
+        self.apply_header(&message.header, effects);
+        let response = self.envelope.encode(&ExchangeMessage { header: self.header(), body });
+        effects.push(GossipEffect::Answer { id, answer: response });
     }
 
     /// Handles the response to an exchange; `None` means that the exchange failed.
-    pub(super) fn answered(
+    pub(super) fn on_exchange_response(
         &mut self,
         exchange: ExchangeId,
-        answer: Option<Bytes>,
+        response: Option<Bytes>,
         effects: &mut Vec<GossipEffect>,
     ) {
         let Some(open) = self.exchanges.open.remove(&exchange) else {
-            return self.counters.drop(Drop::Late);
+            return self.counters.record_drop(DropReason::Late);
         };
-        let Some(answer) = answer else {
+        let Some(response) = response else {
             self.counters.exchanges_failed += 1;
             return;
         };
-        let answered: Exchanged<Answering> = match self.seal.unwrap(&answer, EXCHANGE_BYTES_MAX) {
-            Ok(answered) => answered,
-            Err(why) => return self.counters.drop(why),
-        };
-        if !self.admit(&answered.head) {
+        let message: ExchangeMessage<ExchangeResponse> =
+            match self.envelope.decode(&response, EXCHANGE_BYTES_MAX) {
+                Ok(message) => message,
+                Err(reason) => return self.counters.record_drop(reason),
+            };
+        if !self.admit(&message.header) {
             return;
         }
-        match (open.purpose, answered.body) {
-            (Purpose::Probe { number }, Answering::Compared) => {
-                self.acknowledged_by_stream(number);
+        match (open.purpose, message.body) {
+            (Purpose::Probe { number }, ExchangeResponse::Compared) => {
+                self.on_stream_ack(number);
             }
-            (Purpose::Compare, Answering::Compared) => {
-                if answered.head.view != self.table.view() {
+            (Purpose::Compare, ExchangeResponse::Compared) => {
+                if message.header.view != self.table.view_hash() {
                     self.pull(open.to, DiskId(0), effects);
                 }
             }
-            (Purpose::Pull { from, to }, Answering::Piece { members, more }) => {
-                if !is_plausible_piece(&members) {
-                    return self.counters.drop(Drop::Malformed);
+            (Purpose::Pull { from, to }, ExchangeResponse::Page { members, more }) => {
+                if !is_plausible_page(&members) {
+                    return self.counters.record_drop(DropReason::Malformed);
                 }
-                let last = members.last().filter(|_| more).map(|news| news.disk);
-                for news in members {
-                    self.learn(news, Spread::Later, effects);
+                let last = members.last().filter(|_| more).map(|update| update.disk);
+                for update in members {
+                    self.apply_update(update, Urgency::Lazy, effects);
                 }
                 // Continue after the lower of the two page ends, so that neither side skips
                 // members.
@@ -245,14 +255,16 @@ impl Gossip {
                     self.pull(open.to, DiskId(next), effects);
                 }
             }
-            (Purpose::Probe { .. } | Purpose::Compare, Answering::Piece { .. })
-            | (Purpose::Pull { .. }, Answering::Compared) => self.counters.drop(Drop::Malformed),
+            (Purpose::Probe { .. } | Purpose::Compare, ExchangeResponse::Page { .. })
+            | (Purpose::Pull { .. }, ExchangeResponse::Compared) => {
+                self.counters.record_drop(DropReason::Malformed)
+            }
         }
-        self.hear(&answered.head, effects);
+        self.apply_header(&message.header, effects);
     }
 
     /// Expires pending exchanges, and starts the view comparisons and reconnects that are due.
-    pub(super) fn keep_in_touch(&mut self, effects: &mut Vec<GossipEffect>) {
+    pub(super) fn run_exchange_timers(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         while let Some(first) = self.exchanges.open.first_entry()
             && first.get().deadline <= now
@@ -262,30 +274,42 @@ impl Gossip {
         }
         if self.exchanges.compare_at <= now {
             self.exchanges.compare_at = now + self.jittered(self.thresholds.exchange_interval);
-            if let Some(peer) = self.draw_peers(1).first().and_then(|disk| self.table.get(*disk)) {
-                self.ask(peer.about.address, Purpose::Compare, Asking::Compare, effects);
+            if let Some(peer) = self.sample_peers(1).first().and_then(|disk| self.table.get(*disk))
+            {
+                self.start_exchange(
+                    peer.about.address,
+                    Purpose::Compare,
+                    ExchangeRequest::Compare,
+                    effects,
+                );
             }
         }
-        if self.exchanges.seek_at <= now {
-            self.seek(effects);
+        if self.exchanges.reconnect_at <= now {
+            self.reconnect(effects);
         }
     }
 
-    fn seek(&mut self, effects: &mut Vec<GossipEffect>) {
+    fn reconnect(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         if self.exchanges.lost.is_none() {
             self.exchanges.lost = Some(self.lost_addresses());
         }
         let lost = self.exchanges.lost.as_ref().map_or(0, Vec::len);
         let alone = self.table.peers().is_empty();
-        let pause = if alone { LONELY_INTERVAL } else { self.thresholds.reconnect_interval };
-        self.exchanges.seek_at = now + self.jittered(pause);
+        let interval =
+            if alone { ISOLATED_RETRY_INTERVAL } else { self.thresholds.reconnect_interval };
+        self.exchanges.reconnect_at = now + self.jittered(interval);
         for _ in 0..lost.min(if alone { SEEDS_AT_ONCE } else { 1 }) {
-            let chosen = self.dice.below(lost);
+            let chosen = self.rng.below(lost);
             let Some(address) = self.exchanges.lost.as_ref().map(|all| all[chosen]) else { return };
             match alone {
                 true => self.pull(address, DiskId(0), effects),
-                false => self.ask(address, Purpose::Compare, Asking::Compare, effects),
+                false => self.start_exchange(
+                    address,
+                    Purpose::Compare,
+                    ExchangeRequest::Compare,
+                    effects,
+                ),
             }
         }
     }
@@ -294,22 +318,27 @@ impl Gossip {
     fn lost_addresses(&self) -> Vec<SocketAddr> {
         let live = self.table.all().filter(|member| member.state().is_live());
         let reached: BTreeSet<SocketAddr> = live.map(|member| member.about.address).collect();
-        let failed = self.table.lost().map(|member| member.about.address);
-        let sought = failed.chain(self.exchanges.contacts.iter().copied());
+        let failed = self.table.failed().map(|member| member.about.address);
+        let candidates = failed.chain(self.exchanges.contacts.iter().copied());
         let all: BTreeSet<SocketAddr> =
-            sought.filter(|address| !reached.contains(address)).collect();
+            candidates.filter(|address| !reached.contains(address)).collect();
         all.into_iter().collect()
     }
 
     /// Compares the view hash in an ack with this node's, and pulls the peer's view if the mismatch
     /// persists.
-    pub(super) fn compare(&mut self, from: SocketAddr, head: &Head, out: &mut Vec<GossipEffect>) {
-        if head.view == self.table.view() {
+    pub(super) fn compare_views(
+        &mut self,
+        from: SocketAddr,
+        header: &Header,
+        out: &mut Vec<GossipEffect>,
+    ) {
+        if header.view == self.table.view_hash() {
             return;
         }
         let (now, after) = (self.now.since_start, self.thresholds.repair_after);
         match self.exchanges.differs_since {
-            Some(since) if now.since(since) > after * DIFFERENCE_LASTS => {
+            Some(since) if now.since(since) > after * MISMATCH_EXPIRY_FACTOR => {
                 self.exchanges.differs_since = Some(now);
             }
             Some(since) if now.since(since) >= after => {
@@ -322,7 +351,7 @@ impl Gossip {
     }
 
     /// Returns 75 to 125 % of `interval`, so that nodes that start together spread out.
-    fn jittered(&mut self, pause: Duration) -> Duration {
-        pause * (750 + self.dice.below(500) as u32) / 1_000
+    fn jittered(&mut self, interval: Duration) -> Duration {
+        interval * (750 + self.rng.below(500) as u32) / 1_000
     }
 }

@@ -17,7 +17,7 @@ pub const ZONE_BYTES_MAX: usize = 64;
 /// The number of state transitions kept for each member.
 pub const HISTORY_MAX: usize = 16;
 /// The approximate number of samples in the moving average of response times.
-const RESPONSES: u32 = 8;
+const RESPONSE_SAMPLES: u32 = 8;
 
 /// The version of a member's state, ordered by boot and then by counter. A restart therefore
 /// overrides all updates about earlier boots.
@@ -162,7 +162,7 @@ impl Member {
     }
 
     /// Sets a new state, and appends the old one to the history.
-    pub(super) fn become_(&mut self, state: MemberState, incarnation: Incarnation, now: Now) {
+    pub(super) fn transition_to(&mut self, state: MemberState, incarnation: Incarnation, now: Now) {
         let history = Arc::make_mut(&mut self.history);
         if history.len() == HISTORY_MAX {
             history.pop_front();
@@ -172,10 +172,10 @@ impl Member {
     }
 
     /// Adds a sample to the smoothed response time.
-    pub(super) fn answered_after(&mut self, time: Duration) {
+    pub(super) fn record_response_time(&mut self, time: Duration) {
         self.response = Some(match self.response {
             None => time,
-            Some(mean) => (mean * (RESPONSES - 1) + time) / RESPONSES,
+            Some(mean) => (mean * (RESPONSE_SAMPLES - 1) + time) / RESPONSE_SAMPLES,
         });
     }
 }

@@ -10,20 +10,24 @@
 
 mod counters;
 mod datagram;
+mod dissemination;
+mod envelope;
 mod event;
 mod exchange;
 mod member;
 mod members;
-mod news;
 mod probe;
 mod round_trips;
-mod seal;
-mod spread;
 mod suspicion;
 mod table;
 mod thresholds;
+mod update;
 
-pub use counters::{Drop, GossipCounters};
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::cluster::gossip::*;
+pub use counters::{DropReason, GossipCounters};
+pub use envelope::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, GOSSIP_VERSION};
 pub use event::{GossipEffect, GossipInput};
 pub use exchange::{EXCHANGE_WAIT, EXCHANGES_MAX};
 pub use member::{
@@ -32,43 +36,42 @@ pub use member::{
 };
 pub use members::{CONTACTS_MAX, Members, read_contacts};
 pub use probe::{HEALTH_MAX, RELAYS_MAX};
-pub use seal::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, GOSSIP_VERSION};
-pub use table::{GRAVES_MAX, MEMBERS_MAX, RETIRED_MAX};
+pub use table::{MEMBERS_MAX, RETIRED_MAX, TOMBSTONES_MAX};
 pub use thresholds::Thresholds;
 
 use core::net::SocketAddr;
-use datagram::{Datagram, Head, Word};
+use datagram::{Datagram, DatagramKind, Header};
+use dissemination::{Dissemination, Urgency};
+use envelope::Envelope;
 use exchange::Exchanges;
-use news::{News, Verdict};
-use probe::Probing;
-use seal::Seal;
-use spread::{Spread, Spreading};
+use probe::Prober;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 use suspicion::Suspicions;
-use table::{Table, Taken};
+use table::{MemberTable, UpdateOutcome};
+use update::{MemberUpdate, ReportedState};
 
 use bytes::Bytes;
 
 use crate::digest::Digest;
 use crate::ids::{Boot, ClusterId, DiskId};
-use crate::rng::Dice;
-use crate::state_machine::{Broken, Machine};
+use crate::rng::SeededRng;
+use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
 /// The wake-up delay above which missing responses are blamed on this process.
 const LATE_MAX: Duration = Duration::from_millis(50);
 /// The interval for publishing measurements (response times, load) when no member has changed.
-const SHOW_INTERVAL: Duration = Duration::from_secs(5);
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which a node keeps gossiping after it announces that it is leaving, to help spread
 /// the update.
-const FAREWELL: Duration = Duration::from_millis(250);
+const LEAVE_LINGER: Duration = Duration::from_millis(250);
 
 /// The initial state of a gossip machine.
 #[derive(Debug)]
-pub struct GossipSeed {
+pub struct GossipInit {
     /// The node's disk id.
     pub disk: DiskId,
     /// The node's boot.
@@ -96,13 +99,13 @@ pub struct GossipSeed {
 #[derive(Debug)]
 pub struct Gossip {
     thresholds: Thresholds,
-    seal: Seal,
-    dice: Dice,
+    envelope: Envelope,
+    rng: SeededRng,
     cluster: Option<ClusterId>,
-    table: Table,
-    probing: Probing,
+    table: MemberTable,
+    probing: Prober,
     suspicions: Suspicions,
-    spreading: Spreading,
+    dissemination: Dissemination,
     exchanges: Exchanges,
     counters: GossipCounters,
     /// The time of the current input.
@@ -112,7 +115,7 @@ pub struct Gossip {
     /// Whether the member list must be published.
     changed: bool,
     /// The time at which to publish the measurements.
-    show_at: Time,
+    publish_at: Time,
     /// The time at which to report that this node's departure has spread.
     departs_at: Option<Time>,
     departed: bool,
@@ -121,33 +124,34 @@ pub struct Gossip {
 impl Gossip {
     /// Creates a machine that knows no other member. It asks to be woken immediately.
     #[must_use]
-    pub fn new(seed: GossipSeed, now: Now) -> Self {
-        let GossipSeed { disk, boot, about, cluster, key, thresholds, contacts, dice } = seed;
+    pub fn new(init: GossipInit, now: Now) -> Self {
+        let GossipInit { disk, boot, about, cluster, key, thresholds, contacts, dice: rng } = init;
         assert!(about.is_plausible(), "the node name or zone is too long: {about:?}");
-        let mut dice = Dice::new(dice);
+        let mut rng = SeededRng::new(rng);
         let start = now.since_start;
         let own = Member::new(disk, about, Incarnation { boot, counter: 0 }, now);
-        let within =
-            |dice: &mut Dice, span: Duration| start + span * dice.below(1_000) as u32 / 1_000;
-        let probing = Probing::new(within(&mut dice, thresholds.probe_interval), dice.number());
-        let compare_at = within(&mut dice, thresholds.exchange_interval);
+        let within = |rng: &mut SeededRng, interval: Duration| {
+            start + interval * rng.below(1_000) as u32 / 1_000
+        };
+        let probing = Prober::new(within(&mut rng, thresholds.probe_interval), rng.number());
+        let compare_at = within(&mut rng, thresholds.exchange_interval);
         let mut exchanges = Exchanges::new(compare_at, start);
         exchanges.add_contacts(&contacts);
         Self {
-            seal: Seal::new(key.as_deref()),
-            dice,
+            envelope: Envelope::new(key.as_deref()),
+            rng,
             cluster,
-            table: Table::new(own, thresholds.forget_after),
+            table: MemberTable::new(own, thresholds.forget_after),
             probing,
             suspicions: Suspicions::default(),
-            spreading: Spreading::default(),
+            dissemination: Dissemination::default(),
             exchanges,
             thresholds,
             counters: GossipCounters::default(),
             now,
             due_at: start,
             changed: true,
-            show_at: start + SHOW_INTERVAL,
+            publish_at: start + PUBLISH_INTERVAL,
             departs_at: None,
             departed: false,
         }
@@ -180,19 +184,20 @@ impl Gossip {
         self.table.own().disk
     }
 
-    fn head(&self) -> Head {
+    fn header(&self) -> Header {
         let own = self.table.own();
-        Head {
+        Header {
             cluster: self.cluster,
             from: own.disk,
             incarnation: own.incarnation(),
             load: self.table.own().load,
-            view: self.table.view(),
+            view: self.table.view_hash(),
         }
     }
 
-    fn wrap(&self, word: Word, news: Vec<News>) -> Bytes {
-        let datagram = self.seal.wrap(&Datagram { head: self.head(), word, news });
+    fn encode(&self, kind: DatagramKind, news: Vec<MemberUpdate>) -> Bytes {
+        let datagram =
+            self.envelope.encode(&Datagram { header: self.header(), kind, updates: news });
         let length = datagram.len();
         assert!(length <= DATAGRAM_BYTES_MAX, "a datagram of {length} bytes exceeds the limit");
         datagram
@@ -210,177 +215,189 @@ impl Gossip {
         }
     }
 
-    fn say(
+    fn send_message(
         &mut self,
         to: SocketAddr,
-        word: Word,
-        news: Vec<News>,
+        kind: DatagramKind,
+        news: Vec<MemberUpdate>,
         effects: &mut Vec<GossipEffect>,
     ) {
-        let datagram = self.wrap(word, news);
+        let datagram = self.encode(kind, news);
         self.send(to, datagram, effects);
     }
 
     /// Decodes and handles a datagram.
-    fn receive(&mut self, from: SocketAddr, bytes: &Bytes, effects: &mut Vec<GossipEffect>) {
+    fn on_datagram(&mut self, from: SocketAddr, bytes: &Bytes, effects: &mut Vec<GossipEffect>) {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += bytes.len() as u64;
-        let datagram: Datagram = match self.seal.unwrap(bytes, DATAGRAM_BYTES_MAX) {
+        let datagram: Datagram = match self.envelope.decode(bytes, DATAGRAM_BYTES_MAX) {
             Ok(datagram) => datagram,
-            Err(why) => return self.counters.drop(why),
+            Err(reason) => return self.counters.record_drop(reason),
         };
         if !datagram.is_plausible() {
-            return self.counters.drop(Drop::Malformed);
+            return self.counters.record_drop(DropReason::Malformed);
         }
-        let Datagram { head, word, news } = datagram;
-        if !self.admit(&head) {
+        let Datagram { header, kind, updates: news } = datagram;
+        if !self.admit(&header) {
             return;
         }
-        for piece in news {
-            self.learn(piece, Spread::Eager, effects);
+        for update in news {
+            self.apply_update(update, Urgency::Eager, effects);
         }
-        self.hear(&head, effects);
-        match word {
-            Word::Ping { number, to } if to == self.own() => {
-                let news = self.said_of(head.from);
-                self.say(from, Word::Ack { number }, news, effects);
+        self.apply_header(&header, effects);
+        match kind {
+            DatagramKind::Ping { number, to } if to == self.own() => {
+                let news = self.updates_for_ack(header.from);
+                self.send_message(from, DatagramKind::Ack { number }, news, effects);
             }
-            Word::Ping { .. } => self.counters.drop(Drop::Misdirected),
-            Word::Ask { number, target, address } => {
-                self.relay(from, number, target, address, effects);
+            DatagramKind::Ping { .. } => self.counters.record_drop(DropReason::Misdirected),
+            DatagramKind::PingReq { number, target, address } => {
+                self.on_ping_req(from, number, target, address, effects);
             }
-            Word::Ack { number } => {
-                if !self.acknowledged(number, &head, effects) {
-                    self.counters.drop(Drop::Late);
+            DatagramKind::Ack { number } => {
+                if !self.on_ack(number, &header, effects) {
+                    self.counters.record_drop(DropReason::Late);
                 }
-                self.compare(from, &head, effects);
+                self.compare_views(from, &header, effects);
             }
-            Word::Nack { number } => {
-                if !self.denied(number) {
-                    self.counters.drop(Drop::Late);
+            DatagramKind::Nack { number } => {
+                if !self.on_nack(number) {
+                    self.counters.record_drop(DropReason::Late);
                 }
             }
-            Word::News => {}
+            DatagramKind::Updates => {}
         }
     }
 
     /// Returns whether to accept a message from this sender. A node without a cluster adopts the
     /// first cluster id that it sees, so that it never bridges two clusters.
-    fn admit(&mut self, head: &Head) -> bool {
-        let why = if !head.is_plausible() {
-            Drop::Malformed
-        } else if head.from == self.own() {
-            Drop::Own
-        } else if self.table.is_retired(head.from) {
-            Drop::Retired
-        } else if self.cluster.is_some_and(|own| head.cluster.is_some_and(|c| c != own)) {
-            Drop::Foreign
+    fn admit(&mut self, header: &Header) -> bool {
+        let reason = if !header.is_plausible() {
+            DropReason::Malformed
+        } else if header.from == self.own() {
+            DropReason::Own
+        } else if self.table.is_retired(header.from) {
+            DropReason::Retired
+        } else if self.cluster.is_some_and(|own| header.cluster.is_some_and(|c| c != own)) {
+            DropReason::Foreign
         } else {
-            if self.cluster.is_none() && head.cluster.is_some() {
-                self.cluster = head.cluster;
+            if self.cluster.is_none() && header.cluster.is_some() {
+                self.cluster = header.cluster;
                 self.changed = true;
             }
             return true;
         };
-        self.counters.drop(why);
+        self.counters.record_drop(reason);
         false
     }
 
     /// Applies a message header: the sender's load, and a higher incarnation that refutes a
     /// suspicion.
-    fn hear(&mut self, head: &Head, effects: &mut Vec<GossipEffect>) {
-        let Some(member) = self.table.get_mut(head.from) else { return };
-        member.load = head.load;
+    fn apply_header(&mut self, header: &Header, effects: &mut Vec<GossipEffect>) {
+        let Some(member) = self.table.get_mut(header.from) else { return };
+        member.load = header.load;
         let known = member.incarnation();
-        if head.incarnation > known && head.incarnation.boot == known.boot {
-            let Head { from: disk, incarnation, .. } = *head;
-            let news = News { disk, incarnation, verdict: Verdict::Healthy, about: None };
-            self.learn(news, Spread::Eager, effects);
+        if header.incarnation > known && header.incarnation.boot == known.boot {
+            let Header { from: disk, incarnation, .. } = *header;
+            let news =
+                MemberUpdate { disk, incarnation, reported: ReportedState::Healthy, about: None };
+            self.apply_update(news, Urgency::Eager, effects);
         }
     }
 
     /// Returns the updates to piggyback on an ack. If the prober is considered failed or left, that
     /// update is included, because the prober may not know.
-    fn said_of(&mut self, asker: DiskId) -> Vec<News> {
-        let against = match (self.table.get(asker), self.table.grave(asker)) {
-            (Some(member), _) if !member.state().is_live() => Some(News::of(member, &[])),
+    fn updates_for_ack(&mut self, prober: DiskId) -> Vec<MemberUpdate> {
+        let accusation = match (self.table.get(prober), self.table.tombstone(prober)) {
+            (Some(member), _) if !member.state().is_live() => Some(MemberUpdate::of(member, &[])),
             (None, Some(incarnation)) => {
-                let verdict = Verdict::Failed;
-                Some(News { disk: asker, incarnation, verdict, about: None })
+                let verdict = ReportedState::Failed;
+                Some(MemberUpdate { disk: prober, incarnation, reported: verdict, about: None })
             }
             (_, _) => None,
         };
-        let mut news = self.gossip_along(1, against.as_ref().map_or(0, News::bytes_max));
-        news.extend(against);
+        let mut news =
+            self.take_piggyback(1, accusation.as_ref().map_or(0, MemberUpdate::bytes_max));
+        news.extend(accusation);
         news
     }
 
     /// Applies a membership update.
-    fn learn(&mut self, news: News, how: Spread, effects: &mut Vec<GossipEffect>) {
+    fn apply_update(
+        &mut self,
+        news: MemberUpdate,
+        urgency: Urgency,
+        effects: &mut Vec<GossipEffect>,
+    ) {
         if news.disk == self.own() {
-            return self.hear_of_self(&news, effects);
+            return self.on_update_about_self(&news, effects);
         }
-        match self.table.take(&news, self.now) {
-            Taken::Full => self.counters.drop(Drop::Full),
-            Taken::Known => {
-                if let Verdict::Suspect(by) = &news.verdict
+        match self.table.apply(&news, self.now) {
+            UpdateOutcome::Full => self.counters.record_drop(DropReason::Full),
+            UpdateOutcome::Known => {
+                if let ReportedState::Suspect(by) = &news.reported
                     && self.table.get(news.disk).map(Member::incarnation) == Some(news.incarnation)
                 {
-                    self.confirm(news.disk, by);
+                    self.confirm_suspicion(news.disk, by);
                 }
             }
-            Taken::Changed(kind) => {
+            UpdateOutcome::Changed(kind) => {
                 // A member learned from a pulled view was new only to this node, so the update is
                 // not spread.
                 let joined = kind == MemberEventKind::Joined;
-                let how = if joined && how == Spread::Later { Spread::Not } else { how };
-                match &news.verdict {
-                    Verdict::Suspect(by) if !joined => {
-                        self.suspected(news.disk, news.incarnation, by);
+                let urgency =
+                    if joined && urgency == Urgency::Lazy { Urgency::Never } else { urgency };
+                match &news.reported {
+                    ReportedState::Suspect(by) if !joined => {
+                        self.open_suspicion(news.disk, news.incarnation, by);
                     }
-                    Verdict::Healthy | Verdict::Suspect(_) | Verdict::Failed | Verdict::Left => {
+                    ReportedState::Healthy
+                    | ReportedState::Suspect(_)
+                    | ReportedState::Failed
+                    | ReportedState::Left => {
                         self.suspicions.close(news.disk);
                     }
                 }
-                self.changed(kind, news.disk, how, effects);
-                if joined && matches!(news.verdict, Verdict::Suspect(_)) {
-                    self.learn(news, how, effects);
+                self.on_member_changed(kind, news.disk, urgency, effects);
+                if joined && matches!(news.reported, ReportedState::Suspect(_)) {
+                    self.apply_update(news, urgency, effects);
                 }
             }
         }
     }
 
     /// Handles a change of a member's state: spreads the update and emits an event.
-    fn changed(
+    fn on_member_changed(
         &mut self,
         kind: MemberEventKind,
         disk: DiskId,
-        how: Spread,
+        urgency: Urgency,
         effects: &mut Vec<GossipEffect>,
     ) {
-        let incarnation = self.table.get(disk).expect("a changed member is in the table").incarnation();
-        let back = match kind {
+        let incarnation =
+            self.table.get(disk).expect("a changed member is in the table").incarnation();
+        let is_alive = match kind {
             MemberEventKind::Joined | MemberEventKind::Restarted | MemberEventKind::Refuted => true,
             MemberEventKind::Suspected | MemberEventKind::Failed | MemberEventKind::Left => false,
         };
-        if back && disk != self.own() {
-            self.probe_too(disk);
+        if is_alive && disk != self.own() {
+            self.add_to_probe_round(disk);
         }
         self.changed = true;
         self.exchanges.view_changed();
         let once = planted(Bug::JoinToldOnce) && kind == MemberEventKind::Joined;
-        self.spread(disk, if once && how == Spread::Eager { Spread::Once } else { how });
+        self.spread(disk, if once && urgency == Urgency::Eager { Urgency::Once } else { urgency });
         effects.push(GossipEffect::Event(MemberEvent { member: disk, incarnation, kind }));
     }
 
     /// Handles an update about this node. Refutes it with a higher incarnation if it reports the
     /// node as unhealthy, or has a counter that this boot never announced.
-    fn hear_of_self(&mut self, news: &News, effects: &mut Vec<GossipEffect>) {
+    fn on_update_about_self(&mut self, news: &MemberUpdate, effects: &mut Vec<GossipEffect>) {
         let own = self.table.own();
         let (disk, incarnation) = (own.disk, own.incarnation());
         let leaves = !own.state().is_live();
         let ours = news.incarnation.boot == incarnation.boot;
-        let good = news.verdict == Verdict::Healthy && news.incarnation == incarnation;
+        let good = news.reported == ReportedState::Healthy && news.incarnation == incarnation;
         if leaves || !ours || news.incarnation < incarnation || good {
             return;
         }
@@ -391,11 +408,11 @@ impl Gossip {
         let incarnation = Incarnation { counter, ..incarnation };
         self.table.set(disk, MemberState::Healthy, incarnation, self.now);
         self.counters.refutations += 1;
-        self.probing.ill();
-        if let Verdict::Suspect(by) = &news.verdict {
-            by.iter().for_each(|accuser| self.spreading.also(*accuser));
+        self.probing.worsen_health();
+        if let ReportedState::Suspect(by) = &news.reported {
+            by.iter().for_each(|accuser| self.dissemination.add_push_target(*accuser));
         }
-        self.changed(MemberEventKind::Refuted, disk, Spread::Eager, effects);
+        self.on_member_changed(MemberEventKind::Refuted, disk, Urgency::Eager, effects);
     }
 
     fn leave(&mut self, effects: &mut Vec<GossipEffect>) {
@@ -405,8 +422,8 @@ impl Gossip {
         let own = self.table.own();
         let (disk, incarnation) = (own.disk, own.incarnation());
         self.table.set(disk, MemberState::Left, incarnation, self.now);
-        self.departs_at = Some(self.now.since_start + FAREWELL);
-        self.changed(MemberEventKind::Left, disk, Spread::Eager, effects);
+        self.departs_at = Some(self.now.since_start + LEAVE_LINGER);
+        self.on_member_changed(MemberEventKind::Left, disk, Urgency::Eager, effects);
     }
 
     fn retire(&mut self, disks: &[DiskId]) {
@@ -420,7 +437,7 @@ impl Gossip {
     }
 
     /// Runs all timers that are due.
-    fn pass_time(&mut self, effects: &mut Vec<GossipEffect>) {
+    fn on_wake(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         if self.departs_at.is_some_and(|at| at <= now) {
             self.departs_at = None;
@@ -430,48 +447,49 @@ impl Gossip {
         if self.departed {
             return;
         }
-        self.repeat(effects);
+        self.retransmit(effects);
         if self.table.own().state().is_live() {
-            self.judge_suspects(effects);
-            self.probe(effects);
-            self.keep_in_touch(effects);
+            self.run_suspicion_timers(effects);
+            self.run_probe_timers(effects);
+            self.run_exchange_timers(effects);
         }
         if self.table.forget_due(now) {
             self.changed = true;
             self.exchanges.view_changed();
         }
-        if self.show_at <= now {
-            self.show_at = now + SHOW_INTERVAL;
+        if self.publish_at <= now {
+            self.publish_at = now + PUBLISH_INTERVAL;
             self.changed = true;
         }
     }
 
     /// Extends suspicions and the current probe if this process was stalled and could not receive.
-    fn excuse_lateness(&mut self, now: Time) {
+    fn compensate_for_stall(&mut self, now: Time) {
         let late = now.since(self.due_at.max(self.now.since_start));
         if late > LATE_MAX {
             self.counters.late_wakes += 1;
             self.suspicions.postpone(late);
-            self.probing.forgive(now + self.thresholds.direct_timeout);
+            self.probing.extend_timeouts(now + self.thresholds.direct_timeout);
         }
     }
 
     fn next_due(&self) -> Time {
-        let far = Time(u64::MAX);
+        let never = Time(u64::MAX);
         if self.departed {
-            return far;
+            return never;
         }
-        let told = self.spreading.due_at().unwrap_or(far).min(self.departs_at.unwrap_or(far));
-        let kept = self.table.forget_at().unwrap_or(far).min(self.show_at);
+        let send_at =
+            self.dissemination.due_at().unwrap_or(never).min(self.departs_at.unwrap_or(never));
+        let cleanup_at = self.table.forget_at().unwrap_or(never).min(self.publish_at);
         if !self.table.own().state().is_live() {
-            return told.min(kept);
+            return send_at.min(cleanup_at);
         }
-        let probed = self.probing.due_at(!self.table.peers().is_empty());
-        let asked = probed.min(self.exchanges.due_at());
-        told.min(kept).min(asked).min(self.suspicions.due_at().unwrap_or(far))
+        let probe_at = self.probing.due_at(!self.table.peers().is_empty());
+        let request_at = probe_at.min(self.exchanges.due_at());
+        send_at.min(cleanup_at).min(request_at).min(self.suspicions.due_at().unwrap_or(never))
     }
 
-    fn show(&mut self, effects: &mut Vec<GossipEffect>) {
+    fn publish(&mut self, effects: &mut Vec<GossipEffect>) {
         self.changed = false;
         let all = self.table.all().cloned().collect();
         let members = Members { own: self.own(), cluster: self.cluster, all };
@@ -484,28 +502,30 @@ impl Machine for Gossip {
     type Effect = GossipEffect;
 
     fn handle(&mut self, now: Now, input: GossipInput, effects: &mut Vec<GossipEffect>) {
-        self.excuse_lateness(now.since_start);
+        self.compensate_for_stall(now.since_start);
         self.now = now;
         match input {
-            GossipInput::Received { from, datagram } => self.receive(from, &datagram, effects),
-            GossipInput::Asked { id, request } => self.asked(id, &request, effects),
-            GossipInput::Answered { exchange, answer } => self.answered(exchange, answer, effects),
+            GossipInput::Received { from, datagram } => self.on_datagram(from, &datagram, effects),
+            GossipInput::Asked { id, request } => self.on_exchange_request(id, &request, effects),
+            GossipInput::Answered { exchange, answer: response } => {
+                self.on_exchange_response(exchange, response, effects)
+            }
             GossipInput::Join { addresses } => {
                 self.exchanges.add_contacts(&addresses);
-                self.exchanges.seek_now(now.since_start);
+                self.exchanges.reconnect_now(now.since_start);
             }
             GossipInput::Retired(disks) => self.retire(&disks),
-            GossipInput::Loaded(load) => self.table.loaded(load),
+            GossipInput::Loaded(load) => self.table.set_own_load(load),
             GossipInput::Cluster(cluster) => {
                 self.changed |= self.cluster != Some(cluster);
                 self.cluster = Some(cluster);
             }
             GossipInput::Leave => self.leave(effects),
-            GossipInput::Woke => self.pass_time(effects),
+            GossipInput::Woke => self.on_wake(effects),
         }
         self.push(effects);
         if self.changed {
-            self.show(effects);
+            self.publish(effects);
         }
         self.due_at = self.next_due();
     }
@@ -523,17 +543,20 @@ impl Machine for Gossip {
         }
     }
 
-    fn check(&self) -> Result<(), Broken> {
+    fn check(&self) -> Result<(), InvariantViolation> {
         self.table.check()?;
         self.probing.check()?;
         self.suspicions.check()?;
-        self.spreading.check()?;
+        self.dissemination.check()?;
         self.exchanges.check()?;
         let suspects = self.table.all().filter(|member| member.state() == MemberState::Suspect);
         if suspects.map(|member| member.disk).eq(self.suspicions.disks()) {
             return Ok(());
         }
-        let detail = format!("the suspect members differ from the open suspicions {:?}", self.suspicions.disks().collect::<Vec<_>>());
-        Err(Broken { invariant: "BoundsHold", detail })
+        let detail = format!(
+            "the suspect members differ from the open suspicions {:?}",
+            self.suspicions.disks().collect::<Vec<_>>()
+        );
+        Err(InvariantViolation { invariant: "BoundsHold", detail })
     }
 }

@@ -10,14 +10,14 @@ use std::collections::VecDeque;
 use core::net::SocketAddr;
 
 use super::Gossip;
-use super::datagram::{Asking, Head, Word};
+use super::datagram::{DatagramKind, ExchangeRequest, Header};
 use super::event::GossipEffect;
 use super::exchange::Purpose;
-use super::news::News;
 use super::round_trips::RoundTrips;
 use super::table::MEMBERS_MAX;
+use super::update::MemberUpdate;
 use crate::ids::DiskId;
-use crate::state_machine::Broken;
+use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 
 /// The maximum number of concurrent indirect probes on behalf of other nodes.
@@ -25,7 +25,7 @@ pub const RELAYS_MAX: usize = 256;
 /// The worst health score, at which a node probes a third as often as a healthy one.
 pub const HEALTH_MAX: u32 = 2;
 /// The sequence number of a ping that asks a suspect to refute. Only the header of its ack matters.
-pub(super) const PLEA: u64 = 0;
+pub(super) const REFUTE_PING: u64 = 0;
 
 /// A probe in progress.
 #[derive(Debug)]
@@ -45,15 +45,15 @@ struct Probe {
 #[derive(Debug)]
 struct Relay {
     number: u64,
-    asker: SocketAddr,
-    asked: u64,
+    requester: SocketAddr,
+    requester_number: u64,
     /// The time at which to send the requester a nack.
     nack_at: Time,
 }
 
 /// The state of failure detection.
 #[derive(Debug)]
-pub(super) struct Probing {
+pub(super) struct Prober {
     /// The probe order of this round. The members from `at` on have not been probed yet.
     order: Vec<DiskId>,
     at: usize,
@@ -68,12 +68,12 @@ pub(super) struct Probing {
     round_trips: RoundTrips,
 }
 
-impl Probing {
+impl Prober {
     /// Creates a prober whose first probe is at `next_at` and whose sequence numbers follow
     /// `number`.
     pub(super) fn new(next_at: Time, number: u64) -> Self {
         let (order, relays) = (Vec::new(), VecDeque::new());
-        let (number, round_trips) = (number + PLEA, RoundTrips::default());
+        let (number, round_trips) = (number + REFUTE_PING, RoundTrips::default());
         Self { order, at: 0, next_at, current: None, number, health: 0, relays, round_trips }
     }
 
@@ -89,11 +89,11 @@ impl Probing {
         self.health
     }
 
-    pub(super) fn ill(&mut self) {
+    pub(super) fn worsen_health(&mut self) {
         self.health = (self.health + 1).min(HEALTH_MAX);
     }
 
-    fn well(&mut self) {
+    fn improve_health(&mut self) {
         self.health = self.health.saturating_sub(1);
     }
 
@@ -103,53 +103,61 @@ impl Probing {
     }
 
     /// Extends the current probe's timeouts to `until`, after this process was stalled.
-    pub(super) fn forgive(&mut self, until: Time) {
+    pub(super) fn extend_timeouts(&mut self, until: Time) {
         if let Some(probe) = &mut self.current {
             probe.indirect_at = probe.indirect_at.map(|at| at.max(until));
             probe.ends_at = probe.ends_at.max(until);
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), Broken> {
+    pub(super) fn check(&self) -> Result<(), InvariantViolation> {
         let sorted = self.relays.iter().zip(self.relays.iter().skip(1));
         let ascending = sorted.fold(true, |so_far, (a, b)| so_far && a.number < b.number);
-        let few = self.relays.len() <= RELAYS_MAX && self.order.len() <= 2 * MEMBERS_MAX;
-        if ascending && few && self.health <= HEALTH_MAX {
+        let within_limits = self.relays.len() <= RELAYS_MAX && self.order.len() <= 2 * MEMBERS_MAX;
+        if ascending && within_limits && self.health <= HEALTH_MAX {
             return Ok(());
         }
-        Err(Broken { invariant: "inconsistent probe state: {self:?}", detail: format!("probing: {self:?}") })
+        Err(InvariantViolation {
+            invariant: "inconsistent probe state: {self:?}",
+            detail: format!("probing: {self:?}"),
+        })
     }
 }
 
 impl Gossip {
     /// Inserts a new or recovered member at a random position in the rest of this round.
-    pub(super) fn probe_too(&mut self, disk: DiskId) {
+    pub(super) fn add_to_probe_round(&mut self, disk: DiskId) {
         let probing = &mut self.probing;
         if probing.order.len() < 2 * MEMBERS_MAX {
-            let place = probing.at + self.dice.below(probing.order.len() - probing.at + 1);
-            probing.order.insert(place, disk);
+            let position = probing.at + self.rng.below(probing.order.len() - probing.at + 1);
+            probing.order.insert(position, disk);
         }
     }
 
     /// Runs the probe timers that are due.
-    pub(super) fn probe(&mut self, effects: &mut Vec<GossipEffect>) {
+    pub(super) fn run_probe_timers(&mut self, effects: &mut Vec<GossipEffect>) {
         let now = self.now.since_start;
         while self.probing.relays.front().is_some_and(|relay| relay.nack_at <= now) {
             let relay = self.probing.relays.pop_front().expect("the queue is not empty");
-            self.say(relay.asker, Word::Nack { number: relay.asked }, Vec::new(), effects);
+            self.send_message(
+                relay.requester,
+                DatagramKind::Nack { number: relay.requester_number },
+                Vec::new(),
+                effects,
+            );
         }
         if let Some(probe) = &self.probing.current {
             match probe.indirect_at {
-                Some(at) if at <= now => self.ask_others(effects),
-                None if probe.ends_at <= now => self.unanswered(effects),
+                Some(at) if at <= now => self.probe_indirectly(effects),
+                None if probe.ends_at <= now => self.on_probe_timeout(effects),
                 Some(_) | None => {}
             }
         }
         if self.probing.next_at <= now {
-            let pace = 1 + self.probing.health;
-            self.probing.next_at = now + self.thresholds.probe_interval * pace;
+            let slowdown = 1 + self.probing.health;
+            self.probing.next_at = now + self.thresholds.probe_interval * slowdown;
             if self.probing.current.is_none() {
-                self.ask_next(effects);
+                self.start_probe(effects);
             }
         }
     }
@@ -172,17 +180,18 @@ impl Gossip {
             // A new round contains all peers, and there is at least one, so this runs only once.
             probing.order = self.table.peers().to_vec();
             probing.at = 0;
-            self.dice.shuffle(&mut self.probing.order);
+            self.rng.shuffle(&mut self.probing.order);
         }
     }
 
-    fn ask_next(&mut self, effects: &mut Vec<GossipEffect>) {
+    fn start_probe(&mut self, effects: &mut Vec<GossipEffect>) {
         let Some(target) = self.next_target() else { return };
-        let (now, pace) = (self.now.since_start, 1 + self.probing.health);
+        let (now, slowdown) = (self.now.since_start, 1 + self.probing.health);
         let number = self.probing.next_number();
         let round_trip = self.probing.round_trips.to(target);
-        let indirect_at = now + (self.thresholds.direct_timeout * pace).max(round_trip * 3 / 2);
-        let ends_at = indirect_at + (self.thresholds.indirect_timeout * pace).max(round_trip * 2);
+        let indirect_at = now + (self.thresholds.direct_timeout * slowdown).max(round_trip * 3 / 2);
+        let ends_at =
+            indirect_at + (self.thresholds.indirect_timeout * slowdown).max(round_trip * 2);
         self.probing.round_trips.on_probe(number, target, now);
         self.probing.current = Some(Probe {
             number,
@@ -197,50 +206,51 @@ impl Gossip {
         let member = self.table.get(target).expect("a probe target is a member");
         let to = member.about.address;
         let accusers = self.suspicions.accusers(target);
-        let said = (!accusers.is_empty()).then(|| News::of(member, accusers));
-        let mut news = self.gossip_along(1, said.as_ref().map_or(0, News::bytes_max));
-        if let Some(said) = said {
-            news.retain(|piece| piece.disk != target);
-            news.push(said);
+        let accusation = (!accusers.is_empty()).then(|| MemberUpdate::of(member, accusers));
+        let mut updates =
+            self.take_piggyback(1, accusation.as_ref().map_or(0, MemberUpdate::bytes_max));
+        if let Some(accusation) = accusation {
+            updates.retain(|update| update.disk != target);
+            updates.push(accusation);
         }
-        self.say(to, Word::Ping { number, to: target }, news, effects);
+        self.send_message(to, DatagramKind::Ping { number, to: target }, updates, effects);
     }
 
     /// Probes an unresponsive target through helpers and over a stream.
-    fn ask_others(&mut self, effects: &mut Vec<GossipEffect>) {
+    fn probe_indirectly(&mut self, effects: &mut Vec<GossipEffect>) {
         let Some(probe) = &mut self.probing.current else { return };
         probe.indirect_at = None;
         let (number, target) = (probe.number, probe.target);
         let Some(address) = self.table.get(target).map(|member| member.about.address) else {
             return;
         };
-        let mut helpers = self.draw_peers(self.thresholds.indirect + 1);
+        let mut helpers = self.sample_peers(self.thresholds.indirect + 1);
         helpers.retain(|helper| *helper != target);
         helpers.truncate(self.thresholds.indirect);
         if let Some(probe) = &mut self.probing.current {
             probe.helpers = helpers.len();
         }
-        let datagram = self.wrap(Word::Ask { number, target, address }, Vec::new());
+        let datagram = self.encode(DatagramKind::PingReq { number, target, address }, Vec::new());
         for helper in helpers {
             self.send_to(helper, datagram.clone(), effects);
         }
-        self.ask(address, Purpose::Probe { number }, Asking::Compare, effects);
+        self.start_exchange(address, Purpose::Probe { number }, ExchangeRequest::Compare, effects);
     }
 
-    fn unanswered(&mut self, effects: &mut Vec<GossipEffect>) {
+    fn on_probe_timeout(&mut self, effects: &mut Vec<GossipEffect>) {
         let probe = self.probing.current.take().expect("a probe is in progress");
         self.counters.probes_failed += 1;
         if probe.helpers > 0 && probe.nacks == 0 {
-            self.probing.ill();
+            self.probing.worsen_health();
         }
         self.accuse(probe.target, effects);
     }
 
     /// Probes `target` on behalf of another node.
-    pub(super) fn relay(
+    pub(super) fn on_ping_req(
         &mut self,
-        asker: SocketAddr,
-        asked: u64,
+        requester: SocketAddr,
+        requester_number: u64,
         target: DiskId,
         address: SocketAddr,
         effects: &mut Vec<GossipEffect>,
@@ -252,40 +262,45 @@ impl Gossip {
         // The requester waits for the indirect timeout, part of which the nack needs to travel
         // back.
         let nack_at = self.now.since_start + self.thresholds.indirect_timeout * 3 / 5;
-        self.probing.relays.push_back(Relay { number, asker, asked, nack_at });
-        self.say(address, Word::Ping { number, to: target }, Vec::new(), effects);
+        self.probing.relays.push_back(Relay { number, requester, requester_number, nack_at });
+        self.send_message(address, DatagramKind::Ping { number, to: target }, Vec::new(), effects);
     }
 
     /// Handles an ack of this node's probe or of a relayed one. Returns whether it was expected.
-    pub(super) fn acknowledged(
+    pub(super) fn on_ack(
         &mut self,
         number: u64,
-        head: &Head,
+        header: &Header,
         effects: &mut Vec<GossipEffect>,
     ) -> bool {
         let (now, timeout) = (self.now.since_start, self.thresholds.direct_timeout);
-        self.probing.round_trips.on_ack(number, head.from, now, timeout);
+        self.probing.round_trips.on_ack(number, header.from, now, timeout);
         if self.probing.current.as_ref().is_some_and(|probe| probe.number == number) {
             let probe = self.probing.current.take().expect("a probe is in progress");
-            self.probing.well();
-            if head.from == probe.target && probe.indirect_at.is_some() {
+            self.probing.improve_health();
+            if header.from == probe.target && probe.indirect_at.is_some() {
                 let time = self.now.since_start.since(probe.sent);
                 if let Some(member) = self.table.get_mut(probe.target) {
-                    member.answered_after(time);
+                    member.record_response_time(time);
                 }
             }
             return true;
         }
         let Ok(at) = self.probing.relays.binary_search_by_key(&number, |relay| relay.number) else {
-            return number == PLEA;
+            return number == REFUTE_PING;
         };
         let relay = self.probing.relays.remove(at).expect("the index was just found");
-        self.say(relay.asker, Word::Ack { number: relay.asked }, Vec::new(), effects);
+        self.send_message(
+            relay.requester,
+            DatagramKind::Ack { number: relay.requester_number },
+            Vec::new(),
+            effects,
+        );
         true
     }
 
     /// Handles a probe response that arrived over a stream.
-    pub(super) fn acknowledged_by_stream(&mut self, number: u64) {
+    pub(super) fn on_stream_ack(&mut self, number: u64) {
         if self.probing.current.as_ref().is_some_and(|probe| probe.number == number) {
             self.probing.current = None;
             self.counters.probes_by_stream += 1;
@@ -294,7 +309,7 @@ impl Gossip {
 
     /// Handles a helper's nack, which shows that the helper is reachable. Returns whether it was
     /// expected.
-    pub(super) fn denied(&mut self, number: u64) -> bool {
+    pub(super) fn on_nack(&mut self, number: u64) -> bool {
         let current = self.probing.current.as_mut().filter(|probe| probe.number == number);
         current.map(|probe| probe.nacks += 1).is_some()
     }

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Gossip;
-use super::datagram::Word;
+use super::datagram::DatagramKind;
+use super::dissemination::Urgency;
 use super::event::GossipEffect;
 use super::member::{Incarnation, MemberEventKind, MemberState};
-use super::news::{ACCUSERS_MAX, News};
-use super::probe::PLEA;
-use super::spread::Spread;
+use super::probe::REFUTE_PING;
+use super::update::{ACCUSERS_MAX, MemberUpdate};
 use crate::ids::DiskId;
-use crate::state_machine::Broken;
+use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
@@ -24,14 +24,14 @@ struct Suspicion {
     /// The nodes whose probes of the member failed, in order of arrival.
     accusers: Vec<DiskId>,
     /// The time at which to ping the member once more and notify it of the suspicion.
-    plea_at: Option<Time>,
+    ping_at: Option<Time>,
     /// The time at which to declare the member failed.
-    verdict_at: Time,
+    fail_at: Time,
 }
 
 impl Suspicion {
     fn due(&self) -> Time {
-        self.plea_at.unwrap_or(self.verdict_at).min(self.verdict_at)
+        self.ping_at.unwrap_or(self.fail_at).min(self.fail_at)
     }
 }
 
@@ -70,7 +70,7 @@ impl Suspicions {
     pub(super) fn postpone(&mut self, by: Duration) {
         for suspicion in self.open.values_mut() {
             suspicion.since = suspicion.since + by;
-            suspicion.verdict_at = suspicion.verdict_at + by;
+            suspicion.fail_at = suspicion.fail_at + by;
         }
         let due = self.open.iter().map(|(disk, suspicion)| (suspicion.due(), *disk));
         self.due = due.collect();
@@ -81,14 +81,15 @@ impl Suspicions {
         self.open.keys().copied()
     }
 
-    pub(super) fn check(&self) -> Result<(), Broken> {
+    pub(super) fn check(&self) -> Result<(), InvariantViolation> {
         let due: BTreeSet<_> = self.open.iter().map(|(disk, open)| (open.due(), *disk)).collect();
-        let few = self.open.values().all(|open| (1..=ACCUSERS_MAX).contains(&open.accusers.len()));
-        if due == self.due && few {
+        let within_limits =
+            self.open.values().all(|open| (1..=ACCUSERS_MAX).contains(&open.accusers.len()));
+        if due == self.due && within_limits {
             return Ok(());
         }
         let detail = format!("inconsistent suspicions: open {:?}, due {:?}", self.open, self.due);
-        Err(Broken { invariant: "BoundsHold", detail })
+        Err(InvariantViolation { invariant: "BoundsHold", detail })
     }
 }
 
@@ -101,20 +102,20 @@ impl Gossip {
             MemberState::Healthy => {
                 self.table.set(disk, MemberState::Suspect, incarnation, self.now);
                 let own = self.own();
-                self.suspected(disk, incarnation, &[own]);
-                self.changed(MemberEventKind::Suspected, disk, Spread::Eager, effects);
-                self.spreading.also(disk);
+                self.open_suspicion(disk, incarnation, &[own]);
+                self.on_member_changed(MemberEventKind::Suspected, disk, Urgency::Eager, effects);
+                self.dissemination.add_push_target(disk);
             }
             MemberState::Suspect => {
                 let own = self.own();
-                self.confirm(disk, &[own]);
+                self.confirm_suspicion(disk, &[own]);
             }
             MemberState::Failed | MemberState::Left => {}
         }
     }
 
     /// Opens a suspicion.
-    pub(super) fn suspected(&mut self, disk: DiskId, incarnation: Incarnation, by: &[DiskId]) {
+    pub(super) fn open_suspicion(&mut self, disk: DiskId, incarnation: Incarnation, by: &[DiskId]) {
         self.counters.suspicions += 1;
         let since = self.now.since_start;
         let mut accusers: Vec<DiskId> = Vec::with_capacity(ACCUSERS_MAX);
@@ -126,68 +127,74 @@ impl Gossip {
         if accusers.is_empty() {
             accusers.push(self.own());
         }
-        let live = self.table.live();
-        let most = self.thresholds.confirmations(live);
-        let plea_at = Some(since + self.thresholds.suspicion(live, most) / 2);
-        let verdict_at = since + self.thresholds.suspicion(live, accusers.len() - 1);
-        let suspicion = Suspicion { incarnation, since, accusers, plea_at, verdict_at };
+        let live = self.table.live_count();
+        let limit = self.thresholds.confirmations(live);
+        let ping_at = Some(since + self.thresholds.suspicion(live, limit) / 2);
+        let fail_at = since + self.thresholds.suspicion(live, accusers.len() - 1);
+        let suspicion = Suspicion { incarnation, since, accusers, ping_at, fail_at };
         self.suspicions.open(disk, suspicion);
     }
 
     /// Adds confirmations to a suspicion, which shortens it.
-    pub(super) fn confirm(&mut self, disk: DiskId, by: &[DiskId]) {
-        let live = self.table.live();
-        let most = self.thresholds.confirmations(live) + 1;
+    pub(super) fn confirm_suspicion(&mut self, disk: DiskId, by: &[DiskId]) {
+        let live = self.table.live_count();
+        let limit = self.thresholds.confirmations(live) + 1;
         let Some(suspicion) = self.suspicions.open.get_mut(&disk) else { return };
         let due = suspicion.due();
         let before = suspicion.accusers.len();
         for accuser in by {
-            let room = suspicion.accusers.len() < most.min(ACCUSERS_MAX);
-            if room && !suspicion.accusers.contains(accuser) {
+            let has_capacity = suspicion.accusers.len() < limit.min(ACCUSERS_MAX);
+            if has_capacity && !suspicion.accusers.contains(accuser) {
                 suspicion.accusers.push(*accuser);
             }
         }
         if suspicion.accusers.len() == before {
             return;
         }
-        let lasts = self.thresholds.suspicion(live, suspicion.accusers.len() - 1);
-        suspicion.verdict_at = suspicion.since + lasts;
+        let timeout = self.thresholds.suspicion(live, suspicion.accusers.len() - 1);
+        suspicion.fail_at = suspicion.since + timeout;
         let now_due = suspicion.due();
         self.suspicions.due.remove(&(due, disk));
         self.suspicions.due.insert((now_due, disk));
-        self.spread(disk, Spread::Eager);
+        self.spread(disk, Urgency::Eager);
     }
 
     /// Runs the suspicion timers that are due.
-    pub(super) fn judge_suspects(&mut self, effects: &mut Vec<GossipEffect>) {
+    pub(super) fn run_suspicion_timers(&mut self, effects: &mut Vec<GossipEffect>) {
         while let Some(&(at, disk)) = self.suspicions.due.first()
             && at <= self.now.since_start
         {
             let open = self.suspicions.open.get_mut(&disk).expect("a due suspicion is open");
             let incarnation = open.incarnation;
-            if open.plea_at.is_some_and(|plea| plea < open.verdict_at) {
-                open.plea_at = None;
+            if open.ping_at.is_some_and(|ping_at| ping_at < open.fail_at) {
+                open.ping_at = None;
                 if planted(Bug::PleaPutsVerdictOff) {
-                    open.plea_at = Some(open.verdict_at);
-                    open.verdict_at = open.verdict_at + open.verdict_at.since(open.since);
+                    open.ping_at = Some(open.fail_at);
+                    open.fail_at = open.fail_at + open.fail_at.since(open.since);
                 }
                 let next = open.due();
                 self.suspicions.due.remove(&(at, disk));
                 self.suspicions.due.insert((next, disk));
-                self.plead(disk, effects);
+                self.ping_suspect(disk, effects);
                 continue;
             }
             self.suspicions.close(disk);
             self.counters.verdicts += 1;
             self.table.set(disk, MemberState::Failed, incarnation, self.now);
-            self.changed(MemberEventKind::Failed, disk, Spread::Eager, effects);
+            self.on_member_changed(MemberEventKind::Failed, disk, Urgency::Eager, effects);
         }
     }
 
     /// Notifies a suspect of the suspicion. The header of its ack carries the refutation.
-    fn plead(&mut self, disk: DiskId, effects: &mut Vec<GossipEffect>) {
+    fn ping_suspect(&mut self, disk: DiskId, effects: &mut Vec<GossipEffect>) {
         let member = self.table.get(disk).expect("a suspect is a member");
-        let (to, news) = (member.about.address, News::of(member, self.suspicions.accusers(disk)));
-        self.say(to, Word::Ping { number: PLEA, to: disk }, vec![news], effects);
+        let (to, update) =
+            (member.about.address, MemberUpdate::of(member, self.suspicions.accusers(disk)));
+        self.send_message(
+            to,
+            DatagramKind::Ping { number: REFUTE_PING, to: disk },
+            vec![update],
+            effects,
+        );
     }
 }

@@ -8,40 +8,40 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::member::{Incarnation, Load, Member, MemberEventKind, MemberState};
-use super::news::News;
+use super::update::MemberUpdate;
 use crate::ids::DiskId;
-use crate::state_machine::Broken;
+use crate::state_machine::InvariantViolation;
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
 /// The maximum number of members in the table.
 pub const MEMBERS_MAX: usize = 2_048;
 /// The maximum number of tombstones, which keep the last incarnation of removed members.
-pub const GRAVES_MAX: usize = 4_096;
+pub const TOMBSTONES_MAX: usize = 4_096;
 /// The maximum number of retired disk ids that gossip remembers.
 pub const RETIRED_MAX: usize = 4_096;
 
 /// The member table.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct MemberTable {
     own: DiskId,
     members: BTreeMap<DiskId, Member>,
     /// The live members except this node, in arbitrary order.
     peers: Vec<DiskId>,
     /// The last incarnation of each removed member, so that a stale update cannot revive it.
-    graves: BTreeMap<DiskId, Incarnation>,
+    tombstones: BTreeMap<DiskId, Incarnation>,
     /// The keys of `tombstones`, oldest first.
-    buried: VecDeque<DiskId>,
+    tombstone_order: VecDeque<DiskId>,
     retired: BTreeSet<DiskId>,
     /// The removal time of each member that failed or left.
     forget: BTreeSet<(Time, DiskId)>,
     forget_after: Duration,
-    view: u64,
+    view_hash: u64,
 }
 
 /// The effect of an update on the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum UpdateOutcome {
     /// The update is already known or stale.
     Known,
     /// The update changed a member's state.
@@ -51,7 +51,7 @@ pub(super) enum Taken {
 }
 
 /// Returns a live member's contribution to the view hash.
-fn share(disk: DiskId, incarnation: Incarnation) -> u64 {
+fn member_hash(disk: DiskId, incarnation: Incarnation) -> u64 {
     let mix = |hash: u64, word: u64| {
         let hash = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         hash ^ (hash >> 29)
@@ -60,19 +60,19 @@ fn share(disk: DiskId, incarnation: Incarnation) -> u64 {
     words.into_iter().fold(0x2545_f491_4f6c_dd1d, mix)
 }
 
-impl Table {
+impl MemberTable {
     pub(super) fn new(own: Member, forget_after: Duration) -> Self {
-        let view = share(own.disk, own.incarnation());
+        let view_hash = member_hash(own.disk, own.incarnation());
         Self {
             own: own.disk,
             members: BTreeMap::from([(own.disk, own)]),
             peers: Vec::new(),
-            graves: BTreeMap::new(),
-            buried: VecDeque::new(),
+            tombstones: BTreeMap::new(),
+            tombstone_order: VecDeque::new(),
             retired: BTreeSet::new(),
             forget: BTreeSet::new(),
             forget_after,
-            view,
+            view_hash,
         }
     }
 
@@ -81,7 +81,7 @@ impl Table {
     }
 
     /// Sets this node's load.
-    pub(super) fn loaded(&mut self, load: Load) {
+    pub(super) fn set_own_load(&mut self, load: Load) {
         if let Some(own) = self.members.get_mut(&self.own) {
             own.load = load;
         }
@@ -113,12 +113,12 @@ impl Table {
     }
 
     /// Returns the number of live members, including this node.
-    pub(super) fn live(&self) -> usize {
+    pub(super) fn live_count(&self) -> usize {
         self.peers.len() + 1
     }
 
-    pub(super) fn view(&self) -> u64 {
-        self.view
+    pub(super) fn view_hash(&self) -> u64 {
+        self.view_hash
     }
 
     pub(super) fn is_retired(&self, disk: DiskId) -> bool {
@@ -126,45 +126,45 @@ impl Table {
     }
 
     /// Returns the last incarnation of a removed member.
-    pub(super) fn grave(&self, disk: DiskId) -> Option<Incarnation> {
-        self.graves.get(&disk).copied()
+    pub(super) fn tombstone(&self, disk: DiskId) -> Option<Incarnation> {
+        self.tombstones.get(&disk).copied()
     }
 
     /// Returns the failed members that are still in the table.
-    pub(super) fn lost(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn failed(&self) -> impl Iterator<Item = &Member> {
         let gone = self.forget.iter().filter_map(|(_, disk)| self.members.get(disk));
         gone.filter(|member| member.state() == MemberState::Failed)
     }
 
     /// Applies an update about another member. The higher incarnation wins, and within one
     /// incarnation the worse state (SWIM, Das et al. 2002, section 4.2).
-    pub(super) fn take(&mut self, news: &News, now: Now) -> Taken {
-        assert!(news.disk != self.own, "updates about this node are handled by the caller");
-        if self.retired.contains(&news.disk) {
-            return Taken::Known;
+    pub(super) fn apply(&mut self, update: &MemberUpdate, now: Now) -> UpdateOutcome {
+        assert!(update.disk != self.own, "updates about this node are handled by the caller");
+        if self.retired.contains(&update.disk) {
+            return UpdateOutcome::Known;
         }
-        let Some(member) = self.members.get_mut(&news.disk) else {
-            return self.take_unknown(news, now);
+        let Some(member) = self.members.get_mut(&update.disk) else {
+            return self.apply_to_unknown(update, now);
         };
-        if let Some(about) = &news.about
-            && news.incarnation.boot > member.described
+        if let Some(about) = &update.about
+            && update.incarnation.boot > member.described
         {
-            member.described = news.incarnation.boot;
+            member.described = update.incarnation.boot;
             member.about = about.clone().into();
         }
-        let (state, known) = (news.verdict.state(), (member.incarnation(), member.state()));
-        let newer = (news.incarnation, state) > known;
+        let (state, known) = (update.reported.state(), (member.incarnation(), member.state()));
+        let newer = (update.incarnation, state) > known;
         let overridden =
             planted(Bug::OldFailedOverrides) && state == MemberState::Failed && known.1.is_live();
-        if planted(Bug::OlderIncarnationTaken) && news.incarnation < known.0 {
-            self.set(news.disk, known.1, news.incarnation, now);
-            return Taken::Changed(MemberEventKind::Refuted);
+        if planted(Bug::OlderIncarnationTaken) && update.incarnation < known.0 {
+            self.set(update.disk, known.1, update.incarnation, now);
+            return UpdateOutcome::Changed(MemberEventKind::Refuted);
         }
         if !newer && !overridden {
-            return Taken::Known;
+            return UpdateOutcome::Known;
         }
         let kind = match state {
-            MemberState::Healthy if news.incarnation.boot > known.0.boot => {
+            MemberState::Healthy if update.incarnation.boot > known.0.boot => {
                 MemberEventKind::Restarted
             }
             MemberState::Healthy => MemberEventKind::Refuted,
@@ -172,27 +172,31 @@ impl Table {
             MemberState::Failed => MemberEventKind::Failed,
             MemberState::Left => MemberEventKind::Left,
         };
-        self.set(news.disk, state, news.incarnation.max(known.0), now);
-        Taken::Changed(kind)
+        self.set(update.disk, state, update.incarnation.max(known.0), now);
+        UpdateOutcome::Changed(kind)
     }
 
-    fn take_unknown(&mut self, news: &News, now: Now) -> Taken {
-        if self.graves.get(&news.disk).is_some_and(|grave| *grave >= news.incarnation) {
-            return Taken::Known;
+    fn apply_to_unknown(&mut self, update: &MemberUpdate, now: Now) -> UpdateOutcome {
+        if self
+            .tombstones
+            .get(&update.disk)
+            .is_some_and(|tombstone| *tombstone >= update.incarnation)
+        {
+            return UpdateOutcome::Known;
         }
-        if !news.verdict.state().is_live() {
-            self.bury(news.disk, news.incarnation);
-            return Taken::Known;
+        if !update.reported.state().is_live() {
+            self.add_tombstone(update.disk, update.incarnation);
+            return UpdateOutcome::Known;
         }
-        let Some(about) = &news.about else { return Taken::Known };
+        let Some(about) = &update.about else { return UpdateOutcome::Known };
         if self.members.len() >= MEMBERS_MAX && !self.forget_first() {
-            return Taken::Full;
+            return UpdateOutcome::Full;
         }
-        let member = Member::new(news.disk, about.clone(), news.incarnation, now);
-        self.members.insert(news.disk, member);
-        self.peers.push(news.disk);
-        self.view = self.view.wrapping_add(share(news.disk, news.incarnation));
-        Taken::Changed(MemberEventKind::Joined)
+        let member = Member::new(update.disk, about.clone(), update.incarnation, now);
+        self.members.insert(update.disk, member);
+        self.peers.push(update.disk);
+        self.view_hash = self.view_hash.wrapping_add(member_hash(update.disk, update.incarnation));
+        UpdateOutcome::Changed(MemberEventKind::Joined)
     }
 
     /// Sets a member's state, and updates the peer list, view hash and removal schedule.
@@ -205,14 +209,14 @@ impl Table {
     ) {
         let member = self.members.get_mut(&disk).expect("the member is in the table");
         let before = member.now;
-        member.become_(state, incarnation, now);
+        member.transition_to(state, incarnation, now);
         if before.state.is_live() {
-            self.view = self.view.wrapping_sub(share(disk, before.incarnation));
+            self.view_hash = self.view_hash.wrapping_sub(member_hash(disk, before.incarnation));
         } else {
             self.forget.remove(&(before.since + self.forget_after, disk));
         }
         if state.is_live() {
-            self.view = self.view.wrapping_add(share(disk, incarnation));
+            self.view_hash = self.view_hash.wrapping_add(member_hash(disk, incarnation));
         } else if disk != self.own {
             self.forget.insert((now.since_start + self.forget_after, disk));
         }
@@ -240,22 +244,23 @@ impl Table {
     /// Removes the member that failed or left first. Returns whether there was one.
     fn forget_first(&mut self) -> bool {
         let Some((_, disk)) = self.forget.pop_first() else { return false };
-        let gone = self.members.remove(&disk).expect("a member scheduled for removal is in the table");
-        self.bury(disk, gone.incarnation());
+        let gone =
+            self.members.remove(&disk).expect("a member scheduled for removal is in the table");
+        self.add_tombstone(disk, gone.incarnation());
         true
     }
 
-    fn bury(&mut self, disk: DiskId, incarnation: Incarnation) {
-        match self.graves.insert(disk, incarnation) {
+    fn add_tombstone(&mut self, disk: DiskId, incarnation: Incarnation) {
+        match self.tombstones.insert(disk, incarnation) {
             Some(before) => {
-                self.graves.insert(disk, before.max(incarnation));
+                self.tombstones.insert(disk, before.max(incarnation));
             }
-            None => self.buried.push_back(disk),
+            None => self.tombstone_order.push_back(disk),
         }
-        if self.buried.len() > GRAVES_MAX
-            && let Some(oldest) = self.buried.pop_front()
+        if self.tombstone_order.len() > TOMBSTONES_MAX
+            && let Some(oldest) = self.tombstone_order.pop_front()
         {
-            self.graves.remove(&oldest);
+            self.tombstones.remove(&oldest);
         }
     }
 
@@ -271,7 +276,7 @@ impl Table {
             let Some(gone) = self.members.remove(&disk) else { continue };
             any = true;
             if gone.state().is_live() {
-                self.view = self.view.wrapping_sub(share(disk, gone.incarnation()));
+                self.view_hash = self.view_hash.wrapping_sub(member_hash(disk, gone.incarnation()));
                 self.peers.retain(|peer| *peer != disk);
             } else {
                 self.forget.remove(&(gone.now.since + self.forget_after, disk));
@@ -280,28 +285,40 @@ impl Table {
         any
     }
 
-    pub(super) fn check(&self) -> Result<(), Broken> {
-        let broken = |detail: String| Err(Broken { invariant: "BoundsHold", detail });
+    pub(super) fn check(&self) -> Result<(), InvariantViolation> {
+        let violation =
+            |detail: String| Err(InvariantViolation { invariant: "BoundsHold", detail });
         let live = || self.members.values().filter(|member| member.state().is_live());
         let peers: BTreeSet<DiskId> = self.peers.iter().copied().collect();
         let expected = live().map(|member| member.disk).filter(|disk| *disk != self.own);
         if peers.len() != self.peers.len() || !peers.iter().copied().eq(expected) {
-            return broken(format!("the peer list differs from the live members: {:?}", self.peers));
+            return violation(format!(
+                "the peer list differs from the live members: {:?}",
+                self.peers
+            ));
         }
-        let shares = live().map(|member| share(member.disk, member.incarnation()));
-        if shares.fold(0, u64::wrapping_add) != self.view {
-            return broken("the view hash does not match the live members".to_owned());
+        let hashes = live().map(|member| member_hash(member.disk, member.incarnation()));
+        if hashes.fold(0, u64::wrapping_add) != self.view_hash {
+            return violation("the view hash does not match the live members".to_owned());
         }
         let own_left = usize::from(!self.own().state().is_live());
         if self.forget.len() + live().count() + own_left != self.members.len() {
-            return broken(format!("{} members are scheduled for removal, which differs from the failed and left members", self.forget.len()));
+            return violation(format!(
+                "{} members are scheduled for removal, which differs from the failed and left \
+                 members",
+                self.forget.len()
+            ));
         }
-        let sizes = (self.members.len(), self.graves.len(), self.retired.len());
-        if sizes.0 > MEMBERS_MAX || sizes.1 > GRAVES_MAX || sizes.2 > RETIRED_MAX {
-            return broken(format!("too many (members, tombstones, retired ids): {sizes:?}"));
+        let sizes = (self.members.len(), self.tombstones.len(), self.retired.len());
+        if sizes.0 > MEMBERS_MAX || sizes.1 > TOMBSTONES_MAX || sizes.2 > RETIRED_MAX {
+            return violation(format!("too many (members, tombstones, retired ids): {sizes:?}"));
         }
-        if self.graves.len() != self.buried.len() {
-            return broken(format!("{} tombstones, but {} in the eviction queue", sizes.1, self.buried.len()));
+        if self.tombstones.len() != self.tombstone_order.len() {
+            return violation(format!(
+                "{} tombstones, but {} in the eviction queue",
+                sizes.1,
+                self.tombstone_order.len()
+            ));
         }
         Ok(())
     }

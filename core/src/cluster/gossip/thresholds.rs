@@ -85,11 +85,11 @@ impl Thresholds {
     #[must_use]
     pub fn suspicion(&self, live: usize, confirmed: usize) -> Duration {
         let scale = ((live.max(1) as f64).log10() * 1_000.0).round().max(1_000.0) as u32;
-        let least = self.probe_interval * self.suspicion_factor * scale / 1_000;
+        let minimum = self.probe_interval * self.suspicion_factor * scale / 1_000;
         let wanted = self.confirmations(live);
-        let Some(row) = wanted.checked_sub(1) else { return least };
-        let gone = CONFIRMED[row][confirmed.min(wanted)];
-        least + least * (1_000 - gone) as u32 / 1_000
+        let Some(row) = wanted.checked_sub(1) else { return minimum };
+        let progress = CONFIRMED[row][confirmed.min(wanted)];
+        minimum + minimum * (1_000 - progress) as u32 / 1_000
     }
 }
 
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn pushes_reach_everyone_of_a_few_and_some_of_many() {
+    fn push_fanout_grows_logarithmically() {
         let fanout = |live| Thresholds::default().push_fanout(live);
         assert_eq!([1, 2, 10, 100, 1_000].map(fanout), [2, 3, 5, 7, 9]);
     }

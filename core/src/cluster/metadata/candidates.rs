@@ -4,28 +4,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Node, View};
-use crate::cluster::placement::{Candidate, Candidates, Fill, are_even};
+use crate::cluster::placement::{Candidate, Candidates, WeightedLoad, are_even};
 use crate::ids::DiskId;
 
 /// Returns whether replicas and leaderships are balanced, to within one, over the nodes that accept
 /// partitions.
 #[must_use]
 pub fn is_even(view: &View) -> bool {
-    let places = Candidates::of(view);
-    let leads = leads(view, &places);
-    are_even(places.nodes().iter().map(Candidate::fill)) && are_even(leads.values().copied())
+    let candidates = Candidates::of(view);
+    let leads = leads(view, &candidates);
+    are_even(candidates.nodes().iter().map(Candidate::fill)) && are_even(leads.values().copied())
 }
 
 /// Returns the number of partitions that each candidate leads.
 #[must_use]
-pub fn leads(view: &View, places: &Candidates) -> BTreeMap<DiskId, Fill> {
-    let weights = places.nodes().iter().map(|node| (node.disk, node.weight));
-    let mut fills: BTreeMap<DiskId, Fill> =
-        weights.map(|(disk, weight)| (disk, Fill { held: 0, weight })).collect();
+pub fn leads(view: &View, candidates: &Candidates) -> BTreeMap<DiskId, WeightedLoad> {
+    let weights = candidates.nodes().iter().map(|node| (node.disk, node.weight));
+    let mut loads: BTreeMap<DiskId, WeightedLoad> =
+        weights.map(|(disk, weight)| (disk, WeightedLoad { held: 0, weight })).collect();
     for leader in view.partitions.values().filter_map(|partition| partition.led_by()) {
-        fills.entry(leader).and_modify(|fill| fill.held += 1);
+        loads.entry(leader).and_modify(|load| load.held += 1);
     }
-    fills
+    loads
 }
 
 /// Returns the replicas that the partition with this key would get if it were placed now.
@@ -39,11 +39,11 @@ impl Candidates {
     /// back on all nodes that accept partitions, then on all that are up, and then on all nodes.
     #[must_use]
     pub fn of(view: &View) -> Self {
-        let has_room = |node: &Node| node.takes_partitions() && !node.is_full;
+        let has_space = |node: &Node| node.takes_partitions() && !node.is_full;
         let is_up = |node: &Node| node.down.is_none();
-        for holds in [&has_room as &dyn Fn(&Node) -> bool, &Node::takes_partitions, &is_up] {
-            if view.nodes.values().any(|node| holds(node)) {
-                return Self::which(view, holds);
+        for predicate in [&has_space as &dyn Fn(&Node) -> bool, &Node::takes_partitions, &is_up] {
+            if view.nodes.values().any(|node| predicate(node)) {
+                return Self::which(view, predicate);
             }
         }
         Self::which(view, |_| true)
@@ -51,8 +51,8 @@ impl Candidates {
 
     /// Returns the nodes that satisfy a predicate.
     #[must_use]
-    pub fn which(view: &View, holds: impl Fn(&Node) -> bool) -> Self {
-        let nodes = view.nodes.iter().filter(|(_, node)| holds(node));
+    pub fn which(view: &View, predicate: impl Fn(&Node) -> bool) -> Self {
+        let nodes = view.nodes.iter().filter(|(_, node)| predicate(node));
         let candidate = |(disk, node): (&DiskId, &Arc<Node>)| {
             let (disk, zone, weight) = (*disk, node.zone.clone(), node.capacity);
             Candidate { disk, zone, weight, held: view.partitions_held(disk) as u64 }

@@ -4,12 +4,12 @@ use core::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::partitions::Standing;
+use super::partitions::IsrState;
 use super::settings;
 use super::settings::{SettingUpdate, SettingValue};
-use crate::cluster::origin::{Origin, StoreMark};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom};
+use crate::cluster::remote::{Origin, StoreMark};
+use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use crate::cluster::topic::{ConfigPatch, TopicConfig};
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SettingName,
@@ -19,7 +19,7 @@ use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 
 /// The request that waits for a change: its node, boot and request id.
-pub type Asker = (DiskId, Boot, RequestId);
+pub type Requester = (DiskId, Boot, RequestId);
 
 /// The highest feature level that this version supports. It rises with each change, message or rule
 /// that older versions do not know.
@@ -28,9 +28,9 @@ pub const FEATURE_LEVEL: u32 = 3;
 pub const CAPACITY_NORMAL: u32 = 100;
 
 /// The maximum number of [`PartitionChange`]s in one change.
-pub const RULINGS_MAX: usize = 1_000;
+pub const PARTITION_CHANGES_MAX: usize = 1_000;
 /// The maximum number of [`IsrChange`]s in one change.
-pub const ADJUSTMENTS_MAX: usize = 1_000;
+pub const ISR_CHANGES_MAX: usize = 1_000;
 
 /// The details that a node registers at each boot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub enum Leaving {
 /// The controller's change to one partition. An otherwise empty change marks the partition as
 /// frozen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Ruling {
+pub struct PartitionChange {
     /// The partition.
     pub partition: PartitionId,
     /// The leader epoch that the change is based on.
@@ -98,18 +98,18 @@ pub struct Ruling {
 
 /// A replica that joins the ISR, or whose state in it improves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Addition {
+pub struct IsrAddition {
     /// The node.
     pub disk: DiskId,
     /// The boot that acknowledged the committed entries.
     pub boot: Boot,
     /// The replica's new state.
-    pub standing: Standing,
+    pub standing: IsrState,
 }
 
 /// A partition leader's change to the ISR.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Adjustment {
+pub struct IsrChange {
     /// The partition.
     pub partition: PartitionId,
     /// The leader epoch.
@@ -117,14 +117,14 @@ pub struct Adjustment {
     /// The partition version that the change is based on.
     pub version: u64,
     /// Members to add.
-    pub added: Vec<Addition>,
+    pub added: Vec<IsrAddition>,
     /// Members to remove.
     pub removed: Vec<DiskId>,
 }
 
 /// A subscription that is restored with a topic; see [`Change::Subscribe`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Subscriber {
+pub struct RestoredSubscription {
     /// The subscription id.
     pub id: SubscriptionId,
     /// The topic names and patterns.
@@ -148,7 +148,7 @@ pub struct RestoredTopic {
     /// from that cluster cannot acknowledge a message here.
     pub beyond: PartitionId,
     /// The subscriptions to restore.
-    pub subscribers: Vec<Subscriber>,
+    pub subscribers: Vec<RestoredSubscription>,
 }
 
 /// A change to the metadata: one entry of the Raft log.
@@ -199,7 +199,7 @@ pub enum Change {
         /// The cluster time of the detection.
         at: WallTime,
         /// The resulting partition changes, as many as fit in one change.
-        rulings: Vec<Ruling>,
+        rulings: Vec<PartitionChange>,
     },
     /// Marks nodes as up again after their heartbeats have resumed.
     Revive {
@@ -257,7 +257,7 @@ pub enum Change {
         /// The topic's first partition, which distinguishes it from a re-created topic.
         first: PartitionId,
         /// The request that waits for the deletion.
-        asked: Option<Asker>,
+        asked: Option<Requester>,
     },
     /// Deletes a subscription. Does nothing if it was re-created meanwhile.
     Unsubscribe {
@@ -268,7 +268,7 @@ pub enum Change {
         /// If set, the subscription is deleted only if it has not been used after this time.
         unused_since: Option<WallTime>,
         /// The request that waits for the deletion; `None` for expiry.
-        asked: Option<Asker>,
+        asked: Option<Requester>,
     },
     /// Records the use of subscriptions, which postpones their expiry.
     Used {
@@ -281,14 +281,14 @@ pub enum Change {
     /// skipped.
     Rule {
         /// At most [`PARTITION_CHANGES_MAX`] changes.
-        rulings: Vec<Ruling>,
+        rulings: Vec<PartitionChange>,
     },
     /// Applies a leader's ISR changes. Partitions that have changed meanwhile are skipped.
     Adjust {
         /// The leader and its boot.
         by: (DiskId, Boot),
         /// At most [`ISR_CHANGES_MAX`] changes.
-        adjustments: Vec<Adjustment>,
+        adjustments: Vec<IsrChange>,
     },
     /// Records that the disks of nodes are full, or have free space again.
     Fill {
@@ -341,7 +341,7 @@ pub enum Change {
         /// The change that created it.
         created: ChangeIndex,
         /// The settings to change.
-        patch: DeliveryAsked,
+        patch: DeliveryPatch,
         /// Cluster time of the request.
         at: WallTime,
     },

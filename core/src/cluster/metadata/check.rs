@@ -23,7 +23,9 @@ impl View {
             }
         }
         if held != self.held {
-            return Err("(7) the index of replicas by node does not match the partitions".to_owned());
+            return Err(
+                "(7) the index of replicas by node does not match the partitions".to_owned()
+            );
         }
         if let Some(key) = self.settings.keys().find(|key| !self.has_scope(&key.scope)) {
             return Err(format!("(11) the owner of {key:?} does not exist"));
@@ -44,11 +46,14 @@ impl View {
         let retired = self.retired.iter().map(|(disk, retired)| (retired.id, *disk));
         let by_id: OrdMap<_, _> = nodes.chain(retired).collect();
         if by_id != self.by_id || by_id.len() != self.nodes.len() + self.retired.len() {
-            return Err("(4, 7) the Raft id index does not match the registered and retired nodes".to_owned());
+            return Err("(4, 7) the Raft id index does not match the registered and retired nodes"
+                .to_owned());
         }
         if self.nodes.len() > NODES_MAX || self.retired.len() > RETIRED_MAX {
             let (nodes, retired) = (self.nodes.len(), self.retired.len());
-            return Err(format!("(5) {nodes} nodes and {retired} retired disk ids exceed the limits"));
+            return Err(format!(
+                "(5) {nodes} nodes and {retired} retired disk ids exceed the limits"
+            ));
         }
         match self.nodes.values().find(|node| node.level < self.level) {
             Some(node) => {

@@ -26,19 +26,19 @@ impl Fingerprint {
     /// but the less it shares with the baseline, the longer this takes.
     pub fn of(&mut self, view: &View) -> u64 {
         let [nodes, retired, topics, partitions, subscriptions, settings] = &mut self.sums;
-        add(nodes, &self.view.nodes, &view.nodes);
-        add(retired, &self.view.retired, &view.retired);
-        add(topics, &self.view.topics, &view.topics);
-        add(partitions, &self.view.partitions, &view.partitions);
-        add(subscriptions, &self.view.subscriptions, &view.subscriptions);
-        add(settings, &self.view.settings, &view.settings);
+        update_sum(nodes, &self.view.nodes, &view.nodes);
+        update_sum(retired, &self.view.retired, &view.retired);
+        update_sum(topics, &self.view.topics, &view.topics);
+        update_sum(partitions, &self.view.partitions, &view.partitions);
+        update_sum(subscriptions, &self.view.subscriptions, &view.subscriptions);
+        update_sum(settings, &self.view.settings, &view.settings);
         self.view = view.clone();
         let head = (view.version, view.cluster, view.level, view.store, view.last_partition);
-        hash_of(&(head, &view.passed, &view.heirs, self.sums))
+        hash_of(&(head, &view.skipped_ids, &view.replacements, self.sums))
     }
 }
 
-fn add<K: Hash + Ord, V: Hash + PartialEq>(
+fn update_sum<K: Hash + Ord, V: Hash + PartialEq>(
     sum: &mut u64,
     before: &OrdMap<K, V>,
     after: &OrdMap<K, V>,

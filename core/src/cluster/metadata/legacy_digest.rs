@@ -8,8 +8,8 @@ use core::net::SocketAddr;
 use std::hash::Hasher as _;
 use std::time::Duration;
 
-use super::{Leaving, Node, Partition, Retired, Standing, View};
-use crate::cluster::subscription::{Delivery, StartFrom, Subscription, Test};
+use super::{IsrState, Leaving, Node, Partition, Retired, View};
+use crate::cluster::subscription::{Condition, Delivery, StartFrom, Subscription};
 use crate::cluster::topic::{Durability, Tier, Topic, TopicConfig};
 use crate::digest::Digest;
 use crate::ids::PartitionId;
@@ -23,8 +23,8 @@ pub(super) fn of(view: &View) -> u64 {
         sum(&view.partitions, |out, (id, partition)| out.word(id.0).partition(partition)),
         sum(&view.subscriptions, |out, (id, one)| out.text(id.as_str()).subscription(one)),
     ];
-    let pair = |out: Input, (a, b): &(PartitionId, PartitionId)| out.word(a.0).word(b.0);
-    Input::default()
+    let pair = |out: DigestWriter, (a, b): &(PartitionId, PartitionId)| out.word(a.0).word(b.0);
+    DigestWriter::default()
         .word(view.version.0)
         .option(view.cluster, |out, cluster| out.wide(cluster.0))
         .word(view.level)
@@ -32,8 +32,8 @@ pub(super) fn of(view: &View) -> u64 {
             out.wide(mark.disk.0).word(mark.boot.0).word(mark.version.0)
         })
         .word(view.last_partition.0)
-        .list(&view.passed, pair)
-        .list(&view.heirs, pair)
+        .list(&view.skipped_ids, pair)
+        .list(&view.replacements, pair)
         .word(sums.len() as u64)
         .bytes(sums.map(u64::to_le_bytes).as_flattened())
         .0
@@ -41,16 +41,19 @@ pub(super) fn of(view: &View) -> u64 {
 }
 
 /// Hashes each entry by itself, and adds the hashes.
-fn sum<T>(entries: impl IntoIterator<Item = T>, feed: impl Fn(Input, T) -> Input) -> u64 {
-    let hashes = entries.into_iter().map(|entry| feed(Input::default(), entry).0.finish());
+fn sum<T>(
+    entries: impl IntoIterator<Item = T>,
+    feed: impl Fn(DigestWriter, T) -> DigestWriter,
+) -> u64 {
+    let hashes = entries.into_iter().map(|entry| feed(DigestWriter::default(), entry).0.finish());
     hashes.fold(0, u64::wrapping_add)
 }
 
 /// A builder that feeds values into the digest.
 #[derive(Default)]
-struct Input(Digest);
+struct DigestWriter(Digest);
 
-impl Input {
+impl DigestWriter {
     /// Feeds an integer, a boolean, a length or an enum discriminant.
     fn word(mut self, word: impl Into<u64>) -> Self {
         self.0.write_u64(word.into());
@@ -160,10 +163,10 @@ impl Input {
 
     fn partition(self, partition: &Partition) -> Self {
         let standing = |standing| match standing {
-            Standing::Whole => 0,
-            Standing::Tail => 1,
-            Standing::Lost => 2,
-            Standing::Unsure => 3,
+            IsrState::Whole => 0,
+            IsrState::Tail => 1,
+            IsrState::Lost => 2,
+            IsrState::Unsure => 3,
         };
         self.word(partition.id.0)
             .text(partition.topic.as_str())
@@ -210,11 +213,11 @@ impl Input {
             .duration(delivery.expires)
     }
 
-    fn test(self, test: &Test) -> Self {
+    fn test(self, test: &Condition) -> Self {
         match test {
-            Test::OneOf(texts) => self.tag(0).list(texts, |out, text| out.text(text)),
-            Test::Prefix(prefix) => self.tag(1).text(prefix),
-            Test::Exists(exists) => self.tag(2).word(*exists),
+            Condition::OneOf(texts) => self.tag(0).list(texts, |out, text| out.text(text)),
+            Condition::Prefix(prefix) => self.tag(1).text(prefix),
+            Condition::Exists(exists) => self.tag(2).word(*exists),
         }
     }
 }
@@ -224,18 +227,18 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::cluster::metadata::{Change, Member, founded};
-    use crate::cluster::origin::{Home, Origin, StoreMark};
+    use crate::cluster::metadata::{Change, IsrMember, single_node_view};
+    use crate::cluster::remote::{Origin, RemotePartition, StoreMark};
     use crate::cluster::subscription::Filter;
     use crate::ids::{Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, Offset};
     use crate::time::WallTime;
 
     fn changes() -> Vec<Change> {
         let filter = Filter {
-            key: Some(Test::Prefix("eu-".into())),
+            key: Some(Condition::Prefix("eu-".into())),
             headers: vec![
-                ("kind".into(), Test::OneOf(vec!["paid".into(), "more than eight".into()])),
-                ("trace".into(), Test::Exists(true)),
+                ("kind".into(), Condition::OneOf(vec!["paid".into(), "more than eight".into()])),
+                ("trace".into(), Condition::Exists(true)),
             ],
         };
         let delivery =
@@ -272,7 +275,7 @@ mod tests {
 
     /// A view with every enum variant, and with each option both set and unset.
     fn sample() -> View {
-        let mut view = founded();
+        let mut view = single_node_view();
         changes().iter().for_each(|change| view.apply(view.version.next(), change));
         let first = Node::clone(&view.nodes[&DiskId(1)]);
         for (disk, leaving) in (2..).zip([Leaving::Empty, Leaving::AtOnce, Leaving::GivenUp]) {
@@ -284,14 +287,16 @@ mod tests {
         let (name, zone, boot, at) = ("gone".into(), "z".into(), Boot(9), ChangeIndex(10));
         view.retired.insert(DiskId(11), Arc::new(Retired { id: NodeId(12), name, zone, boot, at }));
         let partition = Arc::make_mut(&mut view.partitions[&PartitionId(1)]);
-        let standings = [Standing::Tail, Standing::Lost, Standing::Unsure];
-        partition.in_sync.extend(standings.map(|standing| Member { disk: DiskId(13), standing }));
-        let home = Home { cluster: ClusterId(14), partition: PartitionId(15) };
+        let standings = [IsrState::Tail, IsrState::Lost, IsrState::Unsure];
+        partition
+            .in_sync
+            .extend(standings.map(|standing| IsrMember { disk: DiskId(13), standing }));
+        let home = RemotePartition { cluster: ClusterId(14), partition: PartitionId(15) };
         partition.origin = Some(Origin { home, epoch: Epoch(16), index: EntryIndex(17) });
         (partition.frozen, partition.trusted) = (true, 18);
         view.store = Some(StoreMark { disk: DiskId(19), boot: Boot(20), version: ChangeIndex(21) });
-        view.passed = Arc::new(vec![(PartitionId(22), PartitionId(23))]);
-        view.heirs = Arc::new(vec![(PartitionId(24), PartitionId(25))]);
+        view.skipped_ids = Arc::new(vec![(PartitionId(22), PartitionId(23))]);
+        view.replacements = Arc::new(vec![(PartitionId(24), PartitionId(25))]);
         view.level = 2;
         // The sample must not follow the build's feature level.
         for disk in view.nodes.keys().copied().collect::<Vec<_>>() {

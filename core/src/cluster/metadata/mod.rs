@@ -11,11 +11,11 @@ mod fingerprint;
 mod legacy_digest;
 mod nodes;
 mod partitions;
-mod salvage;
 mod settings;
 mod snapshot;
 mod subscriptions;
 mod topics;
+mod unsafe_recovery;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -24,28 +24,28 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 pub use change::{
-    ADJUSTMENTS_MAX, Addition, Adjustment, Asker, CAPACITY_NORMAL, Change, FEATURE_LEVEL, Leaving,
-    RULINGS_MAX, Registration, RestoredTopic, Ruling, Subscriber,
+    CAPACITY_NORMAL, Change, FEATURE_LEVEL, ISR_CHANGES_MAX, IsrAddition, IsrChange, Leaving,
+    PARTITION_CHANGES_MAX, PartitionChange, Registration, Requester, RestoredSubscription,
+    RestoredTopic,
 };
 pub use fingerprint::Fingerprint;
 pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue};
 pub use snapshot::{BadSnapshot, snapshot_level};
 
-pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, Retired, Unfit};
+pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, RegistrationError, Retired};
 
-pub use candidates::preferred;
-pub use candidates::{is_even, leads};
-pub use partitions::{Member, Partition, REPLICAS_MAX, REPLICATION_LEVEL, Standing};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::cluster::metadata::*;
+pub use candidates::{is_even, leads, preferred};
+pub use partitions::{IsrMember, IsrState, Partition, REPLICAS_MAX, REPLICATION_LEVEL};
 
-use self::expiry::ExpiryIndex;
+use super::remote::StoreMark;
 use super::subscription::Subscription;
 use super::topic::Topic;
-use crate::cluster::origin::StoreMark;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, NodeId, PartitionId, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
+use expiry::ExpiryIndex;
 
 /// The metadata after the change at `version`. A published view is immutable.
 ///
@@ -102,9 +102,9 @@ pub struct View {
     last_partition: PartitionId,
     /// Inclusive ranges of partition ids that unsafe recoveries skipped, because the lost nodes may
     /// have assigned them.
-    passed: Arc<Vec<(PartitionId, PartitionId)>>,
+    skipped_ids: Arc<Vec<(PartitionId, PartitionId)>>,
     /// Pairs of a lost partition and the partition that replaced it.
-    heirs: Arc<Vec<(PartitionId, PartitionId)>>,
+    replacements: Arc<Vec<(PartitionId, PartitionId)>>,
 }
 
 impl View {
@@ -115,7 +115,11 @@ impl View {
     /// Panics if `index` is not above the view's version. Indexes rise but are not consecutive,
     /// because the log also holds Raft's own entries.
     pub fn apply(&mut self, index: ChangeIndex, change: &Change) {
-        assert!(index > self.version, "change {index} is not above the view's version {}", self.version);
+        assert!(
+            index > self.version,
+            "change {index} is not above the view's version {}",
+            self.version
+        );
         self.version = index;
         if change.level() > self.level {
             // Proposers check the level first. Skipping keeps this view storable at its level.
@@ -123,16 +127,16 @@ impl View {
         }
         match change {
             Change::Found { cluster } => self.cluster = self.cluster.or(Some(*cluster)),
-            Change::Register(said) => self.register(said),
+            Change::Register(registration) => self.register(registration),
             Change::Replace { disk, boot, by } => self.replace((*disk, *boot), by),
             Change::Retire { disk, boot } => self.retire(*disk, *boot),
             Change::Decommission { disk, how } => self.decommission(*disk, *how),
-            Change::Fail { nodes, at, rulings } => {
+            Change::Fail { nodes, at, rulings: changes } => {
                 self.fail(nodes, *at);
-                self.rule(rulings);
+                self.apply_partition_changes(changes);
             }
             Change::Revive { nodes } => self.revive(nodes),
-            Change::Raise { level } => self.raise(*level),
+            Change::Raise { level } => self.raise_level(*level),
             Change::CreateTopic { name, config } => self.create_topic(name, config),
             Change::RestoreTopic { topic, at } => self.restore_topic(topic, *at),
             Change::Subscribe { id, topics, from, delivery, at } => {
@@ -145,18 +149,20 @@ impl View {
             Change::Unsubscribe { id, created, unused_since, .. } => {
                 self.unsubscribe(id, *created, *unused_since);
             }
-            Change::Used { subscriptions, at } => self.used(subscriptions, *at),
-            Change::Rule { rulings } => self.rule(rulings),
-            Change::Adjust { by, adjustments } => self.adjust(*by, adjustments),
-            Change::Fill { nodes, is_full } => self.fill(nodes, *is_full),
-            Change::Succeed { lost } => self.succeed(lost),
-            Change::Regain { topic, partitions } => self.regain(topic, partitions),
+            Change::Used { subscriptions, at } => self.record_uses(subscriptions, *at),
+            Change::Rule { rulings: changes } => self.apply_partition_changes(changes),
+            Change::Adjust { by, adjustments: isr_changes } => {
+                self.apply_isr_changes(*by, isr_changes)
+            }
+            Change::Fill { nodes, is_full } => self.set_disk_full(nodes, *is_full),
+            Change::Succeed { lost } => self.force_recover(lost),
+            Change::Regain { topic, partitions } => self.replace_lost_partitions(topic, partitions),
             Change::Archive { store, instead_of } => {
                 if self.store == *instead_of {
                     self.store = Some(*store);
                 }
             }
-            Change::Set { updates } => self.set(updates),
+            Change::Set { updates } => self.apply_settings(updates),
             Change::CreateTopicWithSettings { name, config, settings } => {
                 self.create_topic_with_settings(name, config, settings);
             }
@@ -235,7 +241,7 @@ impl fmt::Debug for View {
 
 /// A bootstrapped cluster with the single node 1, for unit tests.
 #[cfg(test)]
-pub(crate) fn founded() -> View {
+pub(crate) fn single_node_view() -> View {
     let mut view = View::default();
     view.apply(ChangeIndex(1), &Change::Found { cluster: ClusterId(7) });
     view.apply(ChangeIndex(3), &restarted(1));

@@ -73,7 +73,7 @@ pub struct Retired {
 
 /// The reason why a registration cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum Unfit {
+pub enum RegistrationError {
     /// The cluster has not been bootstrapped.
     #[error("the cluster has not been bootstrapped")]
     Unfounded,
@@ -107,25 +107,27 @@ impl View {
     /// Returns the reason why a registration would be rejected now, or `None` if it would be
     /// accepted.
     #[must_use]
-    pub fn unfit(&self, said: &Registration) -> Option<Unfit> {
-        let fits = (1..=NAME_BYTES_MAX).contains(&said.name.len())
-            && said.zone.len() <= NAME_BYTES_MAX
-            && (1..=CAPACITY_MAX).contains(&said.capacity);
-        let known = self.nodes.get(&said.disk);
+    pub fn unfit(&self, registration: &Registration) -> Option<RegistrationError> {
+        let fits = (1..=NAME_BYTES_MAX).contains(&registration.name.len())
+            && registration.zone.len() <= NAME_BYTES_MAX
+            && (1..=CAPACITY_MAX).contains(&registration.capacity);
+        let known = self.nodes.get(&registration.disk);
         if self.cluster.is_none() {
-            Some(Unfit::Unfounded)
-        } else if self.retired.contains_key(&said.disk) {
-            Some(Unfit::Retired)
-        } else if let Some(node) = known.filter(|node| node.boot >= said.boot) {
-            Some(Unfit::Boot(node.boot))
-        } else if let Some(other) = self.named(&said.name).filter(|other| *other != said.disk) {
-            Some(Unfit::Name(other))
+            Some(RegistrationError::Unfounded)
+        } else if self.retired.contains_key(&registration.disk) {
+            Some(RegistrationError::Retired)
+        } else if let Some(node) = known.filter(|node| node.boot >= registration.boot) {
+            Some(RegistrationError::Boot(node.boot))
+        } else if let Some(other) =
+            self.named(&registration.name).filter(|other| *other != registration.disk)
+        {
+            Some(RegistrationError::Name(other))
         } else if known.is_none() && self.nodes.len() >= NODES_MAX {
-            Some(Unfit::Full)
-        } else if said.level < self.level {
-            Some(Unfit::Level(self.level))
+            Some(RegistrationError::Full)
+        } else if registration.level < self.level {
+            Some(RegistrationError::Level(self.level))
         } else {
-            (!fits).then_some(Unfit::Range)
+            (!fits).then_some(RegistrationError::Range)
         }
     }
 
@@ -153,27 +155,27 @@ impl View {
         self.held.get(&disk).map_or(0, |held| held.len())
     }
 
-    pub(super) fn register(&mut self, said: &Registration) {
-        if self.unfit(said).is_none() {
-            let is_new = !self.nodes.contains_key(&said.disk);
-            self.enter(said);
+    pub(super) fn register(&mut self, registration: &Registration) {
+        if self.unfit(registration).is_none() {
+            let is_new = !self.nodes.contains_key(&registration.disk);
+            self.insert_node(registration);
             if is_new {
-                self.recount_all();
+                self.refresh_all_min_isr();
             }
         }
     }
 
     /// Applies a registration that has passed validation.
-    fn enter(&mut self, said: &Registration) {
-        let disk = said.disk;
+    fn insert_node(&mut self, registration: &Registration) {
+        let disk = registration.disk;
         let known = self.nodes.get(&disk);
         let id = match known {
             Some(node) => node.id,
             None if self.by_id.is_empty() => NodeId(0),
             None => NodeId(self.version.0),
         };
-        let Registration { name, zone, address, http, .. } = said.clone();
-        let Registration { boot, run, capacity, level, .. } = *said;
+        let Registration { name, zone, address, http, .. } = registration.clone();
+        let Registration { boot, run, capacity, level, .. } = *registration;
         let leaving = known.and_then(|node| node.leaving).map(|how| how.min(Leaving::AtOnce));
         let down = None;
         let is_full = known.is_some_and(|node| node.is_full);
@@ -194,28 +196,28 @@ impl View {
         self.nodes.insert(disk, Arc::new(node));
         self.by_id.insert(id, disk);
         if planted(Bug::EpochResumed) {
-            self.thaw(disk);
+            self.unfreeze(disk);
         } else {
-            self.begin_run(disk, said.clean);
+            self.on_node_boot(disk, registration.clean);
         }
     }
 
     /// Retires a node if the cluster can spare it.
     pub(super) fn retire(&mut self, disk: DiskId, boot: Boot) {
         if self.has_registered(disk, boot) && self.can_spare(disk) {
-            self.dismiss(disk);
+            self.force_retire(disk);
         }
     }
 
     /// Retires a node regardless of the data that it has. The last node is never retired.
-    pub(super) fn dismiss(&mut self, disk: DiskId) {
+    pub(super) fn force_retire(&mut self, disk: DiskId) {
         if self.nodes.contains_key(&disk)
             && self.nodes.len() > 1
             && self.retired.len() < RETIRED_MAX
         {
-            self.remove(disk);
-            self.bereave(disk);
-            self.recount_all();
+            self.move_to_retired(disk);
+            self.remove_retired_replicas(disk);
+            self.refresh_all_min_isr();
         }
     }
 
@@ -225,23 +227,23 @@ impl View {
         if self.nodes.contains_key(&by.disk)
             || !self.nodes.get(&disk).is_some_and(is_former)
             || self.retired.len() >= RETIRED_MAX
-            || self.alone_on(disk) > 0
+            || self.partitions_lost_with(disk) > 0
         {
             return;
         }
         let mut next = self.clone();
-        next.remove(disk);
+        next.move_to_retired(disk);
         if next.unfit(by).is_none() {
-            next.enter(by);
+            next.insert_node(by);
             // Do this after the new node is counted: the minimum ISR drops when a node is
             // decommissioned, but never because a disk was lost.
-            next.bereave(disk);
-            next.recount_all();
+            next.remove_retired_replicas(disk);
+            next.refresh_all_min_isr();
             *self = next;
         }
     }
 
-    pub(super) fn remove(&mut self, disk: DiskId) {
+    pub(super) fn move_to_retired(&mut self, disk: DiskId) {
         let node = self.nodes.remove(&disk).expect("the node is registered");
         let Node { id, name, zone, boot, .. } = Node::clone(&node);
         let retired = Retired { id, name, zone, boot, at: self.version };
@@ -254,8 +256,8 @@ impl View {
         let how = if self.is_up(disk) { how.min(Leaving::AtOnce) } else { how };
         let stays = |(other, node): (&DiskId, &Arc<Node>)| *other != disk && node.leaving.is_none();
         if self.nodes.iter().any(stays) {
-            self.amend_node(disk, |node| node.leaving = node.leaving.max(Some(how)));
-            self.recount_all();
+            self.update_node(disk, |node| node.leaving = node.leaving.max(Some(how)));
+            self.refresh_all_min_isr();
         }
     }
 
@@ -264,7 +266,7 @@ impl View {
         let at = WallTime(at.0 ^ seat(Bug::DownByOwnClock) as u64);
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {
-                self.amend_node(disk, |node| node.down = node.down.or(Some(at)));
+                self.update_node(disk, |node| node.down = node.down.or(Some(at)));
             }
         }
     }
@@ -273,34 +275,34 @@ impl View {
     pub(super) fn revive(&mut self, nodes: &[(DiskId, Boot)]) {
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {
-                self.amend_node(disk, |node| {
+                self.update_node(disk, |node| {
                     node.down = None;
                     node.leaving = node.leaving.map(|how| how.min(Leaving::AtOnce));
                 });
-                self.thaw(disk);
+                self.unfreeze(disk);
             }
         }
     }
 
     /// Sets the disk-full flag of these boots.
-    pub(super) fn fill(&mut self, nodes: &[(DiskId, Boot)], is_full: bool) {
+    pub(super) fn set_disk_full(&mut self, nodes: &[(DiskId, Boot)], is_full: bool) {
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {
-                self.amend_node(disk, |node| node.is_full = is_full);
+                self.update_node(disk, |node| node.is_full = is_full);
             }
         }
     }
 
     /// Raises the feature level if every node supports it.
-    pub(super) fn raise(&mut self, level: u32) {
+    pub(super) fn raise_level(&mut self, level: u32) {
         let common = self.nodes.values().map(|node| node.level).min();
         if common.is_some_and(|common| level <= common) {
             self.level = self.level.max(level);
-            self.recount_all();
+            self.refresh_all_min_isr();
         }
     }
 
-    fn amend_node(&mut self, disk: DiskId, how: impl FnOnce(&mut Node)) {
+    fn update_node(&mut self, disk: DiskId, how: impl FnOnce(&mut Node)) {
         if let Some(node) = self.nodes.get_mut(&disk) {
             how(Arc::make_mut(node));
         }

@@ -11,9 +11,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use super::change::{ADJUSTMENTS_MAX, Addition, Adjustment, RULINGS_MAX, Ruling};
-use crate::cluster::origin::Origin;
+use super::change::{
+    ISR_CHANGES_MAX, IsrAddition, IsrChange, PARTITION_CHANGES_MAX, PartitionChange,
+};
 use crate::cluster::placement::OWNERS_MAX;
+use crate::cluster::remote::Origin;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{Boot, ChangeIndex, DiskId, Epoch, PartitionId, TopicName};
 use crate::zoo::{Bug, planted};
@@ -26,7 +28,7 @@ pub const REPLICAS_MAX: usize = 2 * OWNERS_MAX;
 
 /// The state of an ISR member's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Standing {
+pub enum IsrState {
     /// Complete: the replica has every retained entry and may lead.
     Whole,
     /// Backfilling: the replica has a snapshot and every entry after it. It counts for commits, but
@@ -43,38 +45,38 @@ pub enum Standing {
 
 /// A member of an ISR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Member {
+pub struct IsrMember {
     /// The node.
     pub disk: DiskId,
     /// The state of the node's replica.
-    pub standing: Standing,
+    pub standing: IsrState,
 }
 
-impl Member {
+impl IsrMember {
     /// Creates a member with a complete replica.
     #[must_use]
     pub fn whole(disk: DiskId) -> Self {
-        Self { disk, standing: Standing::Whole }
+        Self { disk, standing: IsrState::Whole }
     }
 
     /// Returns whether the member is eligible for leadership.
     #[must_use]
     pub fn is_electable(&self) -> bool {
-        self.standing == Standing::Whole
-            || self.standing == Standing::Tail && planted(Bug::TailMayLead)
+        self.standing == IsrState::Whole
+            || self.standing == IsrState::Tail && planted(Bug::TailMayLead)
     }
 
     /// Returns whether the member counts for commits while its node is up.
     #[must_use]
     pub fn counts(&self) -> bool {
-        matches!(self.standing, Standing::Whole | Standing::Tail)
+        matches!(self.standing, IsrState::Whole | IsrState::Tail)
     }
 
     /// Returns whether the member's disk has all committed, retained entries, barring undetected
     /// corruption.
     #[must_use]
     pub fn holds_committed(&self) -> bool {
-        matches!(self.standing, Standing::Whole | Standing::Unsure)
+        matches!(self.standing, IsrState::Whole | IsrState::Unsure)
     }
 }
 
@@ -101,7 +103,7 @@ pub struct Partition {
     /// The nodes that are assigned a replica.
     pub replicas: Vec<DiskId>,
     /// The ISR: the replicas that count for commits.
-    pub in_sync: Vec<Member>,
+    pub in_sync: Vec<IsrMember>,
     /// The minimum number of live ISR members. No member is removed if fewer would remain.
     pub min_in_sync: u32,
     /// Whether the ISR has an unresponsive member that cannot be removed, so that nothing commits.
@@ -119,12 +121,12 @@ impl Partition {
     /// Returns the leader, or `None` if the last leader is no longer eligible to lead.
     #[must_use]
     pub fn led_by(&self) -> Option<DiskId> {
-        self.member(self.leader).filter(Member::is_electable).map(|member| member.disk)
+        self.member(self.leader).filter(IsrMember::is_electable).map(|member| member.disk)
     }
 
     /// Returns the node's ISR entry, if it is in the ISR.
     #[must_use]
-    pub fn member(&self, disk: DiskId) -> Option<Member> {
+    pub fn member(&self, disk: DiskId) -> Option<IsrMember> {
         self.in_sync.iter().find(|member| member.disk == disk).copied()
     }
 
@@ -133,7 +135,7 @@ impl Partition {
         self.in_sync.iter().map(|member| member.disk)
     }
 
-    fn mark(&mut self, disk: DiskId, standing: Standing) {
+    fn set_member_state(&mut self, disk: DiskId, standing: IsrState) {
         let member = self.in_sync.iter_mut().find(|member| member.disk == disk);
         member.into_iter().for_each(|member| member.standing = standing);
     }
@@ -146,31 +148,31 @@ impl View {
         if self.level < REPLICATION_LEVEL {
             return 1;
         }
-        (config.replication as usize).clamp(1, OWNERS_MAX).min(self.staying().max(1))
+        (config.replication as usize).clamp(1, OWNERS_MAX).min(self.staying_nodes().max(1))
     }
 
     /// Returns the minimum ISR size for a topic with this configuration. The default is half of the
     /// replicas, rounded up.
     #[must_use]
     pub fn min_in_sync_wanted(&self, config: &TopicConfig) -> u32 {
-        let copies = self.replicas_wanted(config) as u32;
-        config.min_in_sync.map_or(copies.div_ceil(2), |least| least.clamp(1, copies))
+        let replicas = self.replicas_wanted(config) as u32;
+        config.min_in_sync.map_or(replicas.div_ceil(2), |least| least.clamp(1, replicas))
     }
 
     /// Returns whether a member can acknowledge entries: its node is up, and its replica counts for
     /// commits.
     #[must_use]
-    pub fn is_live(&self, member: &Member) -> bool {
+    pub fn is_live(&self, member: &IsrMember) -> bool {
         member.counts() && self.is_up(member.disk)
     }
 
     /// Returns whether `set` is a valid ISR after a removal: it has enough live members, and one of
     /// them is complete.
     #[must_use]
-    pub fn is_enough(&self, set: &[Member], min_in_sync: u32) -> bool {
+    pub fn is_enough(&self, set: &[IsrMember], min_in_sync: u32) -> bool {
         let live = || set.iter().filter(|member| self.is_live(member));
         let is_large = live().count() >= min_in_sync as usize || planted(Bug::SetBelowMin);
-        is_large && live().any(Member::is_electable)
+        is_large && live().any(IsrMember::is_electable)
     }
 
     /// Returns whether a partition needs an unclean election: no member is certain to have all
@@ -178,7 +180,7 @@ impl View {
     #[must_use]
     pub fn is_forsaken(&self, partition: &Partition) -> bool {
         let members = || partition.in_sync.iter();
-        !members().any(Member::is_electable) && members().any(Member::holds_committed)
+        !members().any(IsrMember::is_electable) && members().any(IsrMember::holds_committed)
     }
 
     /// Returns whether a node is registered and not marked as down.
@@ -200,7 +202,7 @@ impl View {
     pub fn is_under_replicated(&self, partition: &Partition) -> bool {
         let topic = self.topics.get(&partition.topic);
         let wanted = topic.map_or(1, |topic| self.replicas_wanted(&topic.config));
-        let whole = |member: &&Member| member.is_electable() && self.is_live(member);
+        let whole = |member: &&IsrMember| member.is_electable() && self.is_live(member);
         partition.in_sync.iter().filter(whole).count() < wanted
     }
 
@@ -211,29 +213,30 @@ impl View {
     }
 
     /// Applies the controller's partition changes.
-    pub(super) fn rule(&mut self, rulings: &[Ruling]) {
-        for ruling in rulings.iter().take(RULINGS_MAX) {
-            if let Some(next) = self.ruled(ruling) {
-                self.put(next);
+    pub(super) fn apply_partition_changes(&mut self, changes: &[PartitionChange]) {
+        for change in changes.iter().take(PARTITION_CHANGES_MAX) {
+            if let Some(next) = self.with_partition_change(change) {
+                self.store_partition(next);
             }
         }
     }
 
-    fn ruled(&self, ruling: &Ruling) -> Option<Partition> {
-        let Ruling { partition, epoch, version, leader, filled, removed, .. } = ruling;
-        let Ruling { lost, placed, dropped, .. } = ruling;
+    fn with_partition_change(&self, change: &PartitionChange) -> Option<Partition> {
+        let PartitionChange { partition, epoch, version, leader, filled, removed, .. } = change;
+        let PartitionChange { lost, placed, dropped, .. } = change;
         let before = self.partitions.get(partition)?;
         if (before.epoch, before.version) != (*epoch, *version) {
             return None;
         }
         let mut next = Partition::clone(before);
-        let is_tail = |disk| next.member(disk).is_some_and(|one| one.standing == Standing::Tail);
-        if !filled.iter().all(|disk| is_tail(*disk)) {
+        let is_backfilling =
+            |disk| next.member(disk).is_some_and(|one| one.standing == IsrState::Tail);
+        if !filled.iter().all(|disk| is_backfilling(*disk)) {
             return None;
         }
-        filled.iter().for_each(|disk| next.mark(*disk, Standing::Whole));
+        filled.iter().for_each(|disk| next.set_member_state(*disk, IsrState::Whole));
         next.in_sync.retain(|member| !removed.contains(&member.disk));
-        lost.iter().for_each(|disk| next.mark(*disk, Standing::Lost));
+        lost.iter().for_each(|disk| next.set_member_state(*disk, IsrState::Lost));
         if removed.iter().chain(lost).any(|disk| before.member(*disk).is_none())
             || !removed.is_empty() && !self.is_enough(&next.in_sync, next.min_in_sync)
         {
@@ -246,7 +249,7 @@ impl View {
             }
             next.replicas.push(*disk);
             if planted(Bug::MovedBeforeInSync) {
-                next.in_sync.push(Member::whole(*disk));
+                next.in_sync.push(IsrMember::whole(*disk));
             }
         }
         if let Some(leader) = leader {
@@ -254,16 +257,16 @@ impl View {
                 // The new leader may have been removed from the ISR while other members were
                 // believed to be live.
                 next.in_sync.retain(|member| member.disk != *leader);
-                next.in_sync.push(Member::whole(*leader));
+                next.in_sync.push(IsrMember::whole(*leader));
                 next.trusted += 1;
             }
-            let up = |member: &Member| member.is_electable() && self.is_live(member);
+            let up = |member: &IsrMember| member.is_electable() && self.is_live(member);
             next.member(*leader).filter(up)?;
             next.leader = *leader;
         }
         // A new epoch fences the deposed leader from members that do not know of the change yet.
-        let is_other = leader.is_some() || next.led_by() != before.led_by();
-        if is_other && !planted(Bug::EpochInherited) {
+        let is_new_leader = leader.is_some() || next.led_by() != before.led_by();
+        if is_new_leader && !planted(Bug::EpochInherited) {
             next.epoch = next.epoch.next();
         }
         let fits = next.members().all(|disk| next.replicas.contains(&disk))
@@ -273,43 +276,43 @@ impl View {
     }
 
     /// Applies a leader's ISR changes.
-    pub(super) fn adjust(&mut self, by: (DiskId, Boot), adjustments: &[Adjustment]) {
-        for adjustment in adjustments.iter().take(ADJUSTMENTS_MAX) {
-            let Some(before) = self.partitions.get(&adjustment.partition) else { continue };
-            let named = (adjustment.epoch, adjustment.version);
-            if (before.epoch, before.version) != named
+    pub(super) fn apply_isr_changes(&mut self, by: (DiskId, Boot), isr_changes: &[IsrChange]) {
+        for isr_change in isr_changes.iter().take(ISR_CHANGES_MAX) {
+            let Some(before) = self.partitions.get(&isr_change.partition) else { continue };
+            let based_on = (isr_change.epoch, isr_change.version);
+            if (before.epoch, before.version) != based_on
                 || before.led_by() != Some(by.0)
                 || !self.has_registered(by.0, by.1)
             {
                 continue;
             }
-            let next = self.adjusted(before, adjustment);
+            let next = self.with_isr_change(before, isr_change);
             // An invalid change still increments the version, so that the leader stops waiting for
             // it.
-            self.put(next.unwrap_or_else(|| Partition::clone(before)));
+            self.store_partition(next.unwrap_or_else(|| Partition::clone(before)));
         }
     }
 
-    fn adjusted(&self, before: &Partition, adjustment: &Adjustment) -> Option<Partition> {
-        let Adjustment { added, removed, .. } = adjustment;
+    fn with_isr_change(&self, before: &Partition, isr_change: &IsrChange) -> Option<Partition> {
+        let IsrChange { added, removed, .. } = isr_change;
         let mut next = Partition::clone(before);
         if removed.contains(&before.leader) {
             return None;
         }
         next.in_sync.retain(|member| !removed.contains(&member.disk));
-        for Addition { disk, boot, standing } in added {
-            let member = Member { disk: *disk, standing: *standing };
+        for IsrAddition { disk, boot, standing } in added {
+            let member = IsrMember { disk: *disk, standing: *standing };
             let known = self.has_registered(*disk, *boot) && self.is_live(&member);
             // The change was proposed before early acknowledgements were enabled, so the replica
             // may lack some acknowledged messages.
-            let is_late = before.early && *standing == Standing::Tail;
+            let is_late = before.early && *standing == IsrState::Tail;
             if !known || is_late || !before.replicas.contains(disk) || removed.contains(disk) {
                 return None;
             }
             match next.in_sync.iter_mut().find(|member| member.disk == *disk) {
                 // A complete replica never goes back to backfilling without first being marked as
                 // lost.
-                Some(held) if held.standing == Standing::Whole && *held != member => return None,
+                Some(held) if held.standing == IsrState::Whole && *held != member => return None,
                 Some(held) => *held = member,
                 None => next.in_sync.push(member),
             }
@@ -319,21 +322,21 @@ impl View {
     }
 
     /// Stores a changed partition and increments its version.
-    pub(super) fn put(&mut self, mut next: Partition) {
+    pub(super) fn store_partition(&mut self, mut next: Partition) {
         let id = next.id;
         let before = self.partitions.get(&id).expect("a changed partition exists").clone();
         next.version = before.version + 1;
-        self.settle(&mut next);
+        self.refresh_isr_status(&mut next);
         if next.replicas != before.replicas {
-            self.let_go(&before);
-            self.hold(&next);
+            self.unindex_replicas(&before);
+            self.index_replicas(&next);
         }
         self.partitions.insert(id, Arc::new(next));
     }
 
     /// Recomputes `min_in_sync` and `frozen`. The minimum drops at once, but rises only when the
     /// ISR has that many live members.
-    fn settle(&self, next: &mut Partition) {
+    fn refresh_isr_status(&self, next: &mut Partition) {
         let wanted = self.min_in_sync_wanted(&next.config);
         let live = next.in_sync.iter().filter(|member| self.is_live(member)).count();
         if wanted < next.min_in_sync || live >= wanted as usize {
@@ -344,31 +347,31 @@ impl View {
 
     /// Recomputes the minimum ISR of these partitions after the node count or the topic's
     /// configuration has changed.
-    pub(super) fn recount(&mut self, ids: &[PartitionId]) {
+    pub(super) fn refresh_min_isr(&mut self, ids: &[PartitionId]) {
         for id in ids {
             let Some(before) = self.partitions.get(id) else { continue };
             let mut next = Partition::clone(before);
             // A change of `frozen` alone is not stored here: the controller has to decide it.
-            self.settle(&mut next);
+            self.refresh_isr_status(&mut next);
             if next.min_in_sync != before.min_in_sync {
-                self.put(next);
+                self.store_partition(next);
             }
         }
     }
 
     /// Returns the number of nodes that are not being decommissioned, capped just above the maximum
     /// replication factor.
-    fn staying(&self) -> usize {
+    fn staying_nodes(&self) -> usize {
         let staying = self.nodes.values().filter(|node| node.leaving.is_none());
         staying.take(OWNERS_MAX + 1).count()
     }
 
     /// Recomputes every minimum ISR after a node has joined or started leaving. This matters only
     /// while the node count can cap a replication factor.
-    pub(super) fn recount_all(&mut self) {
-        if self.staying() <= OWNERS_MAX && self.level >= REPLICATION_LEVEL {
+    pub(super) fn refresh_all_min_isr(&mut self) {
+        if self.staying_nodes() <= OWNERS_MAX && self.level >= REPLICATION_LEVEL {
             let ids: Vec<PartitionId> = self.partitions.keys().copied().collect();
-            self.recount(&ids);
+            self.refresh_min_isr(&ids);
         }
     }
 
@@ -378,7 +381,7 @@ impl View {
     /// After an unclean shutdown the disk may lack entries that the node received. In partitions
     /// that acknowledge before syncing, its replica becomes `Unsure`. It leaves the ISR only once a
     /// remaining member has responded, because all other members and their disks may be gone.
-    pub(super) fn begin_run(&mut self, disk: DiskId, clean: bool) {
+    pub(super) fn on_node_boot(&mut self, disk: DiskId, clean: bool) {
         let held: Vec<Partition> = self.held_by(disk).map(|held| Partition::clone(held)).collect();
         for mut next in held {
             if next.leader == disk {
@@ -386,54 +389,57 @@ impl View {
             }
             let standing = next.member(disk).map(|member| member.standing);
             let standing = match standing {
-                Some(Standing::Whole) => Some(Standing::Unsure),
+                Some(IsrState::Whole) => Some(IsrState::Unsure),
                 // With a backfilling member, only committed entries are acknowledged, and it has
                 // those.
-                Some(Standing::Tail | Standing::Lost | Standing::Unsure) | None => None,
+                Some(IsrState::Tail | IsrState::Lost | IsrState::Unsure) | None => None,
             };
-            let matters = next.early && !clean && !planted(Bug::UncleanRunCounts);
-            standing.filter(|_| matters).into_iter().for_each(|now| next.mark(disk, now));
-            self.put(next);
+            let may_lack_entries = next.early && !clean && !planted(Bug::UncleanRunCounts);
+            standing
+                .filter(|_| may_lack_entries)
+                .into_iter()
+                .for_each(|now| next.set_member_state(disk, now));
+            self.store_partition(next);
         }
     }
 
     /// Removes a member from the ISR if enough members remain, and otherwise marks it as lost.
     /// Returns whether it is out of the ISR.
-    fn exclude(&self, next: &mut Partition, disk: DiskId) -> bool {
+    fn remove_or_mark_lost(&self, next: &mut Partition, disk: DiskId) -> bool {
         let others = next.in_sync.iter().filter(|member| member.disk != disk).copied();
-        let others: Vec<Member> = others.collect();
-        let may_go = others.len() == next.in_sync.len()
+        let others: Vec<IsrMember> = others.collect();
+        let can_remove = others.len() == next.in_sync.len()
             || next.leader != disk && self.is_enough(&others, next.min_in_sync);
-        match may_go {
+        match can_remove {
             true => next.in_sync = others,
-            false => next.mark(disk, Standing::Lost),
+            false => next.set_member_state(disk, IsrState::Lost),
         }
-        may_go
+        can_remove
     }
 
     /// Unfreezes the partitions that were waiting only for this node.
-    pub(super) fn thaw(&mut self, disk: DiskId) {
+    pub(super) fn unfreeze(&mut self, disk: DiskId) {
         let whole = |held: &Partition| held.in_sync.iter().all(|member| self.is_live(member));
         let frozen = self.held_by(disk).filter(|held| held.frozen && whole(held));
         let held: Vec<Partition> = frozen.map(|held| Partition::clone(held)).collect();
-        held.into_iter().for_each(|next| self.put(next));
+        held.into_iter().for_each(|next| self.store_partition(next));
     }
 
     /// Removes a retired node from each ISR that has enough members without it, and marks it as
     /// lost in the others.
-    pub(super) fn bereave(&mut self, disk: DiskId) {
+    pub(super) fn remove_retired_replicas(&mut self, disk: DiskId) {
         let held: Vec<Partition> = self.held_by(disk).map(|held| Partition::clone(held)).collect();
         for mut next in held {
             let wanted = self.min_in_sync_wanted(&next.config);
             next.min_in_sync = next.min_in_sync.min(wanted);
-            let was_led = next.led_by();
-            if self.exclude(&mut next, disk) {
+            let old_leader = next.led_by();
+            if self.remove_or_mark_lost(&mut next, disk) {
                 next.replicas.retain(|held| *held != disk);
             }
-            if next.led_by() != was_led {
+            if next.led_by() != old_leader {
                 next.epoch = next.epoch.next();
             }
-            self.put(next);
+            self.store_partition(next);
         }
     }
 
@@ -454,27 +460,32 @@ impl View {
             || replicas.len() > REPLICAS_MAX
             || !replicas.iter().all(|disk| known(&disk))
         {
-            return Err(format!("(2) partition {id} has duplicate, unknown or too many replicas: {replicas:?}"));
+            return Err(format!(
+                "(2) partition {id} has duplicate, unknown or too many replicas: {replicas:?}"
+            ));
         }
-        let stands = self.partition_number(&partition.topic, partition.number);
-        if stands.map(|held| held.id) != Some(*id) || *id > self.last_partition {
+        let listed = self.partition_number(&partition.topic, partition.number);
+        if listed.map(|held| held.id) != Some(*id) || *id > self.last_partition {
             return Err(format!("(3) partition {id} does not match its topic's partition list"));
         }
         let gone = in_sync.iter().find(|member| {
-            member.standing != Standing::Lost && !self.nodes.contains_key(&member.disk)
+            member.standing != IsrState::Lost && !self.nodes.contains_key(&member.disk)
         });
         if let Some(gone) = gone {
-            return Err(format!("(8) ISR member {gone:?} of partition {id} is not a node and not marked as lost"));
+            return Err(format!(
+                "(8) ISR member {gone:?} of partition {id} is not a node and not marked as lost"
+            ));
         }
         let wanted = self.min_in_sync_wanted(&partition.config);
         if *min_in_sync == 0 || *min_in_sync > wanted || (*min_in_sync as usize) > in_sync.len() {
             let size = in_sync.len();
             return Err(format!(
-                "(9) partition {id} has {size} ISR members, a minimum of {min_in_sync} and a configured minimum of {wanted}"
+                "(9) partition {id} has {size} ISR members, a minimum of {min_in_sync} and a \
+                 configured minimum of {wanted}"
             ));
         }
-        let waits = in_sync.iter().any(|member| !self.is_live(member));
-        if partition.frozen && !waits {
+        let has_dead_member = in_sync.iter().any(|member| !self.is_live(member));
+        if partition.frozen && !has_dead_member {
             return Err(format!("(10) partition {id} is frozen although all ISR members are live"));
         }
         Ok(())

@@ -111,7 +111,7 @@ impl View {
     }
 
     /// Applies all updates, or none if they are invalid.
-    pub(super) fn set(&mut self, updates: &[SettingUpdate]) {
+    pub(super) fn apply_settings(&mut self, updates: &[SettingUpdate]) {
         if self.validate_settings(updates).is_err() {
             return;
         }
@@ -150,7 +150,7 @@ impl View {
         let mut next = self.clone();
         next.create_topic(name, config);
         if next.validate_settings(&updates).is_ok() {
-            next.set(&updates);
+            next.apply_settings(&updates);
             *self = next;
         }
     }
@@ -177,7 +177,7 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::{Change, founded};
+    use crate::cluster::metadata::{Change, single_node_view};
 
     fn apply(view: &mut View, change: Change) {
         view.apply(view.version.next(), &change);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     fn upgraded() -> View {
-        let mut view = founded();
+        let mut view = single_node_view();
         apply(&mut view, Change::Raise { level: SETTINGS_LEVEL });
         view
     }
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn settings_are_ignored_below_their_level() {
-        let mut view = founded();
+        let mut view = single_node_view();
         apply(&mut view, Change::Raise { level: SETTINGS_LEVEL - 1 });
         apply(&mut view, Change::Set { updates: vec![flag(SettingScope::Cluster, "a")] });
         apply(&mut view, create("t", SettingValue::Number(1)));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_applied_whole_or_not_at_all() {
+    fn change_is_applied_atomically() {
         let mut view = upgraded();
         let missing = SettingScope::Topic("missing".parse().expect("a name"));
         let (good, bad) = (flag(SettingScope::Cluster, "a"), flag(missing, "b"));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_live_as_long_as_their_owner() {
+    fn settings_are_deleted_with_their_owner() {
         let mut view = upgraded();
         for topic in ["a", "b", "c"] {
             apply(&mut view, create(topic, SettingValue::Number(1)));

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
-use super::{Member, Node, Partition, Retired, SettingKey, SettingValue, View, legacy_digest};
-use crate::cluster::origin::{Origin, StoreMark};
+use super::{IsrMember, Node, Partition, Retired, SettingKey, SettingValue, View, legacy_digest};
 use crate::cluster::pattern::TopicPattern;
+use crate::cluster::remote::{Origin, StoreMark};
 use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::cluster::topic::Topic;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, SubscriptionId};
@@ -25,31 +25,31 @@ use crate::wire::BadFrame;
 use crate::zoo::{Bug, planted};
 
 /// The maximum number of nodes, topics or partitions in one chunk.
-const PIECE_ITEMS_MAX: usize = 1_024;
+const CHUNK_ITEMS_MAX: usize = 1_024;
 /// The maximum number of subscriptions in one chunk; each may name a thousand topics.
-const PIECE_SUBSCRIPTIONS_MAX: usize = 64;
+const CHUNK_SUBSCRIPTIONS_MAX: usize = 64;
 /// The maximum number of settings in one chunk; each may have 64 KiB.
-const PIECE_SETTINGS_MAX: usize = 256;
+const CHUNK_SETTINGS_MAX: usize = 256;
 /// The size of a chunk's length prefix.
 const LENGTH_BYTES: usize = 4;
 
 /// One chunk of a snapshot.
 #[derive(Serialize, Deserialize)]
-enum Piece {
+enum Chunk {
     Head {
         version: ChangeIndex,
         cluster: Option<ClusterId>,
         level: u32,
         store: Option<StoreMark>,
         last_partition: PartitionId,
-        passed: Vec<(PartitionId, PartitionId)>,
-        heirs: Vec<(PartitionId, PartitionId)>,
+        skipped_ids: Vec<(PartitionId, PartitionId)>,
+        replacements: Vec<(PartitionId, PartitionId)>,
     },
     Nodes(Vec<(DiskId, Node)>),
     Retired(Vec<(DiskId, Retired)>),
     Topics(Vec<Topic>),
-    Partitions(Vec<Stored>),
-    Subscriptions(Vec<Held>),
+    Partitions(Vec<StoredPartition>),
+    Subscriptions(Vec<StoredSubscription>),
     End {
         digest: u64,
     },
@@ -59,7 +59,7 @@ enum Piece {
     },
 }
 
-impl Versioned for Piece {
+impl Versioned for Chunk {
     fn level(&self) -> u32 {
         match self {
             Self::Head { .. }
@@ -86,14 +86,14 @@ enum Trailer {
 
 /// The stored form of a partition, without the fields that come from its topic.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredPartition {
     id: PartitionId,
     created: ChangeIndex,
     epoch: Epoch,
     version: u64,
     leader: DiskId,
     replicas: Vec<DiskId>,
-    in_sync: Vec<Member>,
+    in_sync: Vec<IsrMember>,
     min_in_sync: u32,
     frozen: bool,
     early: bool,
@@ -103,7 +103,7 @@ struct Stored {
 
 /// The stored form of a subscription, without the derived list of matching topics.
 #[derive(Serialize, Deserialize)]
-struct Held {
+struct StoredSubscription {
     id: SubscriptionId,
     created: ChangeIndex,
     topics: Vec<TopicPattern>,
@@ -136,25 +136,34 @@ impl View {
     pub fn snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let View { version, cluster, level, store, last_partition, .. } = *self;
-        let (passed, heirs) = (self.passed.to_vec(), self.heirs.to_vec());
-        let head = Piece::Head { version, cluster, level, store, last_partition, passed, heirs };
+        let (skipped_ids, replacements) = (self.skipped_ids.to_vec(), self.replacements.to_vec());
+        let head = Chunk::Head {
+            version,
+            cluster,
+            level,
+            store,
+            last_partition,
+            skipped_ids,
+            replacements,
+        };
         push(&mut bytes, &head);
         let nodes = self.nodes.iter().map(|(disk, node)| (*disk, Node::clone(node)));
-        push_all(&mut bytes, nodes, PIECE_ITEMS_MAX, Piece::Nodes);
+        push_all(&mut bytes, nodes, CHUNK_ITEMS_MAX, Chunk::Nodes);
         let retired = self.retired.iter().map(|(disk, retired)| (*disk, Retired::clone(retired)));
-        push_all(&mut bytes, retired, PIECE_ITEMS_MAX, Piece::Retired);
+        push_all(&mut bytes, retired, CHUNK_ITEMS_MAX, Chunk::Retired);
         let topics = self.topics.values().map(|topic| Topic::clone(topic));
-        push_all(&mut bytes, topics, PIECE_ITEMS_MAX, Piece::Topics);
-        let partitions = self.partitions.values().map(|partition| Stored::of(partition));
-        push_all(&mut bytes, partitions, PIECE_ITEMS_MAX, Piece::Partitions);
-        let held = self.subscriptions.values().map(|subscription| Held::of(subscription));
-        push_all(&mut bytes, held, PIECE_SUBSCRIPTIONS_MAX, Piece::Subscriptions);
+        push_all(&mut bytes, topics, CHUNK_ITEMS_MAX, Chunk::Topics);
+        let partitions = self.partitions.values().map(|partition| StoredPartition::of(partition));
+        push_all(&mut bytes, partitions, CHUNK_ITEMS_MAX, Chunk::Partitions);
+        let stored =
+            self.subscriptions.values().map(|subscription| StoredSubscription::of(subscription));
+        push_all(&mut bytes, stored, CHUNK_SUBSCRIPTIONS_MAX, Chunk::Subscriptions);
         let settings = self.settings.iter().map(|(key, value)| (key.clone(), (**value).clone()));
-        push_all(&mut bytes, settings, PIECE_SETTINGS_MAX, Piece::Settings);
+        push_all(&mut bytes, settings, CHUNK_SETTINGS_MAX, Chunk::Settings);
         let last = if level >= SETTINGS_LEVEL || planted(Bug::SnapshotAheadOfLevel) {
-            Piece::Checksum { crc: crc32c::crc32c(&bytes) }
+            Chunk::Checksum { crc: crc32c::crc32c(&bytes) }
         } else {
-            Piece::End { digest: legacy_digest::of(self) }
+            Chunk::End { digest: legacy_digest::of(self) }
         };
         push(&mut bytes, &last);
         bytes
@@ -166,18 +175,18 @@ impl View {
     ///
     /// Returns [`BadSnapshot`] if the bytes are invalid. No input causes a panic.
     pub fn restore(bytes: &[u8]) -> Result<Self, BadSnapshot> {
-        let mut restoring = Restoring::default();
+        let mut builder = ViewBuilder::default();
         let mut left = bytes;
         loop {
             let before = &bytes[..bytes.len() - left.len()];
-            match restoring.take(next_piece(&mut left)?) {
+            match builder.add_chunk(next_chunk(&mut left)?) {
                 None => {}
                 Some(Trailer::Crc(crc)) if crc == crc32c::crc32c(before) => {
-                    return restoring.finish(left);
+                    return builder.finish(left);
                 }
                 Some(Trailer::Crc(_)) => return Err(BadSnapshot::Checksum),
                 Some(Trailer::LegacyDigest(digest)) => {
-                    let view = restoring.finish(left)?;
+                    let view = builder.finish(left)?;
                     let is_intact = view.settings.is_empty() && legacy_digest::of(&view) == digest;
                     return if is_intact { Ok(view) } else { Err(BadSnapshot::Checksum) };
                 }
@@ -190,11 +199,11 @@ impl View {
 /// chunks.
 #[must_use]
 pub fn snapshot_level(mut snapshot: &[u8]) -> u32 {
-    let pieces = std::iter::from_fn(|| next_piece(&mut snapshot).ok());
-    pieces.map(|piece| piece.level()).max().unwrap_or(BASE_LEVEL)
+    let chunks = std::iter::from_fn(|| next_chunk(&mut snapshot).ok());
+    chunks.map(|chunk| chunk.level()).max().unwrap_or(BASE_LEVEL)
 }
 
-fn next_piece(bytes: &mut &[u8]) -> Result<Piece, BadSnapshot> {
+fn next_chunk(bytes: &mut &[u8]) -> Result<Chunk, BadSnapshot> {
     let (length, rest) = bytes.split_first_chunk::<LENGTH_BYTES>().ok_or(BadSnapshot::CutOff)?;
     let length = u32::from_le_bytes(*length) as usize;
     let (frame, rest) = rest.split_at_checked(length).ok_or(BadSnapshot::CutOff)?;
@@ -202,8 +211,8 @@ fn next_piece(bytes: &mut &[u8]) -> Result<Piece, BadSnapshot> {
     Ok(wire::decode(frame)?)
 }
 
-fn push(bytes: &mut Vec<u8>, piece: &Piece) {
-    let frame = wire::encode(piece);
+fn push(bytes: &mut Vec<u8>, chunk: &Chunk) {
+    let frame = wire::encode(chunk);
     let length = u32::try_from(frame.len()).expect("the frame size limit is far below 4 GiB");
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(&frame);
@@ -213,18 +222,18 @@ fn push_all<T>(
     bytes: &mut Vec<u8>,
     mut items: impl Iterator<Item = T>,
     count_max: usize,
-    piece: impl Fn(Vec<T>) -> Piece,
+    chunk: impl Fn(Vec<T>) -> Chunk,
 ) {
     loop {
         let part: Vec<T> = items.by_ref().take(count_max).collect();
         if part.is_empty() {
             return;
         }
-        push(bytes, &piece(part));
+        push(bytes, &chunk(part));
     }
 }
 
-impl Stored {
+impl StoredPartition {
     fn of(partition: &Partition) -> Self {
         Self {
             id: partition.id,
@@ -243,7 +252,7 @@ impl Stored {
     }
 }
 
-impl Held {
+impl StoredSubscription {
     fn of(subscription: &Subscription) -> Self {
         Self {
             id: subscription.id.clone(),
@@ -258,75 +267,83 @@ impl Held {
 
 /// A view that is being decoded from a snapshot.
 #[derive(Default)]
-struct Restoring {
+struct ViewBuilder {
     view: View,
-    partitions: BTreeMap<PartitionId, Stored>,
-    held: Vec<Held>,
+    partitions: BTreeMap<PartitionId, StoredPartition>,
+    subscriptions: Vec<StoredSubscription>,
 }
 
-impl Restoring {
+impl ViewBuilder {
     /// Adds a chunk to the view. Returns the trailer if it is the last chunk.
-    fn take(&mut self, piece: Piece) -> Option<Trailer> {
-        match piece {
-            Piece::Head { version, cluster, level, store, last_partition, passed, heirs } => {
-                let (passed, heirs) = (Arc::new(passed), Arc::new(heirs));
+    fn add_chunk(&mut self, chunk: Chunk) -> Option<Trailer> {
+        match chunk {
+            Chunk::Head {
+                version,
+                cluster,
+                level,
+                store,
+                last_partition,
+                skipped_ids,
+                replacements,
+            } => {
+                let (skipped_ids, replacements) = (Arc::new(skipped_ids), Arc::new(replacements));
                 let view = View { version, cluster, level, last_partition, ..View::default() };
-                self.view = View { store, passed, heirs, ..view };
+                self.view = View { store, skipped_ids, replacements, ..view };
             }
-            Piece::Nodes(nodes) => {
+            Chunk::Nodes(nodes) => {
                 for (disk, node) in nodes {
                     self.view.by_id.insert(node.id, disk);
                     self.view.nodes.insert(disk, Arc::new(node));
                 }
             }
-            Piece::Retired(retired) => {
+            Chunk::Retired(retired) => {
                 for (disk, retired) in retired {
                     self.view.by_id.insert(retired.id, disk);
                     self.view.retired.insert(disk, Arc::new(retired));
                 }
             }
-            Piece::Topics(topics) => {
+            Chunk::Topics(topics) => {
                 let named = topics.into_iter().map(|topic| (topic.name.clone(), Arc::new(topic)));
                 self.view.topics.extend(named);
             }
-            Piece::Partitions(stored) => {
+            Chunk::Partitions(stored) => {
                 self.partitions.extend(stored.into_iter().map(|stored| (stored.id, stored)));
             }
-            Piece::Subscriptions(mut held) => self.held.append(&mut held),
-            Piece::Settings(settings) => {
+            Chunk::Subscriptions(mut held) => self.subscriptions.append(&mut held),
+            Chunk::Settings(settings) => {
                 for (key, value) in settings {
                     self.view.put_setting(key, Some(value));
                 }
             }
-            Piece::End { digest } => return Some(Trailer::LegacyDigest(digest)),
-            Piece::Checksum { crc } => return Some(Trailer::Crc(crc)),
+            Chunk::End { digest } => return Some(Trailer::LegacyDigest(digest)),
+            Chunk::Checksum { crc } => return Some(Trailer::Crc(crc)),
         }
         None
     }
 
     fn finish(mut self, left: &[u8]) -> Result<View, BadSnapshot> {
-        let contradiction = |what: String| Err(BadSnapshot::Contradiction(what));
-        self.place_partitions()?;
-        for held in std::mem::take(&mut self.held) {
-            self.subscribe(held);
+        let contradiction = |detail: String| Err(BadSnapshot::Contradiction(detail));
+        self.link_partitions()?;
+        for stored in std::mem::take(&mut self.subscriptions) {
+            self.add_subscription(stored);
         }
         if !left.is_empty() {
             return contradiction(format!("{} unexpected bytes after the last chunk", left.len()));
         }
-        if let Err(broken) = self.view.check() {
-            return contradiction(broken);
+        if let Err(violation) = self.view.check() {
+            return contradiction(violation);
         }
         Ok(self.view)
     }
 
-    fn place_partitions(&mut self) -> Result<(), BadSnapshot> {
+    fn link_partitions(&mut self) -> Result<(), BadSnapshot> {
         for topic in self.view.topics.clone().values() {
             let config = Arc::new(topic.config.clone());
             for (number, range) in (0..).zip(&topic.partitions) {
                 let id = range.partition;
                 let Some(stored) = self.partitions.remove(&id) else {
-                    let what = format!("partition {id} of topic '{}' is missing", topic.name);
-                    return Err(BadSnapshot::Contradiction(what));
+                    let detail = format!("partition {id} of topic '{}' is missing", topic.name);
+                    return Err(BadSnapshot::Contradiction(detail));
                 };
                 let partition = Partition {
                     id,
@@ -353,15 +370,15 @@ impl Restoring {
         }
         match self.partitions.keys().next() {
             Some(id) => {
-                let what = format!("partition {id} belongs to no topic");
-                Err(BadSnapshot::Contradiction(what))
+                let detail = format!("partition {id} belongs to no topic");
+                Err(BadSnapshot::Contradiction(detail))
             }
             None => Ok(()),
         }
     }
 
-    fn subscribe(&mut self, held: Held) {
-        let Held { id, created, topics, from, delivery, used } = held;
+    fn add_subscription(&mut self, stored: StoredSubscription) {
+        let StoredSubscription { id, created, topics, from, delivery, used } = stored;
         let matched = OrdSet::new();
         let subscription = Subscription { id, created, topics, matched, from, delivery, used };
         self.view.insert_subscription(subscription);
@@ -437,13 +454,13 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_needs_no_higher_level_than_its_view_has() {
+    fn snapshot_level_does_not_exceed_the_view_level() {
         assert_eq!(snapshot_level(&view().snapshot()), BASE_LEVEL);
         assert_eq!(snapshot_level(&upgraded().snapshot()), SETTINGS_LEVEL);
     }
 
     #[test]
-    fn a_view_comes_back_whole_and_goes_on_alike() {
+    fn restored_view_is_equal_and_applies_changes_identically() {
         [view(), upgraded()].into_iter().for_each(round_trip);
     }
 
@@ -466,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_altered_is_never_a_view() {
+    fn truncated_or_corrupt_snapshot_is_rejected() {
         [view(), upgraded()].iter().for_each(corrupt_each_byte);
     }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
-use super::{Asker, Change, SettingKey, SettingScope, SettingValue, View};
+use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{Delivery, DeliveryAsked, StartFrom, Subscription};
+use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
@@ -101,10 +101,10 @@ impl View {
         &self,
         id: &SubscriptionId,
         unused_since: Option<WallTime>,
-        asked: Option<Asker>,
+        requester: Option<Requester>,
     ) -> Option<Change> {
         let created = self.subscriptions.get(id)?.created;
-        Some(Change::Unsubscribe { id: id.clone(), created, unused_since, asked })
+        Some(Change::Unsubscribe { id: id.clone(), created, unused_since, asked: requester })
     }
 
     pub(super) fn unsubscribe(
@@ -113,10 +113,11 @@ impl View {
         created: ChangeIndex,
         unused_since: Option<WallTime>,
     ) {
-        let is_meant = |held: &Arc<Subscription>| {
-            held.created == created && unused_since.is_none_or(|since| held.used <= since)
+        let is_target = |existing: &Arc<Subscription>| {
+            existing.created == created && unused_since.is_none_or(|since| existing.used <= since)
         };
-        let Some(subscription) = self.subscriptions.get(id).filter(|held| is_meant(held)).cloned()
+        let Some(subscription) =
+            self.subscriptions.get(id).filter(|existing| is_target(existing)).cloned()
         else {
             return;
         };
@@ -138,9 +139,11 @@ impl View {
         }
     }
 
-    pub(super) fn used(&mut self, subscriptions: &[SubscriptionId], at: WallTime) {
+    pub(super) fn record_uses(&mut self, subscriptions: &[SubscriptionId], at: WallTime) {
         for id in subscriptions {
-            self.amend_expiry(id, |subscription| subscription.used = subscription.used.max(at));
+            self.update_with_expiry(id, |subscription| {
+                subscription.used = subscription.used.max(at)
+            });
         }
     }
 
@@ -148,7 +151,7 @@ impl View {
     pub(crate) fn update_of(
         &self,
         id: &SubscriptionId,
-        patch: DeliveryAsked,
+        patch: DeliveryPatch,
         at: WallTime,
     ) -> Option<Change> {
         let created = self.subscriptions.get(id)?.created;
@@ -159,11 +162,11 @@ impl View {
         &mut self,
         id: &SubscriptionId,
         created: ChangeIndex,
-        patch: &DeliveryAsked,
+        patch: &DeliveryPatch,
         at: WallTime,
     ) {
-        if self.subscriptions.get(id).is_some_and(|held| held.created == created) {
-            self.amend_expiry(id, |subscription| {
+        if self.subscriptions.get(id).is_some_and(|existing| existing.created == created) {
+            self.update_with_expiry(id, |subscription| {
                 subscription.delivery = patch.over(&subscription.delivery);
                 subscription.used = subscription.used.max(at);
             });
@@ -171,10 +174,10 @@ impl View {
     }
 
     /// Changes a subscription's lifetime or last use, and keeps the expiry index in step.
-    fn amend_expiry(&mut self, id: &SubscriptionId, how: impl FnOnce(&mut Subscription)) {
+    fn update_with_expiry(&mut self, id: &SubscriptionId, update: impl FnOnce(&mut Subscription)) {
         if let Some(subscription) = self.subscriptions.get_mut(id) {
             self.expiry.remove(subscription);
-            how(Arc::make_mut(subscription));
+            update(Arc::make_mut(subscription));
             self.expiry.insert(subscription);
         }
     }
@@ -193,9 +196,13 @@ impl View {
         (change.level() <= self.level && !self.has_started(subscription)).then_some(change)
     }
 
-    pub(super) fn amend(&mut self, id: &SubscriptionId, how: impl FnOnce(&mut Subscription)) {
+    pub(super) fn modify_subscription(
+        &mut self,
+        id: &SubscriptionId,
+        update: impl FnOnce(&mut Subscription),
+    ) {
         if let Some(subscription) = self.subscriptions.get_mut(id) {
-            how(Arc::make_mut(subscription));
+            update(Arc::make_mut(subscription));
         }
     }
 }

@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{Asker, Change, Member, Partition, RestoredTopic, SettingScope, Subscriber, View};
-use crate::cluster::origin::Origin;
+use super::{
+    Change, IsrMember, Partition, Requester, RestoredSubscription, RestoredTopic, SettingScope,
+    View,
+};
 use crate::cluster::placement::Candidates;
-use crate::cluster::topic::{ConfigPatch, Durability, PARTITIONS_MAX, Range, Topic, TopicConfig};
+use crate::cluster::remote::Origin;
+use crate::cluster::topic::{
+    ConfigPatch, Durability, KeyRange, PARTITIONS_MAX, Topic, TopicConfig,
+};
 use crate::ids::{Epoch, PartitionId, SubscriptionId, TopicName};
 use crate::level::SETTINGS_LEVEL;
 use crate::time::WallTime;
@@ -22,7 +27,7 @@ impl View {
         let shared = Arc::new(config.clone());
         let mut make = |number| {
             let slot = ((u128::from(number) << 64) / u128::from(count)) as u64;
-            Range { slot, partition: self.make_partition(name, number, &shared) }
+            KeyRange { slot, partition: self.create_partition(name, number, &shared) }
         };
         let partitions = (0..count).map(&mut make).collect();
         let topic = Topic { name: name.clone(), config: config.clone(), partitions };
@@ -31,7 +36,7 @@ impl View {
     }
 
     /// Creates a partition, preferring live nodes with free disk space for its replicas.
-    pub(super) fn make_partition(
+    pub(super) fn create_partition(
         &mut self,
         topic: &TopicName,
         number: u32,
@@ -44,10 +49,10 @@ impl View {
         if missing > 0 {
             // Fall back on nodes that are down or full. They catch up when they return or have
             // space.
-            let mut later = Candidates::which(self, |node| {
+            let mut fallback = Candidates::which(self, |node| {
                 node.leaving.is_none() && (node.down.is_some() || node.is_full)
             });
-            replicas.extend(later.choose_beside(key, &replicas, missing));
+            replicas.extend(fallback.choose_beside(key, &replicas, missing));
         }
         let live = replicas.iter().filter(|disk| self.is_up(**disk)).count();
         let leader = *replicas.first().expect("the cluster has at least one node");
@@ -61,7 +66,7 @@ impl View {
             epoch: Epoch(1),
             version: 1,
             leader,
-            in_sync: replicas.iter().copied().map(Member::whole).collect(),
+            in_sync: replicas.iter().copied().map(IsrMember::whole).collect(),
             min_in_sync: min_in_sync.min(replicas.len() as u32),
             // If enough members are live, the controller removes the others from the ISR shortly.
             frozen: live < min_in_sync as usize,
@@ -70,17 +75,17 @@ impl View {
             trusted: 0,
             origin: None,
         };
-        self.hold(&partition);
+        self.index_replicas(&partition);
         self.partitions.insert(partition.id, Arc::new(partition));
         self.last_partition
     }
 
     /// Makes a new partition start from a checkpoint in the object store. The leader fetches it,
     /// and the other replicas join the ISR once they have it.
-    pub(super) fn begin_with(&mut self, id: PartitionId, origin: Origin) {
+    pub(super) fn set_origin(&mut self, id: PartitionId, origin: Origin) {
         let mut next = Partition::clone(&self.partitions[&id]);
         (next.origin, next.epoch) = (Some(origin), origin.epoch.next());
-        (next.in_sync, next.min_in_sync) = (vec![Member::whole(next.leader)], 1);
+        (next.in_sync, next.min_in_sync) = (vec![IsrMember::whole(next.leader)], 1);
         next.frozen = !self.is_up(next.leader);
         self.partitions.insert(id, Arc::new(next));
     }
@@ -91,7 +96,7 @@ impl View {
         if self.topics.contains_key(name) {
             return;
         }
-        for Subscriber { id, topics, from, delivery } in subscribers {
+        for RestoredSubscription { id, topics, from, delivery } in subscribers {
             if !self.subscriptions.contains_key(id) {
                 self.subscribe_only(id, topics, *from, delivery, at);
             }
@@ -101,20 +106,20 @@ impl View {
         let ranges = self.topics.get(name).map(|topic| topic.partitions.clone());
         for (range, origin) in ranges.into_iter().flatten().zip(origins) {
             if let Some(origin) = origin {
-                self.begin_with(range.partition, *origin);
+                self.set_origin(range.partition, *origin);
             }
         }
     }
 
     /// Adds a partition to the index of replicas by node.
-    pub(super) fn hold(&mut self, partition: &Partition) {
+    pub(super) fn index_replicas(&mut self, partition: &Partition) {
         for disk in &partition.replicas {
             self.held.entry(*disk).or_default().insert(partition.id);
         }
     }
 
     /// Removes a partition from the index of replicas by node.
-    pub(super) fn let_go(&mut self, partition: &Partition) {
+    pub(super) fn unindex_replicas(&mut self, partition: &Partition) {
         for disk in &partition.replicas {
             if let Some(held) = self.held.get_mut(disk) {
                 held.remove(&partition.id);
@@ -129,7 +134,7 @@ impl View {
     fn match_topic(&mut self, name: &TopicName) {
         let first: SubscriptionId = "-".parse().expect("the smallest valid name");
         let plain = self.plain.range((name.clone(), first)..);
-        let plain = plain.take_while(|(meant, _)| meant == name).map(|(_, id)| id);
+        let plain = plain.take_while(|(topic, _)| topic == name).map(|(_, id)| id);
         let patterned = self.patterned.iter().filter(|id| {
             let held = self.subscriptions.get(*id);
             held.is_some_and(|held| held.topics.iter().any(|pattern| pattern.matches(name)))
@@ -138,7 +143,7 @@ impl View {
         ids.sort();
         ids.dedup();
         for id in &ids {
-            self.amend(id, |subscription| {
+            self.modify_subscription(id, |subscription| {
                 subscription.matched.insert(name.clone());
             });
         }
@@ -195,32 +200,32 @@ impl View {
         }
         let ids: Vec<PartitionId> = topic.partitions.iter().map(|range| range.partition).collect();
         self.topics.insert(name.clone(), Arc::new(topic));
-        self.recount(&ids);
+        self.refresh_min_isr(&ids);
     }
 
     /// Returns the change that deletes this topic, but not a later one with the same name.
     #[must_use]
-    pub fn deletion(&self, name: &TopicName, asked: Option<Asker>) -> Option<Change> {
+    pub fn deletion(&self, name: &TopicName, requester: Option<Requester>) -> Option<Change> {
         let first = self.topics.get(name)?.partitions.first()?.partition;
-        Some(Change::DeleteTopic { name: name.clone(), first, asked })
+        Some(Change::DeleteTopic { name: name.clone(), first, asked: requester })
     }
 
     pub(super) fn delete_topic(&mut self, name: &TopicName, first: PartitionId) {
-        let is_meant =
+        let is_target =
             |topic: &Arc<Topic>| topic.partitions.first().map(|it| it.partition) == Some(first);
-        let Some(topic) = self.topics.get(name).filter(|topic| is_meant(topic)).cloned() else {
+        let Some(topic) = self.topics.get(name).filter(|topic| is_target(topic)).cloned() else {
             return;
         };
         self.topics.remove(name);
         self.remove_settings(&SettingScope::Topic(name.clone()));
         for range in &topic.partitions {
             if let Some(partition) = self.partitions.remove(&range.partition) {
-                self.let_go(&partition);
+                self.unindex_replicas(&partition);
             }
         }
         let ids = self.subscribers.remove(name).unwrap_or_default();
         for id in ids.iter() {
-            self.amend(id, |subscription| {
+            self.modify_subscription(id, |subscription| {
                 subscription.matched.remove(name);
             });
         }

@@ -11,10 +11,10 @@ mod rank;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-pub use moves::{Move, moves};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::cluster::placement::*;
+pub use moves::{Move, moves};
 
 use crate::ids::DiskId;
 use crate::zoo::{Bug, planted};
@@ -40,21 +40,21 @@ pub struct Candidate {
 impl Candidate {
     /// Returns the node's weighted load.
     #[must_use]
-    pub fn fill(&self) -> Fill {
-        Fill { held: self.held, weight: self.weight }
+    pub fn fill(&self) -> WeightedLoad {
+        WeightedLoad { held: self.held, weight: self.weight }
     }
 }
 
 /// The load of a node relative to its weight.
 #[derive(Clone, Copy, Debug)]
-pub struct Fill {
+pub struct WeightedLoad {
     /// The number of replicas or leaderships on the node.
     pub held: u64,
     /// The node's placement weight.
     pub weight: u32,
 }
 
-impl Fill {
+impl WeightedLoad {
     /// Compares `held / weight` of two nodes.
     #[must_use]
     pub fn compare(&self, other: &Self) -> Ordering {
@@ -89,7 +89,7 @@ impl Candidates {
         Self { nodes, held, weight }
     }
 
-    fn at(&self, disk: DiskId) -> Option<usize> {
+    fn index_of(&self, disk: DiskId) -> Option<usize> {
         self.nodes.binary_search_by_key(&disk, |node| node.disk).ok()
     }
 
@@ -98,12 +98,14 @@ impl Candidates {
     /// candidate.
     #[must_use]
     pub fn surplus(&self, owners: &[DiskId]) -> Option<usize> {
-        let node = |disk: &DiskId| self.at(*disk).map(|at| &self.nodes[at]);
-        let crowd =
+        let node = |disk: &DiskId| self.index_of(*disk).map(|at| &self.nodes[at]);
+        let zone_replicas =
             |zone: &String| owners.iter().filter_map(node).filter(|n| n.zone == *zone).count();
         let known = owners.iter().enumerate().filter_map(|(at, disk)| Some((at, node(disk)?)));
         let most = known.max_by(|(_, a), (_, b)| {
-            crowd(&a.zone).cmp(&crowd(&b.zone)).then_with(|| a.fill().compare(&b.fill()))
+            zone_replicas(&a.zone)
+                .cmp(&zone_replicas(&b.zone))
+                .then_with(|| a.fill().compare(&b.fill()))
         });
         most.map(|(at, _)| at)
     }
@@ -131,7 +133,7 @@ impl Candidates {
 
     /// Counts one more replica on a node.
     pub fn take(&mut self, disk: DiskId) {
-        if let Some(at) = self.at(disk) {
+        if let Some(at) = self.index_of(disk) {
             self.nodes[at].held += 1;
             self.held += 1;
         }
@@ -139,7 +141,7 @@ impl Candidates {
 
     /// Counts one replica fewer on a node.
     pub fn give_up(&mut self, disk: DiskId) {
-        if let Some(at) = self.at(disk) {
+        if let Some(at) = self.index_of(disk) {
             self.nodes[at].held -= 1;
             self.held -= 1;
         }
@@ -177,24 +179,24 @@ impl Candidates {
         let owning: Vec<_> = self.nodes.iter().filter(|node| owners.contains(&node.disk)).collect();
         // For each node: the number of replicas in its zone, and the amount by which it would
         // exceed its load bound.
-        let burden = |node: &Candidate| {
-            let crowd = owning.iter().filter(|owner| owner.zone == node.zone).count();
+        let cost = |node: &Candidate| {
+            let zone_replicas = owning.iter().filter(|owner| owner.zone == node.zone).count();
             let excess = (node.held + 1).saturating_sub(self.load_max(node.weight, total));
-            (crowd, if planted(Bug::LoadIgnored) { 0 } else { excess })
+            (zone_replicas, if planted(Bug::LoadIgnored) { 0 } else { excess })
         };
-        let mut burdens: Vec<_> = self.nodes.iter().map(burden).collect();
+        let mut costs: Vec<_> = self.nodes.iter().map(cost).collect();
         let mut chosen: Vec<usize> = Vec::new();
         while chosen.len() < count {
             let is_free =
                 |at: &usize| !chosen.contains(at) && !owners.contains(&self.nodes[*at].disk);
-            let best = (0..self.nodes.len()).filter(is_free).min_by(|&a, &b| {
-                burdens[a].cmp(&burdens[b]).then_with(|| ranks[a].compare(&ranks[b]))
-            });
+            let best = (0..self.nodes.len())
+                .filter(is_free)
+                .min_by(|&a, &b| costs[a].cmp(&costs[b]).then_with(|| ranks[a].compare(&ranks[b])));
             let Some(best) = best else { break };
             chosen.push(best);
-            for (node, (crowd, _)) in self.nodes.iter().zip(&mut burdens) {
+            for (node, (zone_replicas, _)) in self.nodes.iter().zip(&mut costs) {
                 if node.zone == self.nodes[best].zone && !planted(Bug::ZoneIgnored) {
-                    *crowd += 1;
+                    *zone_replicas += 1;
                 }
             }
         }
@@ -208,7 +210,7 @@ impl Candidates {
 
 /// Returns whether no single move would improve the balance.
 #[must_use]
-pub fn are_even(fills: impl Iterator<Item = Fill> + Clone) -> bool {
-    let least = fills.clone().min_by(Fill::compare);
-    least.is_none_or(|least| !fills.clone().any(|fill| fill.may_give_to(&least)))
+pub fn are_even(loads: impl Iterator<Item = WeightedLoad> + Clone) -> bool {
+    let least = loads.clone().min_by(WeightedLoad::compare);
+    least.is_none_or(|least| !loads.clone().any(|load| load.may_give_to(&least)))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Candidate, Candidates, Fill, rank};
+use super::{Candidate, Candidates, WeightedLoad, rank};
 use crate::ids::{DiskId, PartitionId};
 use crate::zoo::{Bug, planted};
 
@@ -18,14 +18,14 @@ pub struct Move {
 }
 
 /// The state of planning, including the moves so far.
-struct Plan<'a> {
+struct MovePlanner<'a> {
     nodes: BTreeMap<DiskId, &'a Candidate>,
     held: BTreeMap<DiskId, BTreeMap<PartitionId, u64>>,
     owners: BTreeMap<PartitionId, Vec<DiskId>>,
     moves: Vec<Move>,
     /// Whether a partition may be moved.
-    may: &'a dyn Fn(PartitionId) -> bool,
-    most: usize,
+    is_movable: &'a dyn Fn(PartitionId) -> bool,
+    limit: usize,
 }
 
 /// Plans up to `limit` moves. Calling it again after they complete returns the rest.
@@ -40,8 +40,8 @@ struct Plan<'a> {
 pub fn moves(
     candidates: &Candidates,
     owners: &[(PartitionId, u64, Vec<DiskId>)],
-    may: &dyn Fn(PartitionId) -> bool,
-    most: usize,
+    is_movable: &dyn Fn(PartitionId) -> bool,
+    limit: usize,
 ) -> Vec<Move> {
     let nodes: BTreeMap<_, _> = candidates.nodes().iter().map(|node| (node.disk, node)).collect();
     let mut held: BTreeMap<_, BTreeMap<_, _>> =
@@ -52,44 +52,44 @@ pub fn moves(
         }
     }
     let owners = owners.iter().map(|(partition, _, disks)| (*partition, disks.clone())).collect();
-    let mut plan = Plan { nodes, held, owners, moves: Vec::new(), may, most };
+    let mut plan = MovePlanner { nodes, held, owners, moves: Vec::new(), is_movable, limit };
     if !plan.nodes.is_empty() {
-        plan.rescue();
+        plan.evacuate();
         if !planted(Bug::CrowdedZonesStay) {
-            plan.spread();
+            plan.spread_zones();
         }
-        plan.even_out();
+        plan.balance_load();
     }
     plan.moves
 }
 
-impl Plan<'_> {
+impl MovePlanner<'_> {
     /// Moves replicas from nodes that are not candidates to the least loaded nodes.
-    fn rescue(&mut self) {
+    fn evacuate(&mut self) {
         let gone = self.held.iter().filter(|(disk, _)| !self.nodes.contains_key(disk));
         let gone: Vec<_> = gone
             .flat_map(|(disk, held)| held.iter().map(|(partition, key)| (*disk, *partition, *key)))
             .collect();
         for (from, partition, key) in gone {
-            let takers = self.nodes.values().filter(|node| self.fits(partition, from, node));
-            let best = takers.min_by(|a, b| {
-                let crowd = |node: &Candidate| self.crowd(partition, from, node);
-                let load = self.fill(a.disk).compare(&self.fill(b.disk));
+            let targets = self.nodes.values().filter(|node| self.fits(partition, from, node));
+            let best = targets.min_by(|a, b| {
+                let zone_replicas = |node: &Candidate| self.zone_replicas(partition, from, node);
+                let load = self.load(a.disk).compare(&self.load(b.disk));
                 let ranked = rank::rank(key, a).compare(&rank::rank(key, b));
-                crowd(a).cmp(&crowd(b)).then(load).then(ranked)
+                zone_replicas(a).cmp(&zone_replicas(b)).then(load).then(ranked)
             });
             if let Some(to) = best.map(|node| node.disk) {
-                self.carry(Move { partition, from, to });
+                self.add_move(Move { partition, from, to });
             }
         }
     }
 
     /// Moves replicas that share a zone to zones with fewer.
-    fn spread(&mut self) {
+    fn spread_zones(&mut self) {
         let partitions: Vec<PartitionId> = self.owners.keys().copied().collect();
         for partition in partitions {
             if let Some(next) = self.next_spread(partition) {
-                self.carry(next);
+                self.add_move(next);
             }
         }
     }
@@ -97,50 +97,52 @@ impl Plan<'_> {
     /// Returns a move from the partition's most crowded zone to the least loaded node of a zone
     /// with fewer replicas.
     fn next_spread(&self, partition: PartitionId) -> Option<Move> {
-        if self.moves.len() >= self.most || self.is_fixed(partition) {
+        if self.moves.len() >= self.limit || self.is_fixed(partition) {
             return None;
         }
         let owners = self.owners[&partition].iter().filter_map(|disk| self.nodes.get(disk));
         let from = owners.max_by(|a, b| {
-            let crowd = |node: &Candidate| self.crowd(partition, node.disk, node);
-            crowd(a).cmp(&crowd(b)).then(self.fill(a.disk).compare(&self.fill(b.disk)))
+            let zone_replicas = |node: &Candidate| self.zone_replicas(partition, node.disk, node);
+            zone_replicas(a)
+                .cmp(&zone_replicas(b))
+                .then(self.load(a.disk).compare(&self.load(b.disk)))
         })?;
-        let crowd = |node: &Candidate| self.crowd(partition, from.disk, node);
-        if crowd(from) == 0 {
+        let zone_replicas = |node: &Candidate| self.zone_replicas(partition, from.disk, node);
+        if zone_replicas(from) == 0 {
             return None;
         }
-        let takers = self.nodes.values().filter(|node| self.fits(partition, from.disk, node));
-        let takers = takers.filter(|node| crowd(node) < crowd(from));
-        let to = takers.min_by(|a, b| {
-            let load = self.fill(a.disk).compare(&self.fill(b.disk));
-            crowd(a).cmp(&crowd(b)).then(load)
+        let targets = self.nodes.values().filter(|node| self.fits(partition, from.disk, node));
+        let targets = targets.filter(|node| zone_replicas(node) < zone_replicas(from));
+        let to = targets.min_by(|a, b| {
+            let load = self.load(a.disk).compare(&self.load(b.disk));
+            zone_replicas(a).cmp(&zone_replicas(b)).then(load)
         })?;
         Some(Move { partition, from: from.disk, to: to.disk })
     }
 
     /// Returns whether a partition is not movable or already has a planned move.
     fn is_fixed(&self, partition: PartitionId) -> bool {
-        !(self.may)(partition) || self.moves.iter().any(|done| done.partition == partition)
+        !(self.is_movable)(partition) || self.moves.iter().any(|done| done.partition == partition)
     }
 
     /// Moves replicas from the most to the least loaded nodes until no move improves the balance.
-    fn even_out(&mut self) {
-        while self.moves.len() < self.most {
-            let Some(next) = self.next_even() else { return };
-            self.carry(next);
+    fn balance_load(&mut self) {
+        while self.moves.len() < self.limit {
+            let Some(next) = self.next_balancing_move() else { return };
+            self.add_move(next);
         }
     }
 
-    fn next_even(&self) -> Option<Move> {
-        let mut takers: Vec<DiskId> = self.nodes.keys().copied().collect();
-        takers.sort_by(|a, b| self.fill(*a).compare(&self.fill(*b)).then(a.cmp(b)));
-        let givers: Vec<DiskId> = takers.iter().rev().copied().collect();
-        for &to in &takers {
-            for &from in &givers {
-                if from == to || !self.fill(from).may_give_to(&self.fill(to)) {
+    fn next_balancing_move(&self) -> Option<Move> {
+        let mut targets: Vec<DiskId> = self.nodes.keys().copied().collect();
+        targets.sort_by(|a, b| self.load(*a).compare(&self.load(*b)).then(a.cmp(b)));
+        let sources: Vec<DiskId> = targets.iter().rev().copied().collect();
+        for &to in &targets {
+            for &from in &sources {
+                if from == to || !self.load(from).may_give_to(&self.load(to)) {
                     break;
                 }
-                if let Some(found) = self.best(from, to) {
+                if let Some(found) = self.best_move(from, to) {
                     return Some(found);
                 }
             }
@@ -149,11 +151,11 @@ impl Plan<'_> {
     }
 
     /// Returns the move of the replica on `from` for which `to` has the best rendezvous rank.
-    fn best(&self, from: DiskId, to: DiskId) -> Option<Move> {
+    fn best_move(&self, from: DiskId, to: DiskId) -> Option<Move> {
         let node = self.nodes[&to];
         let fitting = self.held[&from].iter().filter(|&(&partition, _)| {
-            let better =
-                self.crowd(partition, from, node) <= self.crowd(partition, from, self.nodes[&from]);
+            let better = self.zone_replicas(partition, from, node)
+                <= self.zone_replicas(partition, from, self.nodes[&from]);
             better && self.fits(partition, from, node) && !self.is_fixed(partition)
         });
         let ranked = fitting.min_by(|a, b| rank::rank(*a.1, node).compare(&rank::rank(*b.1, node)));
@@ -165,20 +167,20 @@ impl Plan<'_> {
     }
 
     /// Returns the number of the partition's other replicas in the node's zone.
-    fn crowd(&self, partition: PartitionId, from: DiskId, node: &Candidate) -> usize {
+    fn zone_replicas(&self, partition: PartitionId, from: DiskId, node: &Candidate) -> usize {
         let others = self.owners[&partition].iter().filter(|other| **other != from);
         let zones = others.filter_map(|other| self.nodes.get(other)).map(|other| &other.zone);
         zones.filter(|zone| **zone == node.zone).count()
     }
 
-    fn fill(&self, disk: DiskId) -> Fill {
+    fn load(&self, disk: DiskId) -> WeightedLoad {
         let held = self.held.get(&disk).map_or(0, BTreeMap::len) as u64;
-        Fill { held, weight: self.nodes.get(&disk).map_or(1, |node| node.weight) }
+        WeightedLoad { held, weight: self.nodes.get(&disk).map_or(1, |node| node.weight) }
     }
 
-    fn carry(&mut self, next: Move) {
+    fn add_move(&mut self, next: Move) {
         let Move { partition, from, to } = next;
-        if self.moves.len() >= self.most {
+        if self.moves.len() >= self.limit {
             return;
         }
         let key = self.held.get_mut(&from).and_then(|held| held.remove(&partition));

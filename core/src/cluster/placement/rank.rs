@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_logarithm_is_one() {
+    fn distance_matches_the_binary_logarithm() {
         let unit = 1 << FRACTION_BITS;
         assert_eq!(distance(1), 64 * unit);
         assert_eq!(distance(1 << 63), unit);

@@ -11,9 +11,9 @@ mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::server::Server;
 use crate::ids::NodeId;
-use crate::state_machine::Broken;
+use crate::state_machine::InvariantViolation;
+use server::Server;
 
 /// The index of an entry, and the term of the leader that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -165,8 +165,8 @@ pub struct RaftModel {
     counts: RaftCounts,
 }
 
-fn violated(invariant: &'static str, detail: String) -> Result<(), Broken> {
-    Err(Broken { invariant, detail })
+fn violated(invariant: &'static str, detail: String) -> Result<(), InvariantViolation> {
+    Err(InvariantViolation { invariant, detail })
 }
 
 impl RaftModel {
@@ -177,13 +177,13 @@ impl RaftModel {
     /// Returns the violated invariant, with details: ElectionSafety, LogMatching,
     /// LeaderCompleteness, StateMachineSafety, CommittedOnQuorum, VoteDurable, LogDurable,
     /// OneVotePerTerm or SnapshotCoversPurged.
-    pub fn observe(&mut self, node: NodeId, event: &RaftEvent) -> Result<(), Broken> {
+    pub fn observe(&mut self, node: NodeId, event: &RaftEvent) -> Result<(), InvariantViolation> {
         let server = self.servers.entry(node).or_default();
         match event {
             RaftEvent::Started => {
                 self.counts.starts += 1;
                 server.start();
-                self.covers_purged(node)
+                self.check_snapshot_covers_purged(node)
             }
             RaftEvent::Recovered(found) => self.recover(node, found),
             RaftEvent::VoteStored { term, candidate } => self.store_vote(node, *term, *candidate),
@@ -203,22 +203,23 @@ impl RaftModel {
                 server.flush(*last);
                 Ok(())
             }
-            RaftEvent::AppendAnswered { term, last } => self.vouch(node, *term, *last),
+            RaftEvent::AppendAnswered { term, last } => self.acknowledge(node, *term, *last),
             RaftEvent::Truncated { from } => self.truncate(node, *from),
             RaftEvent::SnapshotStored { last, voters, is_installed } => {
                 self.counts.snapshots_installed += u64::from(*is_installed);
                 let before = server.snapshot;
                 server.take_snapshot(*last, voters.clone(), *is_installed);
                 if last.index < before.index {
-                    let detail = format!("{node} stored snapshot {last:?} over the newer {before:?}");
+                    let detail =
+                        format!("{node} stored snapshot {last:?} over the newer {before:?}");
                     return violated("SnapshotCoversPurged", detail);
                 }
-                self.agrees(node, *last, "a snapshot")
+                self.check_committed(node, *last, "a snapshot")
             }
             RaftEvent::Purged { upto } => {
                 self.counts.purges += 1;
                 server.purge(*upto);
-                self.covers_purged(node)
+                self.check_snapshot_covers_purged(node)
             }
             RaftEvent::Committed(last) => self.commit(node, *last),
             RaftEvent::Applied { index, digest } => self.apply(node, *index, *digest),
@@ -231,7 +232,7 @@ impl RaftModel {
         self.counts
     }
 
-    fn recover(&mut self, node: NodeId, found: &Recovered) -> Result<(), Broken> {
+    fn recover(&mut self, node: NodeId, found: &Recovered) -> Result<(), InvariantViolation> {
         let server = self.servers.entry(node).or_default();
         let (before, vote) = (server.vote, found.vote);
         if before.is_some_and(|(term, _)| vote.is_none_or(|(found, _)| found < term)) {
@@ -239,7 +240,10 @@ impl RaftModel {
             return violated("VoteDurable", detail);
         }
         if let Some(lost) = server.recover(found) {
-            return violated("{node} lost the synced entry {lost:?}", format!("{node} had synced {lost:?}, and lost it"));
+            return violated(
+                "{node} lost the synced entry {lost:?}",
+                format!("{node} had synced {lost:?}, and lost it"),
+            );
         }
         let is_other = |entry: &&Entry| {
             self.entries.get(&entry.id).is_none_or(|(content, _)| *content != entry.content)
@@ -248,15 +252,21 @@ impl RaftModel {
             let detail = format!("{node} recovered entry {:?}, which no node wrote", entry.id);
             return violated("LogMatching", detail);
         }
-        self.covers_purged(node)
+        self.check_snapshot_covers_purged(node)
     }
 
-    fn store_vote(&mut self, node: NodeId, term: u64, candidate: NodeId) -> Result<(), Broken> {
+    fn store_vote(
+        &mut self,
+        node: NodeId,
+        term: u64,
+        candidate: NodeId,
+    ) -> Result<(), InvariantViolation> {
         let server = self.servers.entry(node).or_default();
         let before = server.vote.replace((term, candidate));
         match before {
             Some((old, other)) if old == term && other != candidate => {
-                let detail = format!("{node} stored votes for both {other} and {candidate} in term {term}");
+                let detail =
+                    format!("{node} stored votes for both {other} and {candidate} in term {term}");
                 violated("OneVotePerTerm", detail)
             }
             Some((old, _)) if old > term => {
@@ -266,7 +276,12 @@ impl RaftModel {
         }
     }
 
-    fn vote(&mut self, node: NodeId, term: u64, candidate: NodeId) -> Result<(), Broken> {
+    fn vote(
+        &mut self,
+        node: NodeId,
+        term: u64,
+        candidate: NodeId,
+    ) -> Result<(), InvariantViolation> {
         self.counts.votes += 1;
         let first = *self.granted.entry((node, term)).or_insert(candidate);
         if first != candidate {
@@ -279,14 +294,19 @@ impl RaftModel {
             return Ok(());
         }
         // After a restart the node could vote again in this term.
-        let detail = format!("{node} voted for {candidate} in term {term}, but its stored vote is {stored:?}");
+        let detail = format!(
+            "{node} voted for {candidate} in term {term}, but its stored vote is {stored:?}"
+        );
         violated("OneVotePerTerm", detail)
     }
 
-    fn elect(&mut self, node: NodeId, term: u64) -> Result<(), Broken> {
+    fn elect(&mut self, node: NodeId, term: u64) -> Result<(), InvariantViolation> {
         let first = *self.leaders.entry(term).or_insert(node);
         if first != node {
-            return violated("{first} and {node} both lead in term {term}", format!("{first} and {node} lead in term {term}"));
+            return violated(
+                "{first} and {node} both lead in term {term}",
+                format!("{first} and {node} lead in term {term}"),
+            );
         }
         self.counts.elections += 1;
         let server = self.servers.entry(node).or_default();
@@ -306,7 +326,7 @@ impl RaftModel {
         violated("LeaderCompleteness", detail)
     }
 
-    fn append(&mut self, node: NodeId, entry: &Entry) -> Result<(), Broken> {
+    fn append(&mut self, node: NodeId, entry: &Entry) -> Result<(), InvariantViolation> {
         let server = self.servers.entry(node).or_default();
         let before = server.last();
         server.append(entry);
@@ -320,11 +340,17 @@ impl RaftModel {
             return Ok(());
         }
         let id = entry.id;
-        let detail = format!("{id:?} has (content, predecessor) {known:?}, but {found:?} on {node}");
+        let detail =
+            format!("{id:?} has (content, predecessor) {known:?}, but {found:?} on {node}");
         violated("LogMatching", detail)
     }
 
-    fn vouch(&mut self, node: NodeId, term: u64, last: LogId) -> Result<(), Broken> {
+    fn acknowledge(
+        &mut self,
+        node: NodeId,
+        term: u64,
+        last: LogId,
+    ) -> Result<(), InvariantViolation> {
         let server = self.servers.entry(node).or_default();
         // An acknowledgement to a leader that has since been deposed only had to be true at the
         // time of its request.
@@ -332,52 +358,68 @@ impl RaftModel {
         if server.has_durably(last) || is_deposed && server.had_durably(last) {
             return Ok(());
         }
-        violated("{node} acknowledged {last:?}, which is not durable on its disk", format!("{node} says that it has {last:?}, its disk does not"))
+        violated(
+            "{node} acknowledged {last:?}, which is not durable on its disk",
+            format!("{node} says that it has {last:?}, its disk does not"),
+        )
     }
 
-    fn truncate(&mut self, node: NodeId, from: u64) -> Result<(), Broken> {
+    fn truncate(&mut self, node: NodeId, from: u64) -> Result<(), InvariantViolation> {
         self.counts.truncations += 1;
         let server = self.servers.entry(node).or_default();
         let committed = self.committed.range(from..).find(|(_, id)| server.has(**id));
         let lost = committed.map(|(_, id)| *id);
         server.truncate(from);
         match lost {
-            Some(id) => violated("LeaderCompleteness", format!("{node} truncated the committed entry {id:?}")),
+            Some(id) => violated(
+                "LeaderCompleteness",
+                format!("{node} truncated the committed entry {id:?}"),
+            ),
             None => Ok(()),
         }
     }
 
-    fn covers_purged(&mut self, node: NodeId) -> Result<(), Broken> {
+    fn check_snapshot_covers_purged(&mut self, node: NodeId) -> Result<(), InvariantViolation> {
         let server = self.servers.entry(node).or_default();
         if server.snapshot.index >= server.purged {
             return Ok(());
         }
         let (purged, snapshot) = (server.purged, server.snapshot);
-        let detail = format!("{node} purged its log up to {purged}, but its snapshot ends at {snapshot:?}");
+        let detail =
+            format!("{node} purged its log up to {purged}, but its snapshot ends at {snapshot:?}");
         violated("SnapshotCoversPurged", detail)
     }
 
     /// Checks that an entry which a node considers committed is the one that was committed.
-    fn agrees(&self, node: NodeId, id: LogId, what: &str) -> Result<(), Broken> {
+    fn check_committed(
+        &self,
+        node: NodeId,
+        id: LogId,
+        what: &str,
+    ) -> Result<(), InvariantViolation> {
         match self.committed.get(&id.index) {
             Some(known) if *known == id => Ok(()),
             // There is nothing to compare with below the first observed commit.
             None if self.committed.keys().next().is_none_or(|first| id.index < *first) => Ok(()),
             known => {
-                let detail = format!("{node} has {what} at {id:?}, but the committed entry is {known:?}");
+                let detail =
+                    format!("{node} has {what} at {id:?}, but the committed entry is {known:?}");
                 violated("StateMachineSafety", detail)
             }
         }
     }
 
-    fn commit(&mut self, node: NodeId, last: LogId) -> Result<(), Broken> {
+    fn commit(&mut self, node: NodeId, last: LogId) -> Result<(), InvariantViolation> {
         let newest = self.committed.keys().next_back().copied().unwrap_or(0);
         if last.index <= newest {
-            return self.agrees(node, last, "a commit");
+            return self.check_committed(node, last, "a commit");
         }
         let first = self.servers.entry(node).or_default().clone();
         if !first.has(last) {
-            return violated("CommittedOnQuorum", format!("{node} committed {last:?} without having it"));
+            return violated(
+                "CommittedOnQuorum",
+                format!("{node} committed {last:?} without having it"),
+            );
         }
         // The voters come from the log of the leader that created or inherited the entry.
         let leader = self.leaders.values().next_back().and_then(|id| self.servers.get(id));
@@ -387,13 +429,14 @@ impl RaftModel {
                 |id: &&NodeId| self.servers.get(*id).is_some_and(|server| server.has_durably(last));
             let holders = set.iter().filter(holds).count();
             if holders * 2 <= set.len() {
-                let detail = format!("{node} committed {last:?}, but only {holders} of {set:?} have it");
+                let detail =
+                    format!("{node} committed {last:?}, but only {holders} of {set:?} have it");
                 return violated("CommittedOnQuorum", detail);
             }
         }
         for id in first.range(newest + 1, last.index) {
             self.counts.commits += 1;
-            self.counts.membership_changes += u64::from(first.says_voters(id.index));
+            self.counts.membership_changes += u64::from(first.is_membership_entry(id.index));
             self.committed.insert(id.index, id);
         }
         self.committed.insert(last.index, last);
@@ -402,7 +445,7 @@ impl RaftModel {
         Ok(())
     }
 
-    fn apply(&mut self, node: NodeId, index: u64, digest: u64) -> Result<(), Broken> {
+    fn apply(&mut self, node: NodeId, index: u64, digest: u64) -> Result<(), InvariantViolation> {
         self.counts.applied += 1;
         if !self.committed.contains_key(&index) {
             let detail = format!("{node} applied entry {index}, which no node has committed");
@@ -412,7 +455,8 @@ impl RaftModel {
         if first == digest {
             return Ok(());
         }
-        let detail = format!("the state digest after entry {index} is {first:x}, but {digest:x} on {node}");
+        let detail =
+            format!("the state digest after entry {index} is {first:x}, but {digest:x} on {node}");
         violated("StateMachineSafety", detail)
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct Server {
     /// The last entry of the newest snapshot.
     pub(super) snapshot: LogId,
     /// The voters as of the snapshot.
-    base: Voters,
+    snapshot_voters: Voters,
     /// The terms of the log's entries, by index.
     log: BTreeMap<u64, u64>,
     /// The voters of each membership entry, by index.
@@ -22,21 +22,21 @@ pub(super) struct Server {
     /// The last synced index.
     durable: u64,
     /// Synced entries that this process has since truncated.
-    cut: BTreeSet<LogId>,
+    truncated: BTreeSet<LogId>,
 }
 
 impl Server {
     pub(super) fn start(&mut self) {
         self.truncate(self.durable.max(self.purged) + 1);
-        self.cut.clear();
+        self.truncated.clear();
     }
 
     /// Replaces the state with the one recovered from disk. Returns a synced entry that is missing,
     /// if any.
     pub(super) fn recover(&mut self, found: &Recovered) -> Option<LogId> {
-        let (vote, base) = (found.vote, found.voters.clone());
+        let (vote, snapshot_voters) = (found.vote, found.voters.clone());
         let (purged, snapshot) = (found.purged, found.snapshot);
-        let after = Self { vote, purged, snapshot, base, ..Self::default() };
+        let after = Self { vote, purged, snapshot, snapshot_voters, ..Self::default() };
         let before = std::mem::replace(self, after);
         found.log.iter().for_each(|entry| self.append(entry));
         self.durable = self.last().index;
@@ -67,7 +67,7 @@ impl Server {
     pub(super) fn truncate(&mut self, from: u64) {
         let removed = self.log.split_off(&from);
         let synced = removed.into_iter().take_while(|(index, _)| *index <= self.durable);
-        self.cut.extend(synced.map(|(index, term)| LogId { term, index }));
+        self.truncated.extend(synced.map(|(index, term)| LogId { term, index }));
         self.voters.split_off(&from);
         self.durable = self.durable.min(from.saturating_sub(1));
     }
@@ -80,7 +80,7 @@ impl Server {
             self.voters.clear();
         }
         self.snapshot = last;
-        self.base = voters;
+        self.snapshot_voters = voters;
         self.durable = self.durable.max(last.index);
     }
 
@@ -100,17 +100,17 @@ impl Server {
 
     /// Returns whether the entry was synced and later truncated.
     pub(super) fn had_durably(&self, id: LogId) -> bool {
-        self.cut.contains(&id)
+        self.truncated.contains(&id)
     }
 
     /// Returns the voters of the latest membership entry.
     pub(super) fn voters(&self) -> &Voters {
         let newest = self.voters.last_key_value();
         let newest = newest.filter(|(index, _)| **index > self.snapshot.index);
-        newest.map_or(&self.base, |(_, voters)| voters)
+        newest.map_or(&self.snapshot_voters, |(_, voters)| voters)
     }
 
-    pub(super) fn says_voters(&self, index: u64) -> bool {
+    pub(super) fn is_membership_entry(&self, index: u64) -> bool {
         self.voters.contains_key(&index)
     }
 

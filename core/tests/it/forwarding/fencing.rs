@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Submission, Terms};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::cluster::metadata::{Change, REPLICATION_LEVEL};
 use sprawl_core::cluster::topic::TopicConfig;
@@ -15,8 +15,8 @@ use super::nodes::{Nodes, message, name};
 /// Creates an empty topic with three replicas. Returns the nodes and the leader.
 fn replicated() -> (Nodes, u128) {
     let mut nodes = Nodes::new(3);
-    nodes.agree(Change::Raise { level: REPLICATION_LEVEL });
-    nodes.agree(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+    nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
+    nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
     let leader = nodes.partition("t").leader.0;
     (nodes, leader)
 }
@@ -25,31 +25,31 @@ fn replicated() -> (Nodes, u128) {
 fn beyond_the_end() -> [Request; 3] {
     let (offset, wait) = (Offset(5), Duration::from_secs(30));
     let from = FetchFrom::Offset(offset);
-    let terms = Terms { expected: Some(offset), ..Terms::default() };
+    let terms = PublishOptions { expected: Some(offset), ..PublishOptions::default() };
     [
         Request::Fetch { topic: name("t"), partition: 0, from, count_max: 1, wait },
-        Request::Publish(Submission { terms, ..message("t", "a") }),
+        Request::Publish(PublishRequest { terms, ..message("t", "a") }),
         Request::Trim { topic: name("t"), partition: 0, below: offset },
     ]
 }
 
 #[test]
-fn a_connected_leader_reports_its_end_without_a_long_poll() {
+fn connected_leader_reports_its_log_end_without_a_long_poll() {
     let (mut nodes, leader) = replicated();
-    let [read, publish, purge] = beyond_the_end().map(|request| nodes.ask(leader, request));
-    nodes.pass(Duration::from_millis(10));
-    assert!(matches!(nodes.answers[&read], Response::Fetched { next: Offset(0), .. }));
-    assert!(matches!(nodes.answers[&publish], Response::Refused(Refused::OffsetMoved { .. })));
-    assert!(matches!(nodes.answers[&purge], Response::Trimmed { .. }));
+    let [read, publish, purge] = beyond_the_end().map(|request| nodes.send(leader, request));
+    nodes.advance(Duration::from_millis(10));
+    assert!(matches!(nodes.responses[&read], Response::Fetched { next: Offset(0), .. }));
+    assert!(matches!(nodes.responses[&publish], Response::Refused(Refused::OffsetMoved { .. })));
+    assert!(matches!(nodes.responses[&purge], Response::Trimmed { .. }));
 }
 
 #[test]
-fn a_leader_that_is_cut_off_does_not_report_its_end() {
+fn isolated_leader_does_not_report_its_log_end() {
     let (mut nodes, leader) = replicated();
-    nodes.apart = true;
-    let ids = beyond_the_end().map(|request| nodes.ask(leader, request));
-    nodes.pass(Duration::from_secs(4));
+    nodes.partitioned = true;
+    let ids = beyond_the_end().map(|request| nodes.send(leader, request));
+    nodes.advance(Duration::from_secs(4));
     for id in ids {
-        assert!(matches!(nodes.answers[&id], Response::Refused(Refused::NotReady)));
+        assert!(matches!(nodes.responses[&id], Response::Refused(Refused::NotReady)));
     }
 }

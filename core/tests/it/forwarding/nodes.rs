@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::event::{ShardEffect, ShardInput};
-use sprawl_core::broker::log::{Record, Store, Submission, Terms};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest, Record, WriteBatch};
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::request::{FetchFrom, Request, Response, entry_shard};
 use sprawl_core::broker::routing::wire;
-use sprawl_core::broker::rpc::{Answer, CallFailed};
+use sprawl_core::broker::rpc::{CallFailed, PeerResponse};
 use sprawl_core::broker::status::Counters;
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
-use sprawl_core::cluster::message::AskLogEnds;
+use sprawl_core::cluster::message::LogEndsQuery;
 use sprawl_core::cluster::metadata::{Change, Partition, View};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::shard_of;
@@ -22,7 +22,7 @@ use sprawl_core::ids::*;
 use sprawl_core::state_machine::{DiskSpace, Machine};
 use sprawl_core::time::{Now, Time, WallTime};
 
-use crate::world::{draft, registration};
+use crate::harness::{draft, registration};
 
 const SHARDS: u16 = 2;
 
@@ -37,18 +37,18 @@ pub(super) enum Link {
     /// The request is lost, and the sender gets an unknown outcome.
     Lossy,
     /// The request arrives, and its response is lost.
-    Deaf,
+    ResponseLost,
     /// The request is lost, and the sender keeps waiting.
-    Silent,
+    Blackhole,
 }
 
 struct Member {
     shards: Vec<Shard>,
     view: View,
     /// The number of metadata changes that the node has applied.
-    seen: usize,
+    applied: usize,
     logs: BTreeMap<PartitionId, Vec<Bytes>>,
-    unsynced: VecDeque<(ShardId, Store)>,
+    unsynced: VecDeque<(ShardId, WriteBatch)>,
     link: Link,
     /// The callers of the peer requests in progress, by local request id.
     callers: BTreeMap<RequestId, (DiskId, ShardId, RequestId)>,
@@ -58,12 +58,12 @@ pub(super) struct Nodes {
     pub(super) now: Now,
     members: BTreeMap<DiskId, Member>,
     log: Vec<Change>,
-    next: RequestId,
-    pub(super) answers: BTreeMap<RequestId, Response>,
+    last_id: RequestId,
+    pub(super) responses: BTreeMap<RequestId, Response>,
     /// Replication messages in flight: sender, receiver and message.
-    told: VecDeque<(DiskId, DiskId, (PartitionId, ReplicaMessage))>,
+    in_flight: VecDeque<(DiskId, DiskId, (PartitionId, ReplicaMessage))>,
     /// Whether the delivery of replication messages is paused.
-    pub(super) apart: bool,
+    pub(super) partitioned: bool,
     /// Every forwarded call: sender, receiver and hop count.
     pub(super) calls: Vec<(DiskId, DiskId, u8)>,
 }
@@ -72,9 +72,14 @@ pub(super) fn name(text: &str) -> TopicName {
     text.parse().expect("valid name")
 }
 
-pub(super) fn message(topic: &str, id: &str) -> Submission {
+pub(super) fn message(topic: &str, id: &str) -> PublishRequest {
     let source = Source(u64::MAX);
-    Submission { source, topic: name(topic), draft: draft(id), terms: Terms::default() }
+    PublishRequest {
+        source,
+        topic: name(topic),
+        draft: draft(id),
+        terms: PublishOptions::default(),
+    }
 }
 
 impl Nodes {
@@ -92,7 +97,7 @@ impl Nodes {
             let member = Member {
                 shards: (0..SHARDS).map(shard).collect(),
                 view: View::default(),
-                seen: 0,
+                applied: 0,
                 logs: BTreeMap::new(),
                 unsynced: VecDeque::new(),
                 link: Link::Good,
@@ -105,27 +110,27 @@ impl Nodes {
             now,
             members,
             log: Vec::new(),
-            next: RequestId(0),
-            answers: BTreeMap::new(),
-            told: VecDeque::new(),
-            apart: false,
+            last_id: RequestId(0),
+            responses: BTreeMap::new(),
+            in_flight: VecDeque::new(),
+            partitioned: false,
             calls: Vec::new(),
         };
-        nodes.agree(Change::Found { cluster: ClusterId(7) });
+        nodes.commit(Change::Found { cluster: ClusterId(7) });
         for disk in 1..=count {
-            nodes.agree(Change::Register(registration(DiskId(disk), Boot(1))));
+            nodes.commit(Change::Register(registration(DiskId(disk), Boot(1))));
         }
         nodes
     }
 
     /// Appends a change to the metadata log, without applying it on any node.
-    pub(super) fn decide(&mut self, change: Change) {
+    pub(super) fn append(&mut self, change: Change) {
         self.log.push(change);
     }
 
     /// Appends a change and applies it on all nodes.
-    pub(super) fn agree(&mut self, change: Change) {
-        self.decide(change);
+    pub(super) fn commit(&mut self, change: Change) {
+        self.append(change);
         for disk in self.disks() {
             self.catch_up(disk);
         }
@@ -134,16 +139,16 @@ impl Nodes {
 
     /// Applies all changes on a node.
     pub(super) fn catch_up(&mut self, disk: DiskId) {
-        self.see(disk, self.log.len());
+        self.apply_up_to(disk, self.log.len());
     }
 
     /// Applies the first `count` changes on a node.
-    pub(super) fn see(&mut self, disk: DiskId, count: usize) {
+    pub(super) fn apply_up_to(&mut self, disk: DiskId, count: usize) {
         let member = self.members.get_mut(&disk).expect("known node");
-        for (at, change) in self.log.iter().enumerate().take(count).skip(member.seen) {
+        for (at, change) in self.log.iter().enumerate().take(count).skip(member.applied) {
             member.view.apply(ChangeIndex(at as u64 + 1), change);
         }
-        member.seen = count;
+        member.applied = count;
         let view = Arc::new(member.view.clone());
         for shard in 0..SHARDS {
             self.shard(disk, ShardId(shard), ShardInput::Viewed(view.clone()));
@@ -151,13 +156,13 @@ impl Nodes {
     }
 
     /// Returns the number of changes in the metadata log.
-    pub(super) fn agreed(&self) -> usize {
+    pub(super) fn log_len(&self) -> usize {
         self.log.len()
     }
 
     /// Appends the changes that create or recreate a topic with this leader. No node applies them
     /// yet.
-    pub(super) fn place(&mut self, topic: &str, leader: DiskId) {
+    pub(super) fn append_topic(&mut self, topic: &str, leader: DiskId) {
         let others = self.disks().into_iter().filter(|disk| *disk != leader);
         let nodes: Vec<_> = others.map(|disk| (disk, Boot(1))).collect();
         let mut newest = View::default();
@@ -165,14 +170,14 @@ impl Nodes {
             newest.apply(ChangeIndex(index), change);
         }
         self.log.extend(newest.deletion(&name(topic), None));
-        self.decide(Change::Fail { nodes: nodes.clone(), at: WallTime(1), rulings: Vec::new() });
-        self.decide(Change::CreateTopic { name: name(topic), config: TopicConfig::default() });
-        self.decide(Change::Revive { nodes });
+        self.append(Change::Fail { nodes: nodes.clone(), at: WallTime(1), rulings: Vec::new() });
+        self.append(Change::CreateTopic { name: name(topic), config: TopicConfig::default() });
+        self.append(Change::Revive { nodes });
     }
 
     /// Like `append_topic`, but also applies the changes on all nodes.
-    pub(super) fn lead(&mut self, topic: &str, leader: DiskId) {
-        self.place(topic, leader);
+    pub(super) fn create_topic(&mut self, topic: &str, leader: DiskId) {
+        self.append_topic(topic, leader);
         for disk in self.disks() {
             self.catch_up(disk);
         }
@@ -186,7 +191,7 @@ impl Nodes {
         self.members.keys().copied().collect()
     }
 
-    pub(super) fn link(&mut self, disk: u128, link: Link) {
+    pub(super) fn set_link(&mut self, disk: u128, link: Link) {
         self.members.get_mut(&DiskId(disk)).expect("known node").link = link;
     }
 
@@ -197,24 +202,24 @@ impl Nodes {
     }
 
     /// Sends a client request to a node.
-    pub(super) fn ask(&mut self, disk: u128, request: Request) -> RequestId {
-        self.next = self.next.next();
-        let (id, disk) = (self.next, DiskId(disk));
-        let door = entry_shard(&self.members[&disk].view, SHARDS, &request);
-        self.shard(disk, door, ShardInput::Requested { id, request });
+    pub(super) fn send(&mut self, disk: u128, request: Request) -> RequestId {
+        self.last_id = self.last_id.next();
+        let (id, disk) = (self.last_id, DiskId(disk));
+        let entry = entry_shard(&self.members[&disk].view, SHARDS, &request);
+        self.shard(disk, entry, ShardInput::Requested { id, request });
         self.run();
         id
     }
 
     pub(super) fn publish(&mut self, disk: u128, topic: &str, id: &str) -> RequestId {
-        self.ask(disk, Request::Publish(message(topic, id)))
+        self.send(disk, Request::Publish(message(topic, id)))
     }
 
     /// Syncs all disks and delivers replication messages until none are left.
     pub(super) fn run(&mut self) {
         self.sync();
-        while !self.apart
-            && let Some((from, to, message)) = self.told.pop_front()
+        while !self.partitioned
+            && let Some((from, to, message)) = self.in_flight.pop_front()
         {
             let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
             self.shard(to, at, ShardInput::Replicated { from, messages: vec![message] });
@@ -223,25 +228,25 @@ impl Nodes {
     }
 
     /// Delivers the replication messages in flight, and drops the responses.
-    pub(super) fn hear_once(&mut self) {
-        for (from, to, message) in std::mem::take(&mut self.told) {
+    pub(super) fn replicate_once(&mut self) {
+        for (from, to, message) in std::mem::take(&mut self.in_flight) {
             let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
             self.shard(to, at, ShardInput::Replicated { from, messages: vec![message] });
         }
         self.sync();
-        self.told.clear();
+        self.in_flight.clear();
     }
 
     /// Drops the replication messages in flight.
     pub(super) fn drop_replication(&mut self) {
-        self.told.clear();
+        self.in_flight.clear();
     }
 
     /// Queries a node for the log end of a topic's first partition, as the controller does before a
     /// move.
-    pub(super) fn ask_log_end(&mut self, disk: u128, topic: &str) {
+    pub(super) fn query_log_end(&mut self, disk: u128, topic: &str) {
         let id = self.partition(topic).id;
-        let (by, ask) = (DiskId(1), AskLogEnds { number: 1, partitions: vec![id] });
+        let (by, ask) = (DiskId(1), LogEndsQuery { number: 1, partitions: vec![id] });
         self.shard(DiskId(disk), shard_of(id, SHARDS), ShardInput::LogEndsAsked { by, ask });
         self.run();
     }
@@ -267,8 +272,8 @@ impl Nodes {
     }
 
     /// Advances time in steps of one millisecond.
-    pub(super) fn pass(&mut self, span: Duration) {
-        for _ in 0..span.as_millis() {
+    pub(super) fn advance(&mut self, duration: Duration) {
+        for _ in 0..duration.as_millis() {
             self.now.since_start = self.now.since_start + Duration::from_millis(1);
             for disk in self.disks() {
                 for at in 0..SHARDS {
@@ -298,7 +303,9 @@ impl Nodes {
             ShardEffect::Store(store) => member.unsynced.push_back((at, store)),
             ShardEffect::Read { read, partition, from, below, count_max, .. } => {
                 let log = member.logs.get(&partition).into_iter().flatten();
-                let open = |bytes: &Bytes| Record::open(partition, bytes.clone()).expect("record verifies");
+                let open = |bytes: &Bytes| {
+                    Record::open(partition, bytes.clone()).expect("record verifies")
+                };
                 let wanted = |record: &Record| {
                     let header = record.header();
                     header.is_message && header.offset >= from && header.index < below
@@ -314,36 +321,38 @@ impl Nodes {
                 self.shard(disk, to, ShardInput::Received { from: at, message });
             }
             ShardEffect::Reply { id, response } => {
-                assert!(self.answers.insert(id, response).is_none(), "two responses to {id}");
+                assert!(self.responses.insert(id, response).is_none(), "two responses to {id}");
             }
             ShardEffect::Answer { id, answer } => {
                 let (to, shard, call) = member.callers.remove(&id).expect("known call");
-                let is_lost = member.link == Link::Deaf;
-                let result = if is_lost { Err(CallFailed::Unknown) } else { Ok(through(&answer)) };
+                let is_lost = member.link == Link::ResponseLost;
+                let result =
+                    if is_lost { Err(CallFailed::Unknown) } else { Ok(round_trip(&answer)) };
                 self.shard(to, shard, ShardInput::Called { call, result });
             }
             ShardEffect::Call { call, to, ask, .. } => {
                 self.calls.push((disk, to, ask.hops.taken));
-                self.next = self.next.next();
-                let id = self.next;
-                let called = self.members.get_mut(&to).expect("known node");
-                let failed = match called.link {
-                    Link::Good | Link::Deaf => None,
+                self.last_id = self.last_id.next();
+                let id = self.last_id;
+                let target = self.members.get_mut(&to).expect("known node");
+                let failed = match target.link {
+                    Link::Good | Link::ResponseLost => None,
                     Link::Down => Some(CallFailed::NotDelivered),
                     Link::Lossy => Some(CallFailed::Unknown),
-                    Link::Silent => return,
+                    Link::Blackhole => return,
                 };
                 if let Some(failed) = failed {
                     let result = Err(failed);
                     return self.shard(disk, at, ShardInput::Called { call, result });
                 }
-                called.callers.insert(id, (disk, at, call));
-                let ask = wire::decode_ask(wire::encode_ask(&ask)).expect("round trip decodes");
-                let door = entry_shard(&called.view, SHARDS, &ask.request);
-                self.shard(to, door, ShardInput::Asked { id, from: disk, ask });
+                target.callers.insert(id, (disk, at, call));
+                let ask =
+                    wire::decode_request(wire::encode_request(&ask)).expect("round trip decodes");
+                let entry = entry_shard(&target.view, SHARDS, &ask.request);
+                self.shard(to, entry, ShardInput::Asked { id, from: disk, ask });
             }
             ShardEffect::Tell { to, partition, message, .. } => {
-                self.told.push_back((disk, to, (partition, message)));
+                self.in_flight.push_back((disk, to, (partition, message)));
             }
             ShardEffect::Report(_) => {}
             ShardEffect::Seek { .. }
@@ -376,15 +385,15 @@ impl Nodes {
     pub(super) fn read(&mut self, disk: u128, topic: &str) -> Vec<String> {
         let (from, count_max, wait) = (FetchFrom::Offset(Offset(0)), 1_000, Duration::ZERO);
         let topic = name(topic);
-        let id = self.ask(disk, Request::Fetch { topic, partition: 0, from, count_max, wait });
-        match self.answers.remove(&id) {
+        let id = self.send(disk, Request::Fetch { topic, partition: 0, from, count_max, wait });
+        match self.responses.remove(&id) {
             Some(Response::Fetched { records, .. }) => records.iter().map(id_of).collect(),
             other => panic!("expected fetched records, got {other:?}"),
         }
     }
 
     /// Returns the targets of the calls made since the last use of this method.
-    pub(super) fn called(&mut self) -> Vec<u128> {
+    pub(super) fn take_calls(&mut self) -> Vec<u128> {
         std::mem::take(&mut self.calls).into_iter().map(|(_, to, _)| to.0).collect()
     }
 }
@@ -402,6 +411,6 @@ pub(super) fn disks(numbers: &[u128]) -> BTreeSet<DiskId> {
 }
 
 /// Encodes and decodes a response, as the network would.
-fn through(answer: &Answer) -> Answer {
-    wire::decode_answer(wire::encode_answer(answer)).expect("round trip decodes")
+fn round_trip(answer: &PeerResponse) -> PeerResponse {
+    wire::decode_response(wire::encode_response(answer)).expect("round trip decodes")
 }

@@ -2,56 +2,57 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Submission, Terms};
+use sprawl_core::broker::log::{Body, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Routed};
-use sprawl_core::cluster::metadata::{Change, REPLICATION_LEVEL, Ruling};
+use sprawl_core::cluster::metadata::{Change, PartitionChange, REPLICATION_LEVEL};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
 use super::nodes::{Link, Nodes, message, name};
-use super::{ROUTE_WAIT, pull, pulled, subscribe, three};
-use crate::world::published;
+use super::{FORWARD_TIMEOUT, pull, pulled, subscribe, three_nodes};
+use crate::harness::published;
 
 const MILLI: Duration = Duration::from_millis(1);
 
-fn keyed(topic: &str, key: &str, number: u64) -> Submission {
+fn keyed(topic: &str, key: &str, number: u64) -> PublishRequest {
     let mut item = message(topic, &format!("{number:03}"));
     item.draft.envelope.key = Some(key.to_owned());
     item
 }
 
 /// Returns a message with a producer sequence number. Its key rotates among three values.
-fn numbered(topic: &str, number: u64) -> Submission {
+fn numbered(topic: &str, number: u64) -> PublishRequest {
     let mut item = keyed(topic, &format!("k{}", number % 3), number);
     item.draft.envelope.sequence =
         Some(Sequence { producer: "p".parse().expect("valid name"), number });
     item
 }
 
-fn assert_stored_in_order(nodes: &mut Nodes, door: u128, topic: &str, count: usize) {
-    nodes.pass(Duration::from_secs(3));
-    let stored = nodes.read(door, topic);
+fn assert_stored_in_order(nodes: &mut Nodes, via: u128, topic: &str, count: usize) {
+    nodes.advance(Duration::from_secs(3));
+    let stored = nodes.read(via, topic);
     assert!(stored.len() == count && stored.is_sorted(), "{stored:?}");
 }
 
 #[test]
 fn retries_keep_the_order_of_a_key_and_of_a_producer() {
-    let kinds: [fn(u64) -> Submission; 2] = [|at| keyed("t2", "k", at), |at| numbered("t2", at)];
+    let kinds: [fn(u64) -> PublishRequest; 2] =
+        [|at| keyed("t2", "k", at), |at| numbered("t2", at)];
     for make in kinds {
-        for link in [Link::Down, Link::Lossy, Link::Deaf] {
-            let mut nodes = three();
+        for link in [Link::Down, Link::Lossy, Link::ResponseLost] {
+            let mut nodes = three_nodes();
             let mut ids = Vec::new();
             for at in 0..40 {
-                nodes.link(2, if (5..20).contains(&at) { link } else { Link::Good });
-                ids.push(nodes.ask(1, Request::Publish(make(at))));
-                nodes.pass(MILLI);
+                nodes.set_link(2, if (5..20).contains(&at) { link } else { Link::Good });
+                ids.push(nodes.send(1, Request::Publish(make(at))));
+                nodes.advance(MILLI);
             }
             assert_stored_in_order(&mut nodes, 1, "t2", 40);
             for (offset, id) in (0..).zip(ids) {
-                let answer = nodes.answers.get(&id);
-                assert_eq!(published(answer).map(|(at, _)| at), Some(offset), "{answer:?}");
+                let response = nodes.responses.get(&id);
+                assert_eq!(published(response).map(|(at, _)| at), Some(offset), "{response:?}");
             }
         }
     }
@@ -59,83 +60,92 @@ fn retries_keep_the_order_of_a_key_and_of_a_producer() {
 
 #[test]
 fn batches_and_single_publishes_keep_one_order() {
-    let mut nodes = three();
+    let mut nodes = three_nodes();
     for round in 0..10 {
-        nodes.link(2, if round < 5 { Link::Down } else { Link::Good });
+        nodes.set_link(2, if round < 5 { Link::Down } else { Link::Good });
         let items = (0..3).map(|at| keyed("t2", "k", round * 4 + at)).collect();
-        nodes.ask(1, Request::PublishBatch(items, Routed::default()));
-        nodes.ask(1, Request::Publish(keyed("t2", "k", round * 4 + 3)));
+        nodes.send(1, Request::PublishBatch(items, Routed::default()));
+        nodes.send(1, Request::Publish(keyed("t2", "k", round * 4 + 3)));
     }
     assert_stored_in_order(&mut nodes, 1, "t2", 40);
-    assert_eq!(nodes.answers.len(), 20);
+    assert_eq!(nodes.responses.len(), 20);
 }
 
 #[test]
-fn publishes_that_waited_share_one_round_trip() {
-    let mut nodes = three();
-    nodes.link(2, Link::Down);
+fn queued_publishes_share_one_round_trip() {
+    let mut nodes = three_nodes();
+    nodes.set_link(2, Link::Down);
     for at in 0..100 {
-        nodes.ask(1, Request::Publish(numbered("t2", at)));
+        nodes.send(1, Request::Publish(numbered("t2", at)));
     }
-    nodes.link(2, Link::Good);
-    nodes.pass(100 * MILLI);
-    assert_eq!(nodes.called(), [2, 2, 2], "a failure, its retry, and one call for the rest");
+    nodes.set_link(2, Link::Good);
+    nodes.advance(100 * MILLI);
+    assert_eq!(nodes.take_calls(), [2, 2, 2], "a failure, its retry, and one call for the rest");
     assert_stored_in_order(&mut nodes, 1, "t2", 100);
 }
 
 #[test]
 fn other_keys_and_clients_do_not_wait_for_a_retry() {
-    let mut nodes = three();
-    nodes.link(2, Link::Down);
+    let mut nodes = three_nodes();
+    nodes.set_link(2, Link::Down);
     let items = vec![keyed("t2", "k", 0), keyed("t3", "k", 0)];
-    let batch = nodes.ask(1, Request::PublishBatch(items, Routed::default()));
-    let retried = nodes.ask(1, Request::Publish(keyed("t2", "j", 1)));
-    nodes.link(2, Link::Good);
-    let other_client = Submission { source: Source(7), ..keyed("t2", "j", 2) };
+    let batch = nodes.send(1, Request::PublishBatch(items, Routed::default()));
+    let retried = nodes.send(1, Request::Publish(keyed("t2", "j", 1)));
+    nodes.set_link(2, Link::Good);
+    let other_client = PublishRequest { source: Source(7), ..keyed("t2", "j", 2) };
     for item in [keyed("t2", "other", 3), other_client, message("t2", "4"), keyed("t3", "k", 5)] {
-        let id = nodes.ask(1, Request::Publish(item));
-        assert!(published(nodes.answers.get(&id)).is_some(), "{:?}", nodes.answers.get(&id));
+        let id = nodes.send(1, Request::Publish(item));
+        assert!(published(nodes.responses.get(&id)).is_some(), "{:?}", nodes.responses.get(&id));
     }
-    assert!(!nodes.answers.contains_key(&batch) && !nodes.answers.contains_key(&retried));
+    assert!(!nodes.responses.contains_key(&batch) && !nodes.responses.contains_key(&retried));
 }
 
 #[test]
-fn failover_keeps_the_order_also_when_the_entry_node_becomes_leader() {
-    for door_leads in [false, true] {
+fn failover_keeps_order_even_if_entry_node_becomes_leader() {
+    for entry_leads in [false, true] {
         let mut nodes = Nodes::new(3);
-        nodes.agree(Change::Raise { level: REPLICATION_LEVEL });
-        nodes.agree(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+        nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
+        nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
         let before = nodes.partition("t");
         let [first, next, third] = before.replicas[..] else { panic!("expected 3 replicas") };
-        let door = if door_leads { next.0 } else { third.0 };
-        nodes.link(first.0, Link::Down);
+        let via = if entry_leads { next.0 } else { third.0 };
+        nodes.set_link(first.0, Link::Down);
         for at in 0..20 {
-            nodes.ask(door, Request::Publish(numbered("t", at)));
+            nodes.send(via, Request::Publish(numbered("t", at)));
         }
         let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
         let (removed, [filled, lost, placed, dropped]) = (vec![first], [const { Vec::new() }; 4]);
-        let ruling =
-            Ruling { partition, epoch, version, leader, filled, removed, lost, placed, dropped };
-        let (gone, at) = (vec![(first, Boot(1))], WallTime(9));
-        nodes.agree(Change::Fail { nodes: gone, at, rulings: vec![ruling] });
+        let change = PartitionChange {
+            partition,
+            epoch,
+            version,
+            leader,
+            filled,
+            removed,
+            lost,
+            placed,
+            dropped,
+        };
+        let (failed, at) = (vec![(first, Boot(1))], WallTime(9));
+        nodes.commit(Change::Fail { nodes: failed, at, rulings: vec![change] });
         for at in 20..40 {
-            nodes.ask(door, Request::Publish(numbered("t", at)));
+            nodes.send(via, Request::Publish(numbered("t", at)));
         }
-        assert_stored_in_order(&mut nodes, door, "t", 40);
+        assert_stored_in_order(&mut nodes, via, "t", 40);
     }
 }
 
 #[test]
 fn queued_publishes_are_rejected_when_the_leader_stays_unreachable() {
-    let mut nodes = three();
-    nodes.link(2, Link::Down);
-    let ids = [0, 1, 2].map(|at| nodes.ask(1, Request::Publish(keyed("t2", "k", at))));
-    nodes.pass(ROUTE_WAIT + Duration::from_secs(5));
+    let mut nodes = three_nodes();
+    nodes.set_link(2, Link::Down);
+    let ids = [0, 1, 2].map(|at| nodes.send(1, Request::Publish(keyed("t2", "k", at))));
+    nodes.advance(FORWARD_TIMEOUT + Duration::from_secs(5));
     for id in ids {
-        assert!(matches!(nodes.answers[&id], Response::Refused(Refused::NotReady)));
+        assert!(matches!(nodes.responses[&id], Response::Refused(Refused::NotReady)));
     }
-    nodes.link(2, Link::Good);
-    nodes.ask(1, Request::Publish(keyed("t2", "k", 3)));
+    nodes.set_link(2, Link::Good);
+    nodes.send(1, Request::Publish(keyed("t2", "k", 3)));
     assert_stored_in_order(&mut nodes, 1, "t2", 1);
 }
 
@@ -144,23 +154,25 @@ fn forwarding_keeps_every_attribute() {
     const YEAR: Duration = Duration::from_secs(366 * 24 * 3_600);
     let mut nodes = Nodes::new(2);
     let config = TopicConfig { retention: None, ..TopicConfig::default() };
-    nodes.agree(Change::CreateTopic { name: name("t"), config });
-    let door = 3 - nodes.partition("t").leader.0;
+    nodes.commit(Change::CreateTopic { name: name("t"), config });
+    let via = 3 - nodes.partition("t").leader.0;
     let priority = Priority::new(8).expect("valid priority");
-    let terms = Terms { ttl: Some(10 * YEAR), delay: 2 * YEAR, priority, expected: None };
+    let terms = PublishOptions { ttl: Some(10 * YEAR), delay: 2 * YEAR, priority, expected: None };
     let items = [0, 1].map(|at| {
-        let mut item = Submission { terms, ..numbered("t", at) };
+        let mut item = PublishRequest { terms, ..numbered("t", at) };
         item.draft.envelope.content_type = Some("text/plain".to_owned());
         item.draft.envelope.headers.push(("Region".to_owned(), "eu".to_owned()));
         item
     });
-    let last = Submission { terms, ..numbered("t", 2) };
-    nodes.ask(door, Request::PublishBatch(items.to_vec(), Routed::default()));
-    nodes.ask(door, Request::Publish(last.clone()));
+    let last = PublishRequest { terms, ..numbered("t", 2) };
+    nodes.send(via, Request::PublishBatch(items.to_vec(), Routed::default()));
+    nodes.send(via, Request::Publish(last.clone()));
     let (from, wait) = (FetchFrom::Offset(Offset(0)), Duration::ZERO);
     let id = nodes
-        .ask(door, Request::Fetch { topic: name("t"), partition: 0, from, count_max: 9, wait });
-    let Response::Fetched { records, .. } = &nodes.answers[&id] else { panic!("expected fetched records") };
+        .send(via, Request::Fetch { topic: name("t"), partition: 0, from, count_max: 9, wait });
+    let Response::Fetched { records, .. } = &nodes.responses[&id] else {
+        panic!("expected fetched records")
+    };
     assert_eq!(records.len(), 3);
     for (record, item) in records.iter().zip(items.into_iter().chain([last])) {
         let (time, timing) = (record.header().time.0, record.header().timing);
@@ -172,7 +184,7 @@ fn forwarding_keeps_every_attribute() {
 
 #[test]
 fn a_pull_is_filled_from_all_nodes_up_to_its_count() {
-    let mut nodes = three();
+    let mut nodes = three_nodes();
     subscribe(&mut nodes, &["t1", "t2", "t3"]);
     for at in 0..120 {
         nodes.publish(1, &format!("t{}", at % 3 + 1), &format!("m{at}"));

@@ -4,19 +4,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Record, Submission, Terms};
+use sprawl_core::broker::log::{Body, PublishOptions, PublishRequest, Record};
 use sprawl_core::broker::request::{
-    AckToken, Delivered, FetchFrom, Request, Response, Routed, Verdict,
+    AckToken, Delivered, FetchFrom, Request, Response, Routed, Settlement,
 };
 use sprawl_core::broker::routing::wire;
-use sprawl_core::broker::rpc::{Answer, Ask, Hops};
-use sprawl_core::error::{Refused, Unreadable};
+use sprawl_core::broker::rpc::{Hops, PeerRequest, PeerResponse};
+use sprawl_core::error::{ReadFailure, Refused};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, Source};
 use sprawl_core::time::WallTime;
 
-use super::{Forms, draft, header, name};
+use super::{Encodings, draft, header, name};
 
-const SPAN: Duration = Duration::from_millis(1_500);
+const DURATION: Duration = Duration::from_millis(1_500);
 
 fn token() -> AckToken {
     "1-4-2".parse().expect("valid token")
@@ -24,14 +24,24 @@ fn token() -> AckToken {
 
 #[test]
 fn requests_have_their_bytes() {
-    let terms =
-        Terms { ttl: Some(SPAN), delay: SPAN, priority: Priority::MAX, expected: Some(Offset(3)) };
-    let message = Submission { source: Source(9), topic: name("t"), draft: draft(b"body"), terms };
-    let fetch =
-        |from| Request::Fetch { topic: name("t"), partition: 1, from, count_max: 300, wait: SPAN };
+    let terms = PublishOptions {
+        ttl: Some(DURATION),
+        delay: DURATION,
+        priority: Priority::MAX,
+        expected: Some(Offset(3)),
+    };
+    let message =
+        PublishRequest { source: Source(9), topic: name("t"), draft: draft(b"body"), terms };
+    let fetch = |from| Request::Fetch {
+        topic: name("t"),
+        partition: 1,
+        from,
+        count_max: 300,
+        wait: DURATION,
+    };
     let settle =
         |verdict| Request::Settle { subscription: name("s"), tokens: vec![token()], verdict };
-    let mut forms = Forms::default();
+    let mut forms = Encodings::default();
     for (label, request) in [
         ("publish", Request::Publish(message.clone())),
         ("batch", Request::PublishBatch(vec![message], Routed::default())),
@@ -40,23 +50,31 @@ fn requests_have_their_bytes() {
         ("fetch-id", fetch(FetchFrom::Id(name("id")))),
         ("trim", Request::Trim { topic: name("t"), partition: 1, below: Offset(5) }),
         ("pull", Request::Pull { subscription: name("s"), count_max: 6, wait: Duration::ZERO }),
-        ("ack", settle(Verdict::Ack)),
-        ("nack", settle(Verdict::Nack { delay: Some(SPAN), dead_letter: true })),
-        ("extend", settle(Verdict::Extend { by: Some(SPAN) })),
-        ("release", settle(Verdict::Release)),
-        ("await", Request::Await { subscription: name("s"), lasts: SPAN }),
+        ("ack", settle(Settlement::Ack)),
+        ("nack", settle(Settlement::Nack { delay: Some(DURATION), dead_letter: true })),
+        ("extend", settle(Settlement::Extend { by: Some(DURATION) })),
+        ("release", settle(Settlement::Release)),
+        ("await", Request::Await { subscription: name("s"), lasts: DURATION }),
     ] {
         let (believed, request) = (vec![(PartitionId(1), Epoch(2))], Arc::new(request));
-        let bytes = wire::encode_ask(&Ask { hops: Hops::NONE, lasts: SPAN, believed, request });
+        let bytes = wire::encode_request(&PeerRequest {
+            hops: Hops::NONE,
+            lasts: DURATION,
+            believed,
+            request,
+        });
         forms.add(label, &bytes);
-        assert_eq!(wire::decode_ask(bytes.clone()).map(|ask| wire::encode_ask(&ask)), Ok(bytes));
+        assert_eq!(
+            wire::decode_request(bytes.clone()).map(|ask| wire::encode_request(&ask)),
+            Ok(bytes)
+        );
     }
     insta::assert_snapshot!(forms.0);
 }
 
 fn errors() -> Vec<Response> {
     let corrupt =
-        Unreadable { partition: PartitionId(1), index: EntryIndex(2), reason: "r".into() };
+        ReadFailure { partition: PartitionId(1), index: EntryIndex(2), reason: "r".into() };
     let errors = [
         Refused::NoTopic(name("t")),
         Refused::NoPartition(name("t"), 1),
@@ -68,8 +86,8 @@ fn errors() -> Vec<Response> {
         Refused::ExpiresBeforeDue,
         Refused::NoMessage(name("id")),
         Refused::Overloaded("reason"),
-        Refused::OverShare { retry_after: SPAN },
-        Refused::Busy { retry_after: SPAN },
+        Refused::OverShare { retry_after: DURATION },
+        Refused::Busy { retry_after: DURATION },
         Refused::NotReady,
         Refused::DiskFull,
         Refused::Frozen,
@@ -86,7 +104,7 @@ fn responses_have_their_bytes() {
     let published = Response::Published { partition, offset: Offset(4), duplicate: true };
     let (records, next, start, end) = (vec![record.clone()], Offset(5), Offset(1), Offset(6));
     let delivered = Delivered { topic: name("t"), partition, record, token: token() };
-    let mut forms = Forms::default();
+    let mut forms = Encodings::default();
     for (label, response) in [
         ("published", published.clone()),
         ("batch", Response::Batch(vec![published, Response::Unknown])),
@@ -99,9 +117,10 @@ fn responses_have_their_bytes() {
         ("refused", Response::Refused(Refused::Frozen)),
         ("unknown", Response::Unknown),
     ] {
-        let bytes = wire::encode_answer(&Answer::from(response));
+        let bytes = wire::encode_response(&PeerResponse::from(response));
         forms.add(label, &bytes);
-        let again = wire::decode_answer(bytes.clone()).map(|answer| wire::encode_answer(&answer));
+        let again =
+            wire::decode_response(bytes.clone()).map(|answer| wire::encode_response(&answer));
         assert_eq!(again, Ok(bytes));
     }
     insta::assert_snapshot!(forms.0);

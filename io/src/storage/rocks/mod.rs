@@ -9,12 +9,12 @@
 //! A partition with entries but no checkpoint has an empty value in `state`, so that partitions can
 //! be listed without scanning `log`.
 
-mod freed;
+mod deleted_ranges;
 mod log_starts;
-mod note;
 mod opening;
 mod read;
 mod space;
+mod sync_marker;
 mod tuning;
 mod write;
 
@@ -26,19 +26,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, DB, DBRawIterator, Range};
-use sprawl_core::broker::log::{Record, Store};
-use sprawl_core::error::Unreadable;
+use sprawl_core::broker::log::{Record, WriteBatch};
+use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 use tokio::time::timeout;
 
-use self::freed::{Freed, Keys};
-use self::log_starts::LogStarts;
-use self::note::Note;
-use self::tuning::{FAMILIES, LOG, METADATA, STATE, Sizes};
 use super::{
     Batch, Cell, CommitError, OpenError, Progress, ReadError, ReadRange, Reclaim, Storage, Usage,
 };
+use deleted_ranges::{DeletedRanges, KeyRange};
+use log_starts::LogStarts;
+use sync_marker::SyncMarker;
+use tuning::{BufferSizes, FAMILIES, LOG, METADATA, STATE};
 
 /// Options of the database.
 #[derive(Clone, Debug, Default)]
@@ -48,9 +48,9 @@ pub struct RocksOptions {
 }
 
 /// Time that a running compaction gets to finish when the database closes.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of ranges whose tables are dropped per hold of the write lock.
-const DROPPED_TOGETHER: usize = 64;
+const DROP_BATCH_RANGES: usize = 64;
 
 /// An open database. Clones are handles to the same database, and closing one closes all.
 #[derive(Clone, Debug)]
@@ -62,25 +62,25 @@ pub struct RocksStorage {
 struct Shared {
     path: Box<Path>,
     disk_max_bytes: Option<u64>,
-    sizes: Sizes,
+    sizes: BufferSizes,
     /// `None` once closed. Every operation holds the read lock.
-    open: RwLock<Option<Open>>,
+    open: RwLock<Option<OpenDb>>,
     /// The first write or sync failure. Once set, all writes are rejected.
     failed: Mutex<Option<String>>,
     /// Held during a manual compaction.
-    rewriting: tokio::sync::Mutex<()>,
+    compaction_lock: tokio::sync::Mutex<()>,
     /// Set when closing begins, to stop further compactions.
-    closes: AtomicBool,
+    is_closing: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenDb {
     db: DB,
-    note: Note,
+    sync_marker: SyncMarker,
     /// The partitions that have a key in `state`.
     partitions: Mutex<BTreeSet<PartitionId>>,
     /// Deleted ranges that still occupy disk space.
-    freed: Mutex<Freed>,
+    deleted: Mutex<DeletedRanges>,
     /// The keys at which the next trims begin.
     starts: Mutex<LogStarts>,
 }
@@ -96,11 +96,11 @@ impl RocksStorage {
         let disk = disk.map_err(|error| OpenError::Failed(error.to_string()))?;
         let disk_max_bytes = options.disk_max_bytes;
         let capacity = disk_max_bytes.map_or(disk.capacity, |max| max.min(disk.capacity));
-        let sizes = Sizes::within_memory_limit(capacity);
-        let (db, note) = opening::open(path, sizes)?;
-        let (partitions, freed, starts) = Default::default();
-        let mut open = Open { db, note, partitions, freed, starts };
-        let known = open.known().map_err(|error| OpenError::Failed(error.to_string()))?;
+        let sizes = BufferSizes::within_memory_limit(capacity);
+        let (db, sync_marker) = opening::open(path, sizes)?;
+        let (partitions, deleted, starts) = Default::default();
+        let mut open = OpenDb { db, sync_marker, partitions, deleted, starts };
+        let known = open.load_partitions().map_err(|error| OpenError::Failed(error.to_string()))?;
         open.partitions = Mutex::new(known);
         let shared = Shared {
             path: path.into(),
@@ -108,16 +108,16 @@ impl RocksStorage {
             sizes,
             open: RwLock::new(Some(open)),
             failed: Mutex::default(),
-            rewriting: tokio::sync::Mutex::default(),
-            closes: false.into(),
+            compaction_lock: tokio::sync::Mutex::default(),
+            is_closing: false.into(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
 
     /// Runs a read on the blocking thread pool.
-    async fn apart<R: Send + 'static>(
+    async fn run_blocking<R: Send + 'static>(
         &self,
-        read: impl FnOnce(&Open) -> Result<R, ReadError> + Send + 'static,
+        read: impl FnOnce(&OpenDb) -> Result<R, ReadError> + Send + 'static,
     ) -> Result<R, ReadError> {
         let shared = self.shared.clone();
         let done = tokio::task::spawn_blocking(move || {
@@ -130,15 +130,15 @@ impl RocksStorage {
 
 impl Shared {
     /// Checks that a batch fits on the disk, leaving enough space to flush the memtables.
-    fn check_room(&self, batch: &Batch) -> Result<(), CommitError> {
+    fn check_space(&self, batch: &Batch) -> Result<(), CommitError> {
         let disk = space::of_disk(&self.path);
         let disk = disk.map_err(|error| CommitError::Failed(error.to_string()))?;
         // Message writes leave a second reserve free, for metadata changes that are allowed on a
         // full disk and for checkpoints that trim logs.
-        let is_small = batch.stores.iter().all(Store::makes_room);
-        let kept = if is_small { 1 } else { 2 } * self.sizes.reserve();
+        let is_small = batch.stores.iter().all(WriteBatch::makes_room);
+        let reserve = if is_small { 1 } else { 2 } * self.sizes.reserve();
         // The data is written twice: to the WAL, and again when its memtable is flushed.
-        let needed = kept.saturating_add(2 * batch.bytes() as u64);
+        let needed = reserve.saturating_add(2 * batch.bytes() as u64);
         if disk.capacity - disk.used < needed { Err(CommitError::NoSpace) } else { Ok(()) }
     }
 
@@ -146,7 +146,7 @@ impl Shared {
         self.unless_failed(|open| {
             // A batch that only deletes frees space, so it must be accepted on a full disk.
             if batch.bytes() > 0 {
-                self.check_room(batch)?;
+                self.check_space(batch)?;
             }
             open.write(batch)
         })
@@ -155,7 +155,7 @@ impl Shared {
     /// Runs `work` unless an earlier write or sync has failed, and records a new failure.
     fn unless_failed(
         &self,
-        work: impl FnOnce(&Open) -> Result<(), CommitError>,
+        work: impl FnOnce(&OpenDb) -> Result<(), CommitError>,
     ) -> Result<(), CommitError> {
         let reason = || self.failed.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(reason) = &*reason() {
@@ -170,16 +170,16 @@ impl Shared {
     }
 }
 
-impl Open {
+impl OpenDb {
     fn family(&self, name: &str) -> &ColumnFamily {
         self.db.cf_handle(name).expect("all column families are opened with the database")
     }
 
-    fn known(&self) -> Result<BTreeSet<PartitionId>, ReadError> {
+    fn load_partitions(&self) -> Result<BTreeSet<PartitionId>, ReadError> {
         let mut found = BTreeSet::new();
         let mut iterator = self.db.raw_iterator_cf(self.family(STATE));
         iterator.seek_to_first();
-        while let Some(number) = number_under(&iterator) {
+        while let Some(number) = key_number(&iterator) {
             found.insert(PartitionId(number));
             iterator.next();
         }
@@ -192,19 +192,21 @@ impl Open {
         let written = self.db.latest_sequence_number();
         // Never report a failed sync as `NoSpace`: the state on disk is unknown.
         self.db.flush_wal(true).map_err(|error| CommitError::Failed(one_line(error)))?;
-        let noted = self.note.write(written);
-        noted.map_err(|error| CommitError::Failed(format!("failed to write the sync marker: {error}")))
+        let pending = self.sync_marker.write(written);
+        pending.map_err(|error| {
+            CommitError::Failed(format!("failed to write the sync marker: {error}"))
+        })
     }
 
     /// Drops tables that hold only deleted entries from the start of these ranges. Unlike
     /// compaction, this needs no free space.
-    fn drop_tables(&self, parts: &[Keys]) -> Result<(), rocksdb::Error> {
+    fn drop_tables(&self, key_ranges: &[KeyRange]) -> Result<(), rocksdb::Error> {
         let log = self.family(LOG);
-        for some in parts.chunks(DROPPED_TOGETHER) {
+        for chunk in key_ranges.chunks(DROP_BATCH_RANGES) {
             // Block writes, and sync so that the deletions seen below survive a crash.
             let _writing = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
             self.db.flush_wal(true)?;
-            for (from, to) in some {
+            for (from, to) in chunk {
                 let mut entries = self.db.raw_iterator_cf(log);
                 entries.seek(from);
                 entries.status()?;
@@ -223,52 +225,54 @@ impl Open {
     }
 
     /// Compacts deleted ranges of the log, until done or until the database closes.
-    fn reclaim(&self, what: Reclaim, progress: &Progress, shared: &Shared) {
-        let noted = || self.freed.lock().unwrap_or_else(PoisonError::into_inner);
+    fn reclaim(&self, scope: Reclaim, progress: &Progress, shared: &Shared) {
+        let pending = || self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
         let known = || self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut freed = std::mem::take(&mut *noted());
-        if what == Reclaim::Much {
-            let little;
-            (freed, little) = self.split(freed, shared.sizes.table() / 2);
-            noted().append(little);
+        let mut deleted = std::mem::take(&mut *pending());
+        if scope == Reclaim::Much {
+            let small;
+            (deleted, small) = self.split(deleted, shared.sizes.table() / 2);
+            pending().append(small);
         }
-        let parts = match what {
-            Reclaim::Much | Reclaim::Deleted => freed.ranges().collect(),
-            Reclaim::All => freed::all(&known()),
+        let key_ranges = match scope {
+            Reclaim::Much | Reclaim::Deleted => deleted.ranges().collect(),
+            Reclaim::All => deleted_ranges::whole_log(&known()),
         };
-        if parts.is_empty() {
+        if key_ranges.is_empty() {
             return;
         }
-        progress(0, parts.len());
+        progress(0, key_ranges.len());
         let log = self.family(LOG);
         // Drop tables first, which needs no space: a flush may wait for a compaction that lacks it.
-        if let Err(error) = self.drop_tables(&parts) {
+        if let Err(error) = self.drop_tables(&key_ranges) {
             // A dropped table may have held range deletions, so the next trims start at index 0.
             *self.starts.lock().unwrap_or_else(PoisonError::into_inner) = LogStarts::default();
-            tracing::warn!(%error, "failed to drop tables of deleted entries; compacting them instead");
+            tracing::warn!(%error, "failed to drop tables of deleted entries; compacting them \
+                 instead");
         }
         // The tombstones are still in a memtable.
         if let Err(error) = self.db.flush_cf(log) {
-            tracing::warn!(%error, "flush failed; deleted entries keep their disk space until the next pass");
-            return noted().append(freed);
+            tracing::warn!(%error, "flush failed; deleted entries keep their disk space until \
+                 the next pass");
+            return pending().append(deleted);
         }
-        for (done, (from, to)) in (1..).zip(&parts) {
-            if shared.closes.load(Ordering::Relaxed) {
+        for (done, (from, to)) in (1..).zip(&key_ranges) {
+            if shared.is_closing.load(Ordering::Relaxed) {
                 return;
             }
             self.db.compact_range_cf(log, Some(from), Some(to));
-            progress(done, parts.len());
+            progress(done, key_ranges.len());
         }
         // Retry the ranges that could not be compacted for lack of space.
-        let (left, _) = self.split(freed, freed::LEFT_BYTES_MAX);
-        noted().append(left);
+        let (remaining, _) = self.split(deleted, deleted_ranges::RESIDUE_BYTES_MAX);
+        pending().append(remaining);
     }
 
     /// Splits deleted ranges into those that occupy more than `bytes` of tables, and the rest.
-    fn split(&self, freed: Freed, bytes: u64) -> (Freed, Freed) {
-        let ranges: Vec<_> = freed.ranges().collect();
+    fn split(&self, deleted: DeletedRanges, bytes: u64) -> (DeletedRanges, DeletedRanges) {
+        let ranges: Vec<_> = deleted.ranges().collect();
         let ranges: Vec<_> = ranges.iter().map(|(from, to)| Range::new(from, to)).collect();
-        freed.split(&self.db.get_approximate_sizes_cf(self.family(LOG), &ranges), bytes)
+        deleted.split(&self.db.get_approximate_sizes_cf(self.family(LOG), &ranges), bytes)
     }
 
     fn changes(
@@ -279,7 +283,7 @@ impl Open {
         let (mut found, mut bytes) = (Vec::new(), 0);
         let mut iterator = self.db.raw_iterator_cf(self.family(METADATA));
         iterator.seek(from.0.to_be_bytes());
-        while let Some(number) = number_under(&iterator) {
+        while let Some(number) = key_number(&iterator) {
             let value = iterator.value().unwrap_or_default();
             if bytes + value.len() > bytes_max && !found.is_empty() {
                 break;
@@ -296,11 +300,12 @@ impl Open {
     fn close(self) {
         for name in FAMILIES {
             if let Err(error) = self.db.flush_cf(self.family(name)) {
-                tracing::warn!(%error, "flush on close failed; the next start will replay the write-ahead log");
+                tracing::warn!(%error, "flush on close failed; the next start will replay the \
+                     write-ahead log");
             }
         }
         self.db.cancel_all_background_work(true);
-        if let Err(error) = self.note.sync() {
+        if let Err(error) = self.sync_marker.sync() {
             tracing::warn!(%error, "failed to fsync the sync marker");
         }
     }
@@ -314,21 +319,21 @@ impl Storage for RocksStorage {
 
     /// Blocks the calling thread, which is dedicated to syncing.
     async fn sync(&self) -> Result<(), CommitError> {
-        self.shared.unless_failed(Open::sync)
+        self.shared.unless_failed(OpenDb::sync)
     }
 
     fn holds_deleted(&self) -> bool {
         let open = self.shared.open.read().unwrap_or_else(PoisonError::into_inner);
         let holds =
-            |open: &Open| !open.freed.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+            |open: &OpenDb| !open.deleted.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
         open.as_ref().is_some_and(holds)
     }
 
-    async fn reclaim(&self, what: Reclaim, progress: Progress) {
+    async fn reclaim(&self, scope: Reclaim, progress: Progress) {
         let shared = self.shared.clone();
-        let done = self.apart(move |open| {
-            let _rewriting = shared.rewriting.blocking_lock();
-            open.reclaim(what, &progress, &shared);
+        let done = self.run_blocking(move |open| {
+            let _compacting = shared.compaction_lock.blocking_lock();
+            open.reclaim(scope, &progress, &shared);
             Ok(())
         });
         // This fails only if the database is closed.
@@ -336,7 +341,7 @@ impl Storage for RocksStorage {
     }
 
     async fn read(&self, range: ReadRange) -> Result<Vec<Record>, ReadError> {
-        self.apart(move |open| read::messages(&open.db, open.family(LOG), range)).await
+        self.run_blocking(move |open| read::messages(&open.db, open.family(LOG), range)).await
     }
 
     async fn seek(
@@ -347,11 +352,12 @@ impl Storage for RocksStorage {
         below: EntryIndex,
     ) -> Result<Option<Offset>, ReadError> {
         let bounds = (first, below);
-        self.apart(move |open| read::seek(&open.db, open.family(LOG), partition, at, bounds)).await
+        self.run_blocking(move |open| read::seek(&open.db, open.family(LOG), partition, at, bounds))
+            .await
     }
 
     async fn partitions(&self) -> Result<Vec<PartitionId>, ReadError> {
-        self.apart(|open| {
+        self.run_blocking(|open| {
             let known = open.partitions.lock().unwrap_or_else(PoisonError::into_inner);
             Ok(known.iter().copied().collect())
         })
@@ -359,11 +365,11 @@ impl Storage for RocksStorage {
     }
 
     async fn checkpoint(&self, partition: PartitionId) -> Result<Option<Bytes>, ReadError> {
-        self.apart(move |open| {
+        self.run_blocking(move |open| {
             let value = open.db.get_cf(open.family(STATE), partition.0.to_be_bytes());
             let value = value.map_err(|error| {
                 let reason = format!("failed to read the checkpoint: {}", one_line(error));
-                Unreadable { partition, index: EntryIndex(1), reason }
+                ReadFailure { partition, index: EntryIndex(1), reason }
             })?;
             Ok(value.filter(|value| !value.is_empty()).map(Bytes::from))
         })
@@ -371,12 +377,14 @@ impl Storage for RocksStorage {
     }
 
     async fn accepted(&self, partition: PartitionId) -> Result<Option<Epoch>, ReadError> {
-        self.apart(move |open| {
+        self.run_blocking(move |open| {
             let value = open.db.get_cf(open.family(STATE), accepted_key(partition));
             let value = value.map_err(|error| ReadError::Failed(one_line(error)))?;
             let Some(value) = value else { return Ok(None) };
-            let damaged = || ReadError::Failed(format!("the stored epoch of partition {partition} is corrupt"));
-            let number = value.try_into().map_err(|_| damaged())?;
+            let corrupt = || {
+                ReadError::Failed(format!("the stored epoch of partition {partition} is corrupt"))
+            };
+            let number = value.try_into().map_err(|_| corrupt())?;
             Ok(Some(Epoch(u64::from_be_bytes(number))))
         })
         .await
@@ -388,8 +396,9 @@ impl Storage for RocksStorage {
         from: EntryIndex,
         bytes_max: usize,
     ) -> Result<Vec<(EntryIndex, Bytes)>, ReadError> {
-        let place = (partition, from);
-        self.apart(move |open| read::scan(&open.db, open.family(LOG), place, bytes_max)).await
+        let start = (partition, from);
+        self.run_blocking(move |open| read::scan(&open.db, open.family(LOG), start, bytes_max))
+            .await
     }
 
     async fn changes(
@@ -397,11 +406,11 @@ impl Storage for RocksStorage {
         from: ChangeIndex,
         bytes_max: usize,
     ) -> Result<Vec<(ChangeIndex, Bytes)>, ReadError> {
-        self.apart(move |open| open.changes(from, bytes_max)).await
+        self.run_blocking(move |open| open.changes(from, bytes_max)).await
     }
 
     async fn cell(&self, cell: Cell) -> Result<Option<Bytes>, ReadError> {
-        self.apart(move |open| {
+        self.run_blocking(move |open| {
             let value = open.db.get_cf(open.family(METADATA), cell_key(cell));
             let value = value.map_err(|error| ReadError::Failed(one_line(error)))?;
             Ok(value.map(Bytes::from))
@@ -411,12 +420,12 @@ impl Storage for RocksStorage {
 
     async fn usage(&self) -> Result<Usage, ReadError> {
         let (path, max) = (self.shared.path.clone(), self.shared.disk_max_bytes);
-        let kept = 2 * self.shared.sizes.reserve();
-        self.apart(move |_| {
+        let reserve = 2 * self.shared.sizes.reserve();
+        self.run_blocking(move |_| {
             let failed = |error: std::io::Error| ReadError::Failed(error.to_string());
             let mut disk = space::of_disk(&path).map_err(failed)?;
             // The reserve is not available to messages.
-            disk.capacity = disk.capacity.saturating_sub(kept);
+            disk.capacity = disk.capacity.saturating_sub(reserve);
             let Some(capacity) = max else {
                 return Ok(disk);
             };
@@ -428,9 +437,9 @@ impl Storage for RocksStorage {
 
     async fn close(&self) {
         let shared = &self.shared;
-        shared.closes.store(true, Ordering::Relaxed);
+        shared.is_closing.store(true, Ordering::Relaxed);
         // Let a running compaction finish, and abort it after the timeout.
-        if timeout(CLOSE_PATIENCE, shared.rewriting.lock()).await.is_err()
+        if timeout(CLOSE_TIMEOUT, shared.compaction_lock.lock()).await.is_err()
             && let Some(open) = &*shared.open.read().unwrap_or_else(PoisonError::into_inner)
         {
             open.db.cancel_all_background_work(false);
@@ -445,7 +454,7 @@ impl Storage for RocksStorage {
 const CLOSED: &str = "the database is closed";
 
 /// Decodes the first eight bytes of the iterator's current key as a big-endian number.
-fn number_under(iterator: &DBRawIterator<'_>) -> Option<u64> {
+fn key_number(iterator: &DBRawIterator<'_>) -> Option<u64> {
     Some(u64::from_be_bytes(*iterator.key()?.first_chunk()?))
 }
 

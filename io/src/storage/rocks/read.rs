@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions};
 use sprawl_core::broker::log::Record;
-use sprawl_core::error::Unreadable;
+use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{EntryIndex, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 
@@ -16,7 +16,7 @@ use super::{log_key, one_line};
 use crate::storage::{ReadError, ReadRange};
 
 /// Maximum number of consecutive corrupt entries that a search skips.
-const DAMAGED_STEPS_MAX: usize = 4_096;
+const CORRUPT_SKIPS_MAX: usize = 4_096;
 
 /// Reads the messages in `range`.
 pub(super) fn messages(
@@ -24,8 +24,8 @@ pub(super) fn messages(
     log: &ColumnFamily,
     range: ReadRange,
 ) -> Result<Vec<Record>, ReadError> {
-    let mut reader = Reader::new(db, log, range.partition, range.first, range.below);
-    let start = reader.place(range.from, range.below)?;
+    let mut reader = LogReader::new(db, log, range.partition, range.first, range.below);
+    let start = reader.find_start(range.from, range.below)?;
     Ok(reader.collect(start, range)?)
 }
 
@@ -37,7 +37,7 @@ pub(super) fn scan(
     (partition, from): (PartitionId, EntryIndex),
     bytes_max: usize,
 ) -> Result<Vec<(EntryIndex, Bytes)>, ReadError> {
-    let mut reader = Reader::new(db, log, partition, from, EntryIndex(u64::MAX));
+    let mut reader = LogReader::new(db, log, partition, from, EntryIndex(u64::MAX));
     let (mut found, mut bytes, mut expected) = (Vec::new(), 0, from);
     reader.iterator.seek(log_key(partition, from));
     while let Some(index) = reader.index() {
@@ -50,7 +50,7 @@ pub(super) fn scan(
         expected = index.next();
         reader.iterator.next();
     }
-    match reader.broken(expected) {
+    match reader.iterator_error(expected) {
         Some(unreadable) if found.is_empty() => Err(unreadable.into()),
         Some(_) | None => Ok(found),
     }
@@ -64,49 +64,49 @@ pub(super) fn seek(
     at: WallTime,
     (first, below): (EntryIndex, EntryIndex),
 ) -> Result<Option<Offset>, ReadError> {
-    let mut reader = Reader::new(db, log, partition, first, below);
+    let mut reader = LogReader::new(db, log, partition, first, below);
     let (mut low, mut high, mut found) = (first.0, below.0, None);
     while low < high {
         let middle = low + (high - low) / 2;
         match reader.seek(EntryIndex(middle)) {
-            Found::Entry(record) if record.header().time < at => low = record.header().index.0 + 1,
-            Found::Entry(record) => {
+            Slot::Entry(record) if record.header().time < at => low = record.header().index.0 + 1,
+            Slot::Entry(record) => {
                 high = middle;
                 found = Some(record.header().offset);
             }
-            Found::End => high = middle,
-            Found::Damaged(unreadable) => return Err(unreadable.into()),
+            Slot::End => high = middle,
+            Slot::Corrupt(unreadable) => return Err(unreadable.into()),
         }
     }
     Ok(found)
 }
 
 /// The content at one position of the log.
-enum Found {
+enum Slot {
     /// A verified entry.
     Entry(Record),
     /// A corrupt or unreadable entry.
-    Damaged(Unreadable),
+    Corrupt(ReadFailure),
     /// The end of the log.
     End,
 }
 
 /// The result of one probe in the search for an offset.
-enum Look {
+enum Probe {
     /// The offset is at or after this index.
-    Behind(EntryIndex),
+    AtOrAfter(EntryIndex),
     /// The offset is at or before the probed index.
-    Before,
+    AtOrBefore,
     /// Too many entries are corrupt to tell.
-    Unknown(Unreadable),
+    Unknown(ReadFailure),
 }
 
-struct Reader<'a> {
+struct LogReader<'a> {
     iterator: DBRawIterator<'a>,
     partition: PartitionId,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> LogReader<'a> {
     /// Creates a reader for `first..below`. The lower bound avoids slow seeks over trimmed entries.
     fn new(
         db: &'a DB,
@@ -127,48 +127,48 @@ impl<'a> Reader<'a> {
         Some(EntryIndex(u64::from_be_bytes(*key)))
     }
 
-    fn unreadable(&self, index: EntryIndex, reason: impl ToString) -> Unreadable {
-        Unreadable { partition: self.partition, index, reason: reason.to_string() }
+    fn unreadable(&self, index: EntryIndex, reason: impl ToString) -> ReadFailure {
+        ReadFailure { partition: self.partition, index, reason: reason.to_string() }
     }
 
     /// Returns the iterator's error, if any, attributed to the entry at `index`.
-    fn broken(&self, index: EntryIndex) -> Option<Unreadable> {
+    fn iterator_error(&self, index: EntryIndex) -> Option<ReadFailure> {
         self.iterator.status().err().map(|error| self.unreadable(index, one_line(error)))
     }
 
     /// Decodes the current entry. An iterator error is attributed to index `at`.
-    fn here(&self, at: EntryIndex) -> Found {
+    fn current(&self, at: EntryIndex) -> Slot {
         let Some(index) = self.index() else {
-            return self.broken(at).map_or(Found::End, Found::Damaged);
+            return self.iterator_error(at).map_or(Slot::End, Slot::Corrupt);
         };
         let value = self.iterator.value().unwrap_or_default();
         match Record::open(self.partition, Bytes::copy_from_slice(value)) {
-            Ok(record) if record.header().index == index => Found::Entry(record),
+            Ok(record) if record.header().index == index => Slot::Entry(record),
             Ok(record) => {
                 let reason = format!("found entry {} in its place", record.header().index);
-                Found::Damaged(self.unreadable(index, reason))
+                Slot::Corrupt(self.unreadable(index, reason))
             }
-            Err(error) => Found::Damaged(self.unreadable(index, error)),
+            Err(error) => Slot::Corrupt(self.unreadable(index, error)),
         }
     }
 
-    fn seek(&mut self, at: EntryIndex) -> Found {
+    fn seek(&mut self, at: EntryIndex) -> Slot {
         self.iterator.seek(log_key(self.partition, at));
-        self.here(at)
+        self.current(at)
     }
 
     /// Finds the index at which to start reading offset `from`. No readable entry before it is
     /// needed. Returns 0 if nothing precedes the offset.
-    fn place(&mut self, from: Offset, below: EntryIndex) -> Result<EntryIndex, Unreadable> {
+    fn find_start(&mut self, from: Offset, below: EntryIndex) -> Result<EntryIndex, ReadFailure> {
         let (mut low, mut high) = (0, below.0);
         let mut at_low = true;
         while low < high {
             let at = if at_low { low } else { low + (high - low) / 2 };
-            match self.look(EntryIndex(at), high, from) {
-                Look::Behind(index) => low = index.0.min(high),
-                Look::Before => high = at,
-                Look::Unknown(_) if at_low => {}
-                Look::Unknown(unreadable) => return Err(unreadable),
+            match self.probe(EntryIndex(at), high, from) {
+                Probe::AtOrAfter(index) => low = index.0.min(high),
+                Probe::AtOrBefore => high = at,
+                Probe::Unknown(_) if at_low => {}
+                Probe::Unknown(unreadable) => return Err(unreadable),
             }
             at_low = !at_low;
         }
@@ -176,43 +176,45 @@ impl<'a> Reader<'a> {
     }
 
     /// Probes the first readable entry at or after `at`.
-    fn look(&mut self, at: EntryIndex, high: u64, from: Offset) -> Look {
+    fn probe(&mut self, at: EntryIndex, high: u64, from: Offset) -> Probe {
         let mut next = at;
-        for _ in 0..DAMAGED_STEPS_MAX {
+        for _ in 0..CORRUPT_SKIPS_MAX {
             if next.0 >= high {
-                return Look::Before;
+                return Probe::AtOrBefore;
             }
             match self.seek(next) {
-                Found::End => return Look::Before,
-                Found::Damaged(unreadable) => next = unreadable.index.next(),
-                Found::Entry(record) => {
+                Slot::End => return Probe::AtOrBefore,
+                Slot::Corrupt(unreadable) => next = unreadable.index.next(),
+                Slot::Entry(record) => {
                     let (index, offset) = (record.header().index, record.header().offset);
                     return match from.0.checked_sub(offset.0) {
-                        Some(0) | None => Look::Before,
-                        Some(missing) => Look::Behind(EntryIndex(index.0.saturating_add(missing))),
+                        Some(0) | None => Probe::AtOrBefore,
+                        Some(missing) => {
+                            Probe::AtOrAfter(EntryIndex(index.0.saturating_add(missing)))
+                        }
                     };
                 }
             }
         }
-        let reason = format!("{DAMAGED_STEPS_MAX} consecutive entries are unreadable");
-        Look::Unknown(self.unreadable(at, reason))
+        let reason = format!("{CORRUPT_SKIPS_MAX} consecutive entries are unreadable");
+        Probe::Unknown(self.unreadable(at, reason))
     }
 
     /// Collects messages from `start` until a bound is reached.
-    fn collect(&mut self, start: EntryIndex, range: ReadRange) -> Result<Vec<Record>, Unreadable> {
+    fn collect(&mut self, start: EntryIndex, range: ReadRange) -> Result<Vec<Record>, ReadFailure> {
         let mut found: Vec<Record> = Vec::new();
-        let Some((mut here, mut expected)) = self.first(start, range)? else {
+        let Some((mut current, mut expected)) = self.first(start, range)? else {
             return Ok(found);
         };
         let mut bytes = 0;
-        let ending = loop {
+        let failure = loop {
             if expected >= range.below || found.len() == range.count_max {
                 return Ok(found);
             }
-            let record = match here {
-                Found::Entry(record) if record.header().index == expected => record,
-                Found::Entry(_) | Found::End => break self.unreadable(expected, MISSING),
-                Found::Damaged(unreadable) => break unreadable,
+            let record = match current {
+                Slot::Entry(record) if record.header().index == expected => record,
+                Slot::Entry(_) | Slot::End => break self.unreadable(expected, MISSING),
+                Slot::Corrupt(unreadable) => break unreadable,
             };
             if record.header().is_message && record.header().offset >= range.from {
                 bytes += record.len();
@@ -223,9 +225,9 @@ impl<'a> Reader<'a> {
             }
             expected = expected.next();
             self.iterator.next();
-            here = self.here(expected);
+            current = self.current(expected);
         };
-        if found.is_empty() { Err(ending) } else { Ok(found) }
+        if found.is_empty() { Err(failure) } else { Ok(found) }
     }
 
     /// Returns the first entry to read and its index, or `None` if there is none.
@@ -235,41 +237,41 @@ impl<'a> Reader<'a> {
         &mut self,
         start: EntryIndex,
         range: ReadRange,
-    ) -> Result<Option<(Found, EntryIndex)>, Unreadable> {
-        let (mut next, mut damage) = (start.max(EntryIndex(1)), None);
-        for _ in 0..DAMAGED_STEPS_MAX {
+    ) -> Result<Option<(Slot, EntryIndex)>, ReadFailure> {
+        let (mut next, mut corruption) = (start.max(EntryIndex(1)), None);
+        for _ in 0..CORRUPT_SKIPS_MAX {
             if next >= range.below {
                 break;
             }
             match self.seek(next) {
-                Found::End => break,
-                Found::Damaged(unreadable) => {
+                Slot::End => break,
+                Slot::Corrupt(unreadable) => {
                     next = unreadable.index.next();
-                    damage.get_or_insert(unreadable);
+                    corruption.get_or_insert(unreadable);
                 }
-                Found::Entry(record) => {
+                Slot::Entry(record) => {
                     let header = *record.header();
                     let beyond = header.offset.0.saturating_sub(range.from.0);
                     // The log may start at any index, but it has no gaps.
-                    if damage.is_none() && header.index > start && start.0 > 0 {
-                        damage = Some(self.unreadable(start, MISSING));
+                    if corruption.is_none() && header.index > start && start.0 > 0 {
+                        corruption = Some(self.unreadable(start, MISSING));
                     }
-                    return match damage {
+                    return match corruption {
                         Some(mut unreadable) if beyond > 0 => {
                             // The requested message is at least `beyond` entries earlier.
                             let latest = EntryIndex(header.index.0.saturating_sub(beyond));
                             unreadable.index = unreadable.index.max(latest);
                             Err(unreadable)
                         }
-                        Some(_) | None => Ok(Some((Found::Entry(record), header.index))),
+                        Some(_) | None => Ok(Some((Slot::Entry(record), header.index))),
                     };
                 }
             }
         }
-        if damage.is_none() && start < range.below && start.0 > 0 {
-            damage = Some(self.unreadable(start, MISSING));
+        if corruption.is_none() && start < range.below && start.0 > 0 {
+            corruption = Some(self.unreadable(start, MISSING));
         }
-        damage.map_or(Ok(None), Err)
+        corruption.map_or(Ok(None), Err)
     }
 }
 

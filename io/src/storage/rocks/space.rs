@@ -11,10 +11,10 @@ const BLOCK_BYTES: u64 = 512;
 
 /// The usage of the whole file system that holds `path`.
 pub(super) fn of_disk(path: &Path) -> io::Result<Usage> {
-    let found = rustix::fs::statvfs(path)?;
-    let capacity = found.f_blocks * found.f_frsize;
+    let stats = rustix::fs::statvfs(path)?;
+    let capacity = stats.f_blocks * stats.f_frsize;
     // Blocks reserved for root count as used.
-    let free = found.f_bavail * found.f_frsize;
+    let free = stats.f_bavail * stats.f_frsize;
     Ok(Usage { used: capacity.saturating_sub(free), capacity })
 }
 
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fuller_one_counts() {
+    fn fuller_compares_fill_ratios() {
         let usage = |used, capacity| Usage { used, capacity };
         assert_eq!(fuller(usage(1, 10), usage(2, 10)), usage(2, 10));
         assert_eq!(fuller(usage(9, 10), usage(80, 100)), usage(9, 10));
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_as_large_as_its_files() {
+    fn folder_usage_is_the_allocated_size_of_its_files() {
         let folder = tempfile::tempdir().expect("create temp dir");
         assert_eq!(of_folder(folder.path()).expect("folder usage"), 0);
         std::fs::write(folder.path().join("file"), vec![7; 100_000]).expect("write");

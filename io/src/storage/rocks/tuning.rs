@@ -34,7 +34,7 @@ const RECYCLED_LOGS: usize = 4;
 /// their data prevents the reuse of WAL files.
 const UNFLUSHED_BUFFERS: u64 = 2;
 /// Maximum number of open tables during the read-only check.
-const LOOK_TABLES_MAX: i32 = 64;
+const READ_ONLY_TABLES_MAX: i32 = 64;
 /// The most tables that are open at once. Others are opened on demand.
 const OPEN_TABLES_MAX: u64 = 8_192;
 /// Tables take at most a quarter of the process's file descriptors.
@@ -46,12 +46,12 @@ const MEMTABLE_RANGE_DELETIONS_MAX: u32 = 500;
 
 /// Write buffer sizes for one disk.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sizes {
+pub(super) struct BufferSizes {
     log_buffer: u64,
     other_buffer: u64,
 }
 
-impl Sizes {
+impl BufferSizes {
     /// The sizes for a disk of `capacity` bytes.
     pub(super) fn of(capacity: u64) -> Self {
         let share = capacity / LOG_BUFFER_SHARE;
@@ -97,9 +97,9 @@ impl Sizes {
     }
 
     /// The options for the read-only check at startup.
-    pub(super) fn look(self) -> Options {
+    pub(super) fn read_only(self) -> Options {
         let mut opts = self.database();
-        opts.set_max_open_files(LOOK_TABLES_MAX.min(open_tables_max()));
+        opts.set_max_open_files(READ_ONLY_TABLES_MAX.min(open_tables_max()));
         opts.set_skip_stats_update_on_db_open(true);
         opts
     }
@@ -147,11 +147,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reserve_fits_small_disks_and_large_ones() {
+    fn reserve_fits_small_and_large_disks() {
         for capacity in [64 << 20, 1 << 30, 1 << 34, 1 << 43] {
-            let reserve = Sizes::of(capacity).reserve();
+            let reserve = BufferSizes::of(capacity).reserve();
             assert!(reserve <= capacity / 6, "{reserve} of {capacity}");
         }
-        assert_eq!(Sizes::of(1 << 43).reserve(), (4 * 64 + 4 * 8) << 20);
+        assert_eq!(BufferSizes::of(1 << 43).reserve(), (4 * 64 + 4 * 8) << 20);
     }
 }

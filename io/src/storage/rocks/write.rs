@@ -3,35 +3,35 @@
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
-use rocksdb::WriteBatch;
-use sprawl_core::broker::log::Store;
+use rocksdb::WriteBatch as RocksBatch;
+use sprawl_core::broker::log::WriteBatch;
 use sprawl_core::ids::{EntryIndex, NUMBER_MAX, PartitionId};
 
 use super::log_starts::{Log, LogStarts};
 use super::tuning::{LOG, METADATA, STATE};
-use super::{Open, accepted_key, cell_key, commit_error, log_key};
+use super::{OpenDb, accepted_key, cell_key, commit_error, log_key};
 use crate::storage::{Batch, CommitError, MetadataWrite};
 
 /// The bytes that a key and two lengths add to each value in RocksDB's batch.
 const WRITE_OVERHEAD: usize = 40;
 
-impl Open {
+impl OpenDb {
     pub(super) fn write(&self, batch: &Batch) -> Result<(), CommitError> {
         let mut known = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
         let mut starts = self.starts.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut fresh = BTreeSet::new();
+        let mut added = BTreeSet::new();
         // Preallocate, because growing the batch copies it.
         let capacity = batch.bytes() + WRITE_OVERHEAD * batch.writes();
-        let mut write = WriteBatch::with_capacity_bytes(capacity);
+        let mut write = RocksBatch::with_capacity_bytes(capacity);
         let (log, state) = (self.family(LOG), self.family(STATE));
         for store in &batch.stores {
             let partition = store.partition;
             self.add_store(&mut write, store, &mut starts);
             if store.checkpoint.is_some() {
-                fresh.insert(partition);
+                added.insert(partition);
             } else if (!store.records.is_empty() || store.accepted.is_some())
                 && !known.contains(&partition)
-                && fresh.insert(partition)
+                && added.insert(partition)
             {
                 write.put_cf(state, partition.0.to_be_bytes(), b"");
             }
@@ -53,15 +53,15 @@ impl Open {
             *starts = LogStarts::default();
             return Err(commit_error(error));
         }
-        self.freed.lock().unwrap_or_else(PoisonError::into_inner).note(batch);
-        known.extend(fresh);
+        self.deleted.lock().unwrap_or_else(PoisonError::into_inner).record(batch);
+        known.extend(added);
         for partition in &batch.erased {
             known.remove(partition);
         }
         Ok(())
     }
 
-    fn add_store(&self, write: &mut WriteBatch, store: &Store, starts: &mut LogStarts) {
+    fn add_store(&self, write: &mut RocksBatch, store: &WriteBatch, starts: &mut LogStarts) {
         let (log, state, partition) = (self.family(LOG), self.family(STATE), store.partition);
         if let Some(epoch) = store.accepted {
             write.put_cf(state, accepted_key(partition), epoch.0.to_be_bytes());
@@ -84,7 +84,7 @@ impl Open {
         }
     }
 
-    fn add_metadata(&self, write: &mut WriteBatch, step: &MetadataWrite, starts: &mut LogStarts) {
+    fn add_metadata(&self, write: &mut RocksBatch, step: &MetadataWrite, starts: &mut LogStarts) {
         let metadata = self.family(METADATA);
         match step {
             MetadataWrite::Entry(index, bytes) => {

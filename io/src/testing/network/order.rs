@@ -3,12 +3,12 @@
 use crate::testing::network::*;
 
 /// The number of messages in the ordering test.
-const MANY: u32 = 2_000;
+const MESSAGE_COUNT: u32 = 2_000;
 
-pub(super) async fn messages_keep_their_order<B: Bench>(bench: &mut B) {
-    let (one, mut other) = pair(bench).await;
+pub(super) async fn messages_keep_their_order<B: Harness>(harness: &mut B) {
+    let (one, mut other) = pair(harness).await;
     let mut lanes = [Lane::Control, Lane::Data].map(|lane| (lane, other.inbound.lane(lane)));
-    for number in 0..MANY {
+    for number in 0..MESSAGE_COUNT {
         for (lane, _) in &lanes {
             let mut body = number.to_le_bytes().to_vec();
             body.resize(4 + (number as usize * 7) % 300, 0);
@@ -16,7 +16,7 @@ pub(super) async fn messages_keep_their_order<B: Bench>(bench: &mut B) {
         }
     }
     for (lane, received) in &mut lanes {
-        for number in 0..MANY {
+        for number in 0..MESSAGE_COUNT {
             let incoming = next("a message", received).await;
             let found = incoming.body.first_chunk().copied().map(u32::from_le_bytes);
             assert_eq!(found, Some(number), "on {lane:?}");
@@ -26,15 +26,15 @@ pub(super) async fn messages_keep_their_order<B: Bench>(bench: &mut B) {
 }
 
 /// Requests arrive in the order of the calls, whichever future is polled first.
-pub(super) async fn requests_keep_their_order<B: Bench>(bench: &mut B) {
-    let (one, mut other) = pair(bench).await;
+pub(super) async fn requests_keep_their_order<B: Harness>(harness: &mut B) {
+    let (one, mut other) = pair(harness).await;
     let mut lane = other.inbound.lane(Lane::Data);
-    let ask = |number: u32| {
+    let send_request = |number: u32| {
         let body = number.to_le_bytes().to_vec().into();
-        one.peers.call(other.address, Lane::Data, body, SOON)
+        one.peers.call(other.address, Lane::Data, body, LONG_TIMEOUT)
     };
-    let asked: Vec<_> = (0..100).map(ask).collect();
-    asked.into_iter().rev().for_each(|asked| drop(tokio::spawn(asked)));
+    let calls: Vec<_> = (0..100).map(send_request).collect();
+    calls.into_iter().rev().for_each(|calls| drop(tokio::spawn(calls)));
     for number in 0_u32..100 {
         assert_eq!(next("a request", &mut lane).await.body[..], number.to_le_bytes());
     }
@@ -42,8 +42,8 @@ pub(super) async fn requests_keep_their_order<B: Bench>(bench: &mut B) {
 }
 
 /// A full queue rejects immediately, and everything that it accepted is delivered.
-pub(super) async fn a_queue_is_bounded<B: Bench>(bench: &mut B) {
-    let (one, mut other) = pair(bench).await;
+pub(super) async fn send_queue_is_bounded<B: Harness>(harness: &mut B) {
+    let (one, mut other) = pair(harness).await;
     let piece = Lane::Control.body_bytes_max();
     let fit = Class::Urgent.queue_bytes_max() / (piece + crate::peer::frame::HEADER_BYTES);
     let mut lane = other.inbound.lane(Lane::Control);
@@ -51,7 +51,8 @@ pub(super) async fn a_queue_is_bounded<B: Bench>(bench: &mut B) {
     for _ in 0..fit + 3 {
         one.peers.tell(other.address, Lane::Control, vec![3; piece].into());
     }
-    let full = one.peers.call(other.address, Lane::Control, vec![3; piece].into(), SOON).await;
+    let full =
+        one.peers.call(other.address, Lane::Control, vec![3; piece].into(), LONG_TIMEOUT).await;
     if one.peers.counters().writes.get() == 0 {
         assert_eq!(full, Err(NotDelivered::Full.into()));
         assert_eq!(one.peers.counters().dropped_full.get(), 3, "dropped messages are counted");
@@ -62,20 +63,21 @@ pub(super) async fn a_queue_is_bounded<B: Bench>(bench: &mut B) {
     close([&one, &other]);
 }
 
-pub(super) async fn a_large_body_holds_up_no_small_one<B: Bench>(bench: &mut B) {
+pub(super) async fn large_body_does_not_block_other_classes<B: Harness>(harness: &mut B) {
     // Built before connecting, because building it blocks the runtime for longer than the read
     // timeout.
     let length = Lane::Data.body_bytes_max();
     let large: Bytes = (0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>().into();
-    let (one, mut other) = pair(bench).await;
+    let (one, mut other) = pair(harness).await;
     echo(other.inbound.lane(Lane::Control));
     let mut bulk = other.inbound.lane(Lane::Data);
-    assert_eq!(patiently(&one, other.address, Lane::Control).await, text("hello"));
+    assert_eq!(call_with_retry(&one, other.address, Lane::Control).await, text("hello"));
     one.peers.tell(other.address, Lane::Data, large.clone());
     let heartbeats = async {
         // Each gets a response, during or after the large transfer.
         for _ in 0..20 {
-            let beat = one.peers.call(other.address, Lane::Control, text("beat"), SOON).await;
+            let beat =
+                one.peers.call(other.address, Lane::Control, text("beat"), LONG_TIMEOUT).await;
             assert_eq!(beat, Ok(text("beat")));
         }
         Instant::now()
@@ -91,8 +93,8 @@ pub(super) async fn a_large_body_holds_up_no_small_one<B: Bench>(bench: &mut B) 
 
 /// A stalled receiver fills its inbox and then its senders' queues. Other lanes keep working, and
 /// no accepted message is missing when the receiver resumes.
-pub(super) async fn a_slow_receiver_stops_its_lane_alone<B: Bench>(bench: &mut B) {
-    let (one, mut other) = pair(bench).await;
+pub(super) async fn slow_receiver_stalls_only_its_lane<B: Harness>(harness: &mut B) {
+    let (one, mut other) = pair(harness).await;
     echo(other.inbound.lane(Lane::Control));
     let mut slow = other.inbound.lane(Lane::Gossip);
     let piece = Lane::Gossip.body_bytes_max();
@@ -102,14 +104,18 @@ pub(super) async fn a_slow_receiver_stops_its_lane_alone<B: Bench>(bench: &mut B
         let fit = (Lane::Gossip.inbox_bytes_max() + 2 * Class::Bulk.queue_bytes_max()) / piece;
         for _ in 0..fit {
             one.peers.tell(other.address, Lane::Gossip, vec![1; piece].into());
-            let beat = one.peers.call(other.address, Lane::Control, text("beat"), SOON).await;
+            let beat =
+                one.peers.call(other.address, Lane::Control, text("beat"), LONG_TIMEOUT).await;
             assert_eq!(beat, Ok(text("beat")), "the control lane works while another is stalled");
             sent += 1;
         }
     };
-    soon("calls alongside a stalled lane", stuck).await;
+    within_timeout("calls alongside a stalled lane", stuck).await;
     let dropped = one.peers.counters().dropped_full.get();
-    assert!(dropped > 0, "all {sent} messages of {piece} bytes were accepted for a stalled receiver");
+    assert!(
+        dropped > 0,
+        "all {sent} messages of {piece} bytes were accepted for a stalled receiver"
+    );
     for _ in 0..sent - dropped {
         assert_eq!(next("an accepted message", &mut slow).await.body.len(), piece);
     }

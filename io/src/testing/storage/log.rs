@@ -1,21 +1,23 @@
 //! A model of a partition's log, which generates test entries and the expected results of reads.
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Note, Record, Store, Timing};
+use sprawl_core::broker::log::{
+    Body, ControlRecord, Draft, Envelope, Header, Record, Timing, WriteBatch,
+};
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 
 use crate::storage::{Batch, ReadRange};
 
 /// The entries of one partition, in order.
-pub(super) struct Log {
+pub(super) struct ModelLog {
     pub(super) partition: PartitionId,
     pub(super) records: Vec<Record>,
     index: EntryIndex,
     offset: Offset,
 }
 
-impl Log {
+impl ModelLog {
     pub(super) fn new(partition: u64) -> Self {
         Self::starting(partition, EntryIndex(1), Offset(0))
     }
@@ -26,11 +28,11 @@ impl Log {
     }
 
     /// A log of small messages, with a control record at every multiple of `control_every`.
-    pub(super) fn mixed(partition: u64, entries: u64, notes: u64) -> Self {
+    pub(super) fn mixed(partition: u64, entries: u64, control_every: u64) -> Self {
         let mut log = Self::new(partition);
         for entry in 1..=entries {
-            if entry % notes == 0 {
-                log.note();
+            if entry % control_every == 0 {
+                log.control_record();
             } else {
                 log.message(format!("payload {entry} of {partition}").into_bytes());
             }
@@ -47,8 +49,8 @@ impl Log {
         self.offset = self.offset.next();
     }
 
-    pub(super) fn note(&mut self) {
-        self.push(&Body::Note(Note::Start { leader: DiskId(1), boot: Boot(1) }));
+    pub(super) fn control_record(&mut self) {
+        self.push(&Body::Note(ControlRecord::Start { leader: DiskId(1), boot: Boot(1) }));
     }
 
     fn push(&mut self, body: &Body) {
@@ -63,7 +65,7 @@ impl Log {
     }
 
     /// Drops the entries after `last`.
-    pub(super) fn cut_after(&mut self, last: EntryIndex) {
+    pub(super) fn truncate_after(&mut self, last: EntryIndex) {
         self.records.retain(|record| record.header().index <= last);
         let next = self.records.last().map(|record| record.header()).expect("the log is not empty");
         self.offset = Offset(next.offset.0 + u64::from(next.is_message));
@@ -76,14 +78,14 @@ impl Log {
     }
 
     /// A write of all entries, without a checkpoint.
-    pub(super) fn store(&self) -> Store {
+    pub(super) fn store(&self) -> WriteBatch {
         self.part(0, self.records.len())
     }
 
     /// A write of `records[from..to]`.
-    pub(super) fn part(&self, from: usize, to: usize) -> Store {
+    pub(super) fn part(&self, from: usize, to: usize) -> WriteBatch {
         let records = self.records[from..to].to_vec();
-        Store { records, ..Store::of(self.partition) }
+        WriteBatch { records, ..WriteBatch::of(self.partition) }
     }
 
     /// A batch with all entries.
@@ -102,13 +104,13 @@ impl Log {
     /// The expected result of a read, computed naively.
     pub(super) fn expected(&self, range: &ReadRange) -> Vec<Record> {
         let mut bytes = 0;
-        let wanted = self.records.iter().filter(|record| {
+        let matching = self.records.iter().filter(|record| {
             let header = record.header();
             header.is_message && header.offset >= range.from && header.index < range.below
         });
-        let within = wanted.take(range.count_max).enumerate().take_while(|(place, record)| {
+        let within = matching.take(range.count_max).enumerate().take_while(|(position, record)| {
             bytes += record.len();
-            *place == 0 || bytes <= range.bytes_max
+            *position == 0 || bytes <= range.bytes_max
         });
         within.map(|(_, record)| record.clone()).collect()
     }

@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use sprawl_core::ids::ChangeIndex;
 
-use super::{Bench, PAGES_MAX, commit, ok, open, same};
+use super::{Harness, PAGES_MAX, assert_same, commit, ok, open};
 use crate::storage::{Batch, Cell, MetadataWrite, Storage};
 
 pub(super) fn entry((index, bytes): &(ChangeIndex, Bytes)) -> MetadataWrite {
     MetadataWrite::Entry(*index, bytes.clone())
 }
 
-pub(super) async fn changes_come_in_order<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+pub(super) async fn metadata_log_is_read_in_order<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
     let change = |at: u64| (ChangeIndex(at), Bytes::from(format!("change {at}")));
     let all: Vec<_> = (1..=600).map(change).collect();
@@ -20,7 +20,7 @@ pub(super) async fn changes_come_in_order<B: Bench>(bench: &mut B) {
         commit(&storage, &Batch { metadata, ..Batch::default() }).await;
     }
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
     for bytes_max in [1, 100, usize::MAX] {
         let mut found = Vec::new();
@@ -32,37 +32,37 @@ pub(super) async fn changes_come_in_order<B: Bench>(bench: &mut B) {
             }
             found.extend(page);
         }
-        same("the metadata log", &found, &all);
+        assert_same("the metadata log", &found, &all);
     }
     let tail = ok("changes", storage.changes(ChangeIndex(590), usize::MAX).await);
-    same("the tail of the metadata log", &tail, &all[589..]);
+    assert_same("the tail of the metadata log", &tail, &all[589..]);
 }
 
-pub(super) async fn the_metadata_log_is_cut_at_both_ends<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+pub(super) async fn metadata_log_is_truncated_and_purged<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
     let change = |at: u64, text: &str| (ChangeIndex(at), Bytes::from(format!("{text} {at}")));
     let first: Vec<_> = (1..=20).map(|at| change(at, "first")).collect();
     commit(&storage, &Batch { metadata: first.iter().map(entry).collect(), ..Batch::default() })
         .await;
     // Deletions and writes within one batch apply in order.
-    let again: Vec<_> = (11..=13).map(|at| change(at, "again")).collect();
+    let rewritten: Vec<_> = (11..=13).map(|at| change(at, "again")).collect();
     let mut metadata = vec![MetadataWrite::Truncate(ChangeIndex(11))];
-    metadata.extend(again.iter().map(entry));
+    metadata.extend(rewritten.iter().map(entry));
     metadata.push(MetadataWrite::Purge(ChangeIndex(5)));
     commit(&storage, &Batch { metadata, ..Batch::default() }).await;
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
-    let expected: Vec<_> = first[4..10].iter().cloned().chain(again).collect();
+    let expected: Vec<_> = first[4..10].iter().cloned().chain(rewritten).collect();
     let found = ok("changes", storage.changes(ChangeIndex(0), usize::MAX).await);
-    same("the remaining metadata log", &found, &expected);
+    assert_same("the remaining metadata log", &found, &expected);
 }
 
-pub(super) async fn a_cell_holds_its_newest_value<B: Bench>(bench: &mut B) {
+pub(super) async fn cell_holds_its_latest_value<B: Harness>(harness: &mut B) {
     const CELLS: [Cell; 5] =
         [Cell::Membership, Cell::Vote, Cell::Committed, Cell::Purged, Cell::Snapshot];
-    let disk = bench.fresh().await;
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
     for cell in CELLS {
         let empty = ok("cell", storage.cell(cell).await);
@@ -74,7 +74,7 @@ pub(super) async fn a_cell_holds_its_newest_value<B: Bench>(bench: &mut B) {
         commit(&storage, &Batch { metadata: cells.map(put).collect(), ..Batch::default() }).await;
     }
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
     for cell in CELLS {
         let text = if cell == Cell::Snapshot { "old" } else { "new" };

@@ -12,16 +12,16 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Checkpoint, Record, Store};
+use sprawl_core::broker::log::{Checkpoint, Record, WriteBatch};
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 
-use self::log::Log;
-use self::metadata::{
-    a_cell_holds_its_newest_value, changes_come_in_order, entry,
-    the_metadata_log_is_cut_at_both_ends,
-};
 use crate::storage::{Batch, Disk, ReadError, ReadRange, Storage};
+use log::ModelLog;
+use metadata::{
+    cell_holds_its_latest_value, entry, metadata_log_is_read_in_order,
+    metadata_log_is_truncated_and_purged,
+};
 
 /// Number of pages after which a scan is considered endless.
 const PAGES_MAX: usize = 10_000;
@@ -31,7 +31,7 @@ const LARGE_BYTES: usize = 20 << 20;
 /// Provides the disks that the suite runs on.
 ///
 /// The suite drops every storage opened from a disk before it passes the disk back.
-pub trait Bench {
+pub trait Harness {
     /// The disk type under test.
     type Disk: Disk;
 
@@ -58,44 +58,44 @@ pub trait Bench {
 /// # Panics
 ///
 /// Panics if a test fails.
-pub async fn check<B: Bench>(bench: &mut B) {
-    an_empty_disk_is_empty(bench).await;
-    a_batch_is_there_as_a_whole(bench).await;
-    an_abandoned_batch_is_whole_or_absent(bench).await;
-    power_takes_nothing_that_was_committed(bench).await;
-    reads_go_by_offset_and_step_over_notes(bench).await;
-    reads_keep_to_their_bounds(bench).await;
-    a_log_may_begin_late(bench).await;
-    a_large_message_comes_back(bench).await;
-    the_newest_state_counts(bench).await;
-    changes_come_in_order(bench).await;
-    the_metadata_log_is_cut_at_both_ends(bench).await;
-    a_cell_holds_its_newest_value(bench).await;
-    scans_page_through_one_partition(bench).await;
-    partitions_do_not_mix(bench).await;
-    a_damaged_message_is_never_served(bench).await;
-    a_damaged_note_hides_no_other_message(bench).await;
-    handles_share_one_disk(bench).await;
-    a_closed_disk_opens_again(bench).await;
-    what_is_cut_is_gone_and_nothing_else(bench).await;
-    a_suffix_is_replaced_in_one_batch(bench).await;
-    a_log_gives_way_to_a_state_and_one_that_begins_later(bench).await;
-    the_newest_accepted_epoch_counts(bench).await;
-    an_erased_partition_leaves_nothing(bench).await;
-    times_are_found(bench).await;
+pub async fn check<B: Harness>(harness: &mut B) {
+    new_disk_is_empty(harness).await;
+    committed_batch_survives_restart(harness).await;
+    cancelled_commit_is_atomic(harness).await;
+    commits_survive_power_loss(harness).await;
+    reads_seek_by_offset_and_skip_control_records(harness).await;
+    reads_respect_limits(harness).await;
+    log_may_start_at_any_index(harness).await;
+    large_message_round_trips(harness).await;
+    latest_checkpoint_wins(harness).await;
+    metadata_log_is_read_in_order(harness).await;
+    metadata_log_is_truncated_and_purged(harness).await;
+    cell_holds_its_latest_value(harness).await;
+    scans_page_through_one_partition(harness).await;
+    partitions_are_isolated(harness).await;
+    corrupt_message_is_never_served(harness).await;
+    corrupt_control_record_hides_no_message(harness).await;
+    clones_share_one_disk(harness).await;
+    closed_disk_reopens(harness).await;
+    trim_deletes_only_the_prefix(harness).await;
+    truncate_and_append_in_one_batch(harness).await;
+    snapshot_install_replaces_the_log(harness).await;
+    latest_accepted_epoch_wins(harness).await;
+    erased_partition_leaves_no_data(harness).await;
+    seek_finds_offsets_by_time(harness).await;
 }
 
 /// Unwraps `result`, or panics with `context`.
-fn ok<R, E: Display>(what: &str, result: Result<R, E>) -> R {
-    result.unwrap_or_else(|error| panic!("{what}: {error}"))
+fn ok<R, E: Display>(context: &str, result: Result<R, E>) -> R {
+    result.unwrap_or_else(|error| panic!("{context}: {error}"))
 }
 
 /// Asserts equality without printing megabytes of data.
-fn same<R: PartialEq + Debug>(what: &str, found: &[R], expected: &[R]) {
+fn assert_same<R: PartialEq + Debug>(context: &str, found: &[R], expected: &[R]) {
     let at = found.iter().zip(expected).take_while(|(found, expected)| found == expected).count();
     assert!(
         found == expected,
-        "{what}: found {}, expected {}, first difference at position {at}",
+        "{context}: found {}, expected {}, first difference at position {at}",
         found.len(),
         expected.len(),
     );
@@ -133,28 +133,31 @@ async fn scan(
 }
 
 /// Asserts that both reads and scans return all of `log`.
-async fn holds(storage: &impl Storage, log: &Log) {
+async fn assert_holds(storage: &impl Storage, log: &ModelLog) {
     let range = log.from(0);
-    same("messages", &read(storage, range).await, &log.expected(&range));
+    assert_same("messages", &read(storage, range).await, &log.expected(&range));
     let raw = log.raw(EntryIndex(0));
     let found = scan(storage, log.partition, EntryIndex(0), usize::MAX).await;
-    same("entries", &found, &raw);
+    assert_same("entries", &found, &raw);
 }
 
-fn state(partition: PartitionId, applied: u64, bytes: &str) -> Store {
+fn checkpoint_write(partition: PartitionId, applied: u64, bytes: &str) -> WriteBatch {
     let bytes = Bytes::from(bytes.to_owned());
     let (applied, from) = (EntryIndex(applied), EntryIndex(applied + 1));
     let checkpoint = Some(Checkpoint { applied, from, bytes });
-    Store { checkpoint, ..Store::of(partition) }
+    WriteBatch { checkpoint, ..WriteBatch::of(partition) }
 }
 
-async fn an_empty_disk_is_empty<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn new_disk_is_empty<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let log = Log::new(7);
+    let log = ModelLog::new(7);
     commit(&storage, &Batch::default()).await;
     assert!(read(&storage, log.from(0)).await.is_empty(), "empty disk has a message");
-    assert!(scan(&storage, log.partition, EntryIndex(0), 1).await.is_empty(), "empty disk has an entry");
+    assert!(
+        scan(&storage, log.partition, EntryIndex(0), 1).await.is_empty(),
+        "empty disk has an entry"
+    );
     let partitions = ok("partitions", storage.partitions().await);
     assert!(partitions.is_empty(), "partitions on an empty disk: {partitions:?}");
     let state = ok("checkpoint", storage.checkpoint(log.partition).await);
@@ -165,181 +168,204 @@ async fn an_empty_disk_is_empty<B: Bench>(bench: &mut B) {
     assert!(usage.used <= usage.capacity && usage.capacity > 0, "{usage:?}");
 }
 
-async fn a_batch_is_there_as_a_whole<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
-    let logs: Vec<_> = (1..=3).map(|partition| Log::mixed(partition, 10, 4)).collect();
+async fn committed_batch_survives_restart<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
+    let logs: Vec<_> = (1..=3).map(|partition| ModelLog::mixed(partition, 10, 4)).collect();
     let change = (ChangeIndex(1), Bytes::from_static(b"change"));
     let mut batch = Batch { metadata: vec![entry(&change)], ..Batch::default() };
     for log in &logs {
-        batch.stores.extend([log.part(0, 5), state(log.partition, 5, "five"), log.part(5, 10)]);
+        batch.stores.extend([
+            log.part(0, 5),
+            checkpoint_write(log.partition, 5, "five"),
+            log.part(5, 10),
+        ]);
     }
     let storage = open(&disk).await;
     commit(&storage, &batch).await;
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
     for log in &logs {
-        holds(&storage, log).await;
+        assert_holds(&storage, log).await;
         let state = ok("checkpoint", storage.checkpoint(log.partition).await);
         assert_eq!(state.as_deref(), Some(&b"five"[..]), "partition {}", log.partition);
     }
-    same("changes", &ok("changes", storage.changes(ChangeIndex(1), 1).await), &[change]);
+    assert_same("changes", &ok("changes", storage.changes(ChangeIndex(1), 1).await), &[change]);
 }
 
 /// A commit may be cancelled midway. Earlier batches must survive.
-async fn an_abandoned_batch_is_whole_or_absent<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
-    let (log, other) = (Log::mixed(1, 40, 7), Log::mixed(2, 40, 7));
+async fn cancelled_commit_is_atomic<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
+    let (log, other) = (ModelLog::mixed(1, 40, 7), ModelLog::mixed(2, 40, 7));
     let first = Batch { stores: vec![log.part(0, 20)], ..Batch::default() };
     let second = Batch { stores: vec![log.part(20, 40), other.store()], ..Batch::default() };
     let storage = open(&disk).await;
     commit(&storage, &first).await;
     {
-        let mut abandoned = pin!(storage.commit(&second));
+        let mut cancelled = pin!(storage.commit(&second));
         if let Poll::Ready(result) =
-            abandoned.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            cancelled.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
             ok("commit", result);
         }
     }
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
     let found = scan(&storage, log.partition, EntryIndex(1), usize::MAX).await;
     let of_other = scan(&storage, other.partition, EntryIndex(1), usize::MAX).await;
     if of_other.is_empty() {
-        same("first batch only", &found, &log.raw(EntryIndex(1))[..20]);
+        assert_same("first batch only", &found, &log.raw(EntryIndex(1))[..20]);
     } else {
-        same("second batch, first partition", &found, &log.raw(EntryIndex(1)));
-        same("second batch, second partition", &of_other, &other.raw(EntryIndex(1)));
+        assert_same("second batch, first partition", &found, &log.raw(EntryIndex(1)));
+        assert_same("second batch, second partition", &of_other, &other.raw(EntryIndex(1)));
     }
 }
 
-async fn power_takes_nothing_that_was_committed<B: Bench>(bench: &mut B) {
-    let mut disk = bench.fresh().await;
-    let log = Log::mixed(3, 60, 9);
+async fn commits_survive_power_loss<B: Harness>(harness: &mut B) {
+    let mut disk = harness.fresh().await;
+    let log = ModelLog::mixed(3, 60, 9);
     for part in 0..3 {
         let storage = open(&disk).await;
-        for place in part * 20..(part + 1) * 20 {
-            let append = log.part(place, place + 1);
+        for position in part * 20..(part + 1) * 20 {
+            let append = log.part(position, position + 1);
             commit(&storage, &Batch { stores: vec![append], ..Batch::default() }).await;
         }
         drop(storage);
-        let Some(powered) = bench.lose_power(disk).await else {
+        let Some(powered) = harness.lose_power(disk).await else {
             return;
         };
         disk = powered;
         let storage = open(&disk).await;
         let found = scan(&storage, log.partition, EntryIndex(1), usize::MAX).await;
-        same("entries after a power failure", &found, &log.raw(EntryIndex(1))[..(part + 1) * 20]);
+        assert_same(
+            "entries after a power failure",
+            &found,
+            &log.raw(EntryIndex(1))[..(part + 1) * 20],
+        );
     }
 }
 
-async fn reads_go_by_offset_and_step_over_notes<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn reads_seek_by_offset_and_skip_control_records<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    for (partition, notes) in [(1, 1_000), (2, 5), (3, 2), (4, 1)] {
-        let log = Log::mixed(partition, 60, notes);
+    for (partition, control_every) in [(1, 1_000), (2, 5), (3, 2), (4, 1)] {
+        let log = ModelLog::mixed(partition, 60, control_every);
         commit(&storage, &log.batch()).await;
         for from in 0..=60 {
             for below in [EntryIndex(1), EntryIndex(2), EntryIndex(31), log.end()] {
                 let range = ReadRange { below, ..log.from(from) };
-                let what = format!("partition {partition} from {from} below {below}");
-                same(&what, &read(&storage, range).await, &log.expected(&range));
+                let context = format!("partition {partition} from {from} below {below}");
+                assert_same(&context, &read(&storage, range).await, &log.expected(&range));
             }
         }
     }
 }
 
-async fn reads_keep_to_their_bounds<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn reads_respect_limits<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let mut log = Log::new(1);
+    let mut log = ModelLog::new(1);
     for size in [100, 1, 0, 3_000, 50, 50, 0, 200] {
         log.message(vec![7; size]);
-        log.note();
+        log.control_record();
     }
     commit(&storage, &log.batch()).await;
     for from in 0..8 {
         for count_max in [1, 2, 3, usize::MAX] {
             for bytes_max in [0, 1, 100, 250, 500, 4_000, usize::MAX] {
                 let range = ReadRange { count_max, bytes_max, ..log.from(from) };
-                let what = format!("from {from}, {count_max} messages, {bytes_max} bytes");
-                same(&what, &read(&storage, range).await, &log.expected(&range));
+                let context = format!("from {from}, {count_max} messages, {bytes_max} bytes");
+                assert_same(&context, &read(&storage, range).await, &log.expected(&range));
             }
         }
     }
 }
 
 /// A trimmed prefix is not reported as missing, and indexes of all magnitudes sort correctly.
-async fn a_log_may_begin_late<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn log_may_start_at_any_index<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
     for (partition, index, offset) in [(1, 250, 200), (2, 65_530, 65_000), (3, u64::MAX >> 8, 9)] {
-        let mut log = Log::starting(partition, EntryIndex(index), Offset(offset));
+        let mut log = ModelLog::starting(partition, EntryIndex(index), Offset(offset));
         for entry in 0..12 {
             log.message(format!("message {entry}"));
             if entry % 3 == 1 {
-                log.note();
+                log.control_record();
             }
         }
         commit(&storage, &log.batch()).await;
-        holds(&storage, &log).await;
+        assert_holds(&storage, &log).await;
         for from in [0, offset, offset + 5, offset + 11, offset + 12] {
             let range = log.from(from);
-            same("trimmed log", &read(&storage, range).await, &log.expected(&range));
+            assert_same("trimmed log", &read(&storage, range).await, &log.expected(&range));
         }
     }
 }
 
-async fn a_large_message_comes_back<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn large_message_round_trips<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let mut log = Log::new(1);
+    let mut log = ModelLog::new(1);
     log.message("before");
     let payload: Vec<u8> = (0..LARGE_BYTES).map(|at| (at % 251) as u8).collect();
     log.message(payload);
     log.message("after");
     commit(&storage, &log.batch()).await;
-    holds(&storage, &log).await;
+    assert_holds(&storage, &log).await;
     for from in 0..3 {
         let range = ReadRange { bytes_max: 1_000, ..log.from(from) };
-        same("reads around a large message", &read(&storage, range).await, &log.expected(&range));
+        assert_same(
+            "reads around a large message",
+            &read(&storage, range).await,
+            &log.expected(&range),
+        );
     }
     drop(storage);
-    let disk = bench.restart(disk).await;
-    holds(&open(&disk).await, &log).await;
+    let disk = harness.restart(disk).await;
+    assert_holds(&open(&disk).await, &log).await;
 }
 
-async fn the_newest_state_counts<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn latest_checkpoint_wins<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
     let partition = PartitionId(5);
     let newest = async |storage: &<B::Disk as Disk>::Storage| {
         ok("checkpoint", storage.checkpoint(partition).await)
     };
     let batch = |stores| Batch { stores, ..Batch::default() };
-    commit(&storage, &batch(vec![state(partition, 1, "one")])).await;
+    commit(&storage, &batch(vec![checkpoint_write(partition, 1, "one")])).await;
     assert_eq!(newest(&storage).await.as_deref(), Some(&b"one"[..]));
-    let both = vec![state(partition, 2, "two, which is longer"), state(partition, 3, "3")];
+    let both = vec![
+        checkpoint_write(partition, 2, "two, which is longer"),
+        checkpoint_write(partition, 3, "3"),
+    ];
     commit(&storage, &batch(both)).await;
-    assert_eq!(newest(&storage).await.as_deref(), Some(&b"3"[..]), "the last checkpoint in a batch wins");
-    let log = Log::mixed(6, 3, 9);
+    assert_eq!(
+        newest(&storage).await.as_deref(),
+        Some(&b"3"[..]),
+        "the last checkpoint in a batch wins"
+    );
+    let log = ModelLog::mixed(6, 3, 9);
     commit(&storage, &log.batch()).await;
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
     assert_eq!(newest(&storage).await.as_deref(), Some(&b"3"[..]), "after a restart");
     let none = ok("checkpoint", storage.checkpoint(log.partition).await);
     assert!(none.is_none(), "a partition with only entries has a checkpoint");
     let partitions = ok("partitions", storage.partitions().await);
-    assert_eq!(partitions, [partition, log.partition], "one has only a checkpoint, the other only entries");
+    assert_eq!(
+        partitions,
+        [partition, log.partition],
+        "one has only a checkpoint, the other only entries"
+    );
 }
 
-async fn scans_page_through_one_partition<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn scans_page_through_one_partition<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let logs: Vec<_> = (1..=3).map(|partition| Log::mixed(partition, 300, 11)).collect();
+    let logs: Vec<_> = (1..=3).map(|partition| ModelLog::mixed(partition, 300, 11)).collect();
     for log in &logs {
         commit(&storage, &log.batch()).await;
     }
@@ -348,58 +374,67 @@ async fn scans_page_through_one_partition<B: Bench>(bench: &mut B) {
         for from in [0, 1, 150, 300, 301] {
             let from = EntryIndex(from);
             let found = scan(&storage, log.partition, from, bytes_max).await;
-            same("scan", &found, &log.raw(from));
+            assert_same("scan", &found, &log.raw(from));
         }
     }
     let page = ok("scan", storage.scan(log.partition, EntryIndex(1), 1_000).await);
-    assert!((1..100).contains(&page.len()), "a page of about 1000 bytes has {} entries", page.len());
+    assert!(
+        (1..100).contains(&page.len()),
+        "a page of about 1000 bytes has {} entries",
+        page.len()
+    );
 }
 
-async fn partitions_do_not_mix<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn partitions_are_isolated<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
     let ids = (1..=300).chain([511, 512, 65_536, 1 << 40, u64::MAX >> 1]);
-    let logs: Vec<_> = ids.map(|partition| Log::mixed(partition, partition % 5 + 1, 3)).collect();
+    let logs: Vec<_> =
+        ids.map(|partition| ModelLog::mixed(partition, partition % 5 + 1, 3)).collect();
     // Interleave the entries of all partitions, as shards do.
-    for place in 0..5 {
-        let stores = logs.iter().filter(|log| log.records.len() > place);
-        let stores = stores.rev().map(|log| log.part(place, place + 1)).collect();
+    for position in 0..5 {
+        let stores = logs.iter().filter(|log| log.records.len() > position);
+        let stores = stores.rev().map(|log| log.part(position, position + 1)).collect();
         commit(&storage, &Batch { stores, ..Batch::default() }).await;
     }
     let partitions: Vec<_> = logs.iter().map(|log| log.partition).collect();
-    same("partitions", &ok("partitions", storage.partitions().await), &partitions);
+    assert_same("partitions", &ok("partitions", storage.partitions().await), &partitions);
     for log in &logs {
-        holds(&storage, log).await;
+        assert_holds(&storage, log).await;
     }
 }
 
 /// A read that starts at a corrupt message fails and names the entry. A read that starts earlier
 /// stops before it. A read that starts later is unaffected.
-async fn a_damaged_message_is_never_served<B: Bench>(bench: &mut B) {
-    for damaged in [1, 2, 30, 59, 60] {
-        let disk = bench.fresh().await;
+async fn corrupt_message_is_never_served<B: Harness>(harness: &mut B) {
+    for corrupt in [1, 2, 30, 59, 60] {
+        let disk = harness.fresh().await;
         let storage = open(&disk).await;
-        let (log, other) = (Log::mixed(1, 60, 1_000), Log::mixed(2, 60, 1_000));
+        let (log, other) = (ModelLog::mixed(1, 60, 1_000), ModelLog::mixed(2, 60, 1_000));
         commit(&storage, &log.batch()).await;
         commit(&storage, &other.batch()).await;
         ok("usage", storage.usage().await);
         drop(storage);
-        let index = EntryIndex(damaged);
-        let disk = bench.damage(disk, log.partition, index).await;
+        let index = EntryIndex(corrupt);
+        let disk = harness.damage(disk, log.partition, index).await;
         let storage = open(&disk).await;
         for from in 0..60 {
             // Without control records, offset and index differ by one.
-            let (range, at) = (log.from(from), damaged - 1);
+            let (range, at) = (log.from(from), corrupt - 1);
             let result = storage.read(range).await;
             if from == at {
-                refused_at(&log, index, result);
+                assert_unreadable_at(&log, index, result);
             } else {
                 let below = if from < at { index } else { log.end() };
                 let expected = log.expected(&ReadRange { below, ..range });
-                same("messages around the corrupt entry", &ok("read around the corrupt entry", result), &expected);
+                assert_same(
+                    "messages around the corrupt entry",
+                    &ok("read around the corrupt entry", result),
+                    &expected,
+                );
             }
         }
-        holds(&storage, &other).await;
+        assert_holds(&storage, &other).await;
         let raw = scan(&storage, log.partition, EntryIndex(1), usize::MAX).await;
         assert_eq!(raw.len(), log.records.len(), "a scan returns corrupt entries too");
         let bad = raw.into_iter().find(|(at, _)| *at == index).map(|(_, bytes)| bytes);
@@ -408,7 +443,7 @@ async fn a_damaged_message_is_never_served<B: Bench>(bench: &mut B) {
     }
 }
 
-fn refused_at(log: &Log, index: EntryIndex, result: Result<Vec<Record>, ReadError>) {
+fn assert_unreadable_at(log: &ModelLog, index: EntryIndex, result: Result<Vec<Record>, ReadError>) {
     match result {
         Err(ReadError::Unreadable(unreadable)) => {
             assert_eq!((unreadable.partition, unreadable.index), (log.partition, index));
@@ -418,166 +453,170 @@ fn refused_at(log: &Log, index: EntryIndex, result: Result<Vec<Record>, ReadErro
     }
 }
 
-async fn a_damaged_note_hides_no_other_message<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn corrupt_control_record_hides_no_message<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let log = Log::mixed(1, 64, 4);
+    let log = ModelLog::mixed(1, 64, 4);
     commit(&storage, &log.batch()).await;
     drop(storage);
-    let damaged = EntryIndex(32);
-    let disk = bench.damage(disk, log.partition, damaged).await;
+    let corrupt = EntryIndex(32);
+    let disk = harness.damage(disk, log.partition, corrupt).await;
     let storage = open(&disk).await;
     let offset = |index: u64| log.records[index as usize - 1].header().offset.0;
     let before = log.from(offset(29));
-    let expected = log.expected(&ReadRange { below: damaged, ..before });
-    same("before the control record", &read(&storage, before).await, &expected);
+    let expected = log.expected(&ReadRange { below: corrupt, ..before });
+    assert_same("before the control record", &read(&storage, before).await, &expected);
     // Read from the message after the control record. The corrupt entry cannot be a requested one.
     let after = log.from(offset(33));
-    same("after the control record", &read(&storage, after).await, &log.expected(&after));
+    assert_same("after the control record", &read(&storage, after).await, &log.expected(&after));
 }
 
-async fn handles_share_one_disk<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn clones_share_one_disk<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
     let other = storage.clone();
-    let log = Log::mixed(1, 20, 6);
+    let log = ModelLog::mixed(1, 20, 6);
     commit(&storage, &log.batch()).await;
-    holds(&other, &log).await;
+    assert_holds(&other, &log).await;
 }
 
-async fn a_closed_disk_opens_again<B: Bench>(bench: &mut B) {
-    let mut disk = bench.fresh().await;
-    let log = Log::mixed(1, 60, 6);
+async fn closed_disk_reopens<B: Harness>(harness: &mut B) {
+    let mut disk = harness.fresh().await;
+    let log = ModelLog::mixed(1, 60, 6);
     for part in 0..3 {
         let storage = open(&disk).await;
         let append = log.part(part * 20, (part + 1) * 20);
         commit(&storage, &Batch { stores: vec![append], ..Batch::default() }).await;
         storage.close().await;
         drop(storage);
-        disk = bench.restart(disk).await;
+        disk = harness.restart(disk).await;
     }
-    holds(&open(&disk).await, &log).await;
+    assert_holds(&open(&disk).await, &log).await;
 }
 
-async fn what_is_cut_is_gone_and_nothing_else<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn trim_deletes_only_the_prefix<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let (log, beside) = (Log::mixed(7, 40, 3), Log::mixed(6, 5, 9));
+    let (log, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(6, 5, 9));
     commit(&storage, &log.batch()).await;
-    commit(&storage, &beside.batch()).await;
+    commit(&storage, &other.batch()).await;
     let cut = EntryIndex(20);
-    let append = Store { cut: Some(cut), ..state(log.partition, 40, "all") };
+    let append = WriteBatch { cut: Some(cut), ..checkpoint_write(log.partition, 40, "all") };
     commit(&storage, &Batch { stores: vec![append], ..Batch::default() }).await;
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
     let found = scan(&storage, log.partition, EntryIndex(0), usize::MAX).await;
-    same("entries after the trim", &found, &log.raw(cut));
+    assert_same("entries after the trim", &found, &log.raw(cut));
     let offset = log.records[19].header().offset;
     let range = ReadRange { first: cut, ..log.from(offset.0) };
-    same("messages after the trim", &read(&storage, range).await, &log.expected(&range));
-    holds(&storage, &beside).await;
+    assert_same("messages after the trim", &read(&storage, range).await, &log.expected(&range));
+    assert_holds(&storage, &other).await;
 }
 
-async fn a_suffix_is_replaced_in_one_batch<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn truncate_and_append_in_one_batch<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let (mut log, beside) = (Log::mixed(7, 40, 3), Log::mixed(8, 5, 9));
-    commit(&storage, &beside.batch()).await;
+    let (mut log, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(8, 5, 9));
+    commit(&storage, &other.batch()).await;
     commit(&storage, &log.batch()).await;
-    log.cut_after(EntryIndex(20));
+    log.truncate_after(EntryIndex(20));
     let kept = log.records.len();
     for _ in 0..5 {
         log.message("another reign");
     }
-    let cut = Store { cut_after: Some(EntryIndex(20)), ..log.part(kept, kept + 2) };
+    let cut = WriteBatch { cut_after: Some(EntryIndex(20)), ..log.part(kept, kept + 2) };
     let stores = vec![cut, log.part(kept + 2, kept + 5)];
     commit(&storage, &Batch { stores, ..Batch::default() }).await;
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
-    holds(&storage, &log).await;
-    holds(&storage, &beside).await;
+    assert_holds(&storage, &log).await;
+    assert_holds(&storage, &other).await;
 }
 
-async fn a_log_gives_way_to_a_state_and_one_that_begins_later<B: Bench>(bench: &mut B) {
-    let mut disk = bench.fresh().await;
-    let (old, beside) = (Log::mixed(7, 40, 3), Log::mixed(8, 5, 9));
-    let mut new = Log::starting(7, EntryIndex(50), Offset(30));
+async fn snapshot_install_replaces_the_log<B: Harness>(harness: &mut B) {
+    let mut disk = harness.fresh().await;
+    let (old, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(8, 5, 9));
+    let mut new = ModelLog::starting(7, EntryIndex(50), Offset(30));
     (0..6).for_each(|_| new.message("what is retained"));
-    let stores = vec![old.store(), beside.store()];
+    let stores = vec![old.store(), other.store()];
     commit(&open(&disk).await, &Batch { stores, ..Batch::default() }).await;
-    let given = state(old.partition, 52, "given");
+    let snapshot = checkpoint_write(old.partition, 52, "given");
     let (cut_after, cut) = (Some(EntryIndex(0)), Some(EntryIndex(50)));
-    let given = Store { accepted: Some(Epoch(4)), cut_after, cut, ..given };
+    let snapshot = WriteBatch { accepted: Some(Epoch(4)), cut_after, cut, ..snapshot };
     // The snapshot is written alone, and the entries follow in later batches.
-    for (stores, holds_entries) in [(vec![given], 0), (vec![new.part(0, 2)], 2), (vec![], 2)] {
+    for (stores, holds_entries) in [(vec![snapshot], 0), (vec![new.part(0, 2)], 2), (vec![], 2)] {
         let storage = open(&disk).await;
         commit(&storage, &Batch { stores, ..Batch::default() }).await;
         drop(storage);
-        disk = bench.restart(disk).await;
+        disk = harness.restart(disk).await;
         let storage = open(&disk).await;
         let found = scan(&storage, old.partition, EntryIndex(0), usize::MAX).await;
-        same("entries of the new log", &found, &new.raw(EntryIndex(0))[..holds_entries]);
+        assert_same("entries of the new log", &found, &new.raw(EntryIndex(0))[..holds_entries]);
         let stored = ok("checkpoint", storage.checkpoint(old.partition).await);
         assert_eq!(stored.as_deref(), Some(&b"given"[..]));
         assert_eq!(ok("epoch", storage.accepted(old.partition).await), Some(Epoch(4)));
-        holds(&storage, &beside).await;
+        assert_holds(&storage, &other).await;
     }
 }
 
-async fn the_newest_accepted_epoch_counts<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn latest_accepted_epoch_wins<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
     let partition = PartitionId(7);
     assert_eq!(ok("epoch", storage.accepted(partition).await), None);
     for epoch in [Some(Epoch(3)), Some(Epoch(5)), None] {
-        let store = Store { accepted: epoch, ..Store::of(partition) };
+        let store = WriteBatch { accepted: epoch, ..WriteBatch::of(partition) };
         commit(&storage, &Batch { stores: vec![store], ..Batch::default() }).await;
     }
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
     assert_eq!(ok("epoch", storage.accepted(partition).await), Some(Epoch(5)));
-    same("partitions", &ok("partitions", storage.partitions().await), &[partition]);
+    assert_same("partitions", &ok("partitions", storage.partitions().await), &[partition]);
 }
 
-async fn an_erased_partition_leaves_nothing<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn erased_partition_leaves_no_data<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let (log, beside) = (Log::mixed(7, 40, 3), Log::mixed(8, 5, 9));
-    commit(&storage, &beside.batch()).await;
-    let state = Store { accepted: Some(Epoch(2)), ..state(log.partition, 40, "all") };
+    let (log, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(8, 5, 9));
+    commit(&storage, &other.batch()).await;
+    let state =
+        WriteBatch { accepted: Some(Epoch(2)), ..checkpoint_write(log.partition, 40, "all") };
     let stores = vec![log.store(), state];
     let erased = vec![log.partition];
     commit(&storage, &Batch { stores, erased, ..Batch::default() }).await;
     drop(storage);
-    let disk = bench.restart(disk).await;
+    let disk = harness.restart(disk).await;
     let storage = open(&disk).await;
-    same("partitions", &ok("partitions", storage.partitions().await), &[beside.partition]);
-    assert!(scan(&storage, log.partition, EntryIndex(0), usize::MAX).await.is_empty(), "an erased partition has entries");
+    assert_same("partitions", &ok("partitions", storage.partitions().await), &[other.partition]);
+    assert!(
+        scan(&storage, log.partition, EntryIndex(0), usize::MAX).await.is_empty(),
+        "an erased partition has entries"
+    );
     let state = ok("checkpoint", storage.checkpoint(log.partition).await);
     assert_eq!(state, None, "an erased partition has a checkpoint");
     let accepted = ok("epoch", storage.accepted(log.partition).await);
     assert_eq!(accepted, None, "an erased partition has an epoch");
-    holds(&storage, &beside).await;
+    assert_holds(&storage, &other).await;
 }
 
-async fn times_are_found<B: Bench>(bench: &mut B) {
-    let disk = bench.fresh().await;
+async fn seek_finds_offsets_by_time<B: Harness>(harness: &mut B) {
+    let disk = harness.fresh().await;
     let storage = open(&disk).await;
-    let log = Log::mixed(7, 41, 3);
+    let log = ModelLog::mixed(7, 41, 3);
     commit(&storage, &log.batch()).await;
     for (first, below) in [(1, 42), (5, 42), (1, 20)] {
         let bounds = (EntryIndex(first), EntryIndex(below));
         for time in 0..25 {
             let at = WallTime(time);
             let found = storage.seek(log.partition, at, bounds.0, bounds.1).await;
-            let mut wanted = log.records.iter().map(Record::header).filter(|header| {
+            let mut expected = log.records.iter().map(Record::header).filter(|header| {
                 header.index >= bounds.0 && header.index < bounds.1 && header.time >= at
             });
-            let wanted = wanted.next().map(|header| header.offset);
-            assert_eq!(ok("seek", found), wanted, "time {time} in {bounds:?}");
+            let expected = expected.next().map(|header| header.offset);
+            assert_eq!(ok("seek", found), expected, "time {time} in {bounds:?}");
         }
     }
 }

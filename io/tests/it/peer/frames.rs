@@ -4,7 +4,9 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 use sprawl_io::peer::Lane;
-use sprawl_io::peer::frame::{BadFrame, Frame, HEADER_BYTES, Kind, Packer, take, wanted_bytes};
+use sprawl_io::peer::frame::{
+    BadFrame, Frame, FrameCompressor, HEADER_BYTES, Kind, take, wanted_bytes,
+};
 
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/frames.txt");
@@ -29,8 +31,8 @@ fn frame() -> impl Strategy<Value = Frame> {
     })
 }
 
-fn written(frames: &[Frame]) -> Vec<u8> {
-    let (mut bytes, mut packer) = (BytesMut::new(), Packer::default());
+fn encode(frames: &[Frame]) -> Vec<u8> {
+    let (mut bytes, mut packer) = (BytesMut::new(), FrameCompressor::default());
     for frame in frames {
         let packed = packer.pack(frame);
         frame.put_header(packed.as_ref(), &mut bytes);
@@ -55,32 +57,33 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn frames_are_read_as_they_were_written(
+    fn frames_round_trip(
         frames in prop::collection::vec(frame(), 1..5),
         piece in 1..2_000_usize,
     ) {
-        let bytes = written(&frames);
+        let bytes = encode(&frames);
         let pieces: Vec<&[u8]> = bytes.chunks(piece).collect();
         prop_assert_eq!(read(&pieces), Ok(frames));
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed(
+    fn flipped_bit_is_detected(
         frame in frame(),
         at in any::<prop::sample::Index>(),
         bit in 0..8_u8,
     ) {
-        let mut bytes = written(std::slice::from_ref(&frame));
+        let mut bytes = encode(std::slice::from_ref(&frame));
         let at = at.index(bytes.len());
         bytes[at] ^= 1_u8 << bit;
         let found = read(&[&bytes]);
         prop_assert!(found.is_err(), "byte {} of {}: {:?}", at, bytes.len(), found);
         let early = read(&[&bytes[..HEADER_BYTES]]);
-        prop_assert_eq!(early.is_err(), at < HEADER_BYTES, "a corrupt header is detected without the body");
+        prop_assert_eq!(early.is_err(), at < HEADER_BYTES, "a corrupt header is detected without \
+             the body");
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..500)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..500)) {
         let _ = wanted_bytes(&bytes);
         let found = read(&[&bytes]);
         prop_assert!(bytes.len() < HEADER_BYTES || found.is_err(), "{found:?}");
@@ -88,7 +91,7 @@ proptest! {
 
     /// A header with a valid checksum may still have invalid fields.
     #[test]
-    fn no_sealed_bytes_panic(
+    fn arbitrary_header_with_valid_checksum_does_not_panic(
         mut head in prop::array::uniform20(any::<u8>()),
         small in any::<bool>(),
     ) {

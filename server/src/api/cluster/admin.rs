@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use super::nodes;
 use super::nodes::NodeShown;
-use crate::api::codec::query::{Named, Query};
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::schema;
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
@@ -45,7 +45,8 @@ pub(crate) struct Balance {
 #[utoipa::path(
     post, path = "/cluster/leave", tag = "cluster",
     params(("at_once" = Option<bool>, Query,
-        description = "If `true`, leave as soon as each of the node's partitions has a replica on another running node")),
+        description = "If `true`, leave as soon as each of the node's partitions has a replica \
+             on another running node")),
     responses(
         (status = 200, description = "The decommission has started", body = Leaves),
         (status = 409, description = "The last node of a cluster cannot leave", body = ProblemDocument),
@@ -69,7 +70,9 @@ pub(crate) async fn leave(
     params(
         ("id" = inline(schema::Name), Path, description = "Node name or disk id"),
         ("at_once" = Option<bool>, Query,
-            description = "If `true`, remove the node as soon as each of its partitions has a replica on another running node. A node that is marked as down is removed immediately, and data that only it holds is lost"),
+            description = "If `true`, remove the node as soon as each of its partitions has a \
+                 replica on another running node. A node that is marked as down is removed \
+                 immediately, and data that only it holds is lost"),
     ),
     responses(
         (status = 200, description = "The decommission has started", body = Leaves),
@@ -82,7 +85,7 @@ pub(crate) async fn leave(
 pub(crate) async fn decommission(
     State(service): State<Service>,
     caller: Caller,
-    node: Named,
+    node: PathParam,
     query: Query,
 ) -> Result<Response, Problem> {
     Ok(leaves(service.decommission(&caller, &node.0, at_once(query)?).await?))
@@ -106,15 +109,15 @@ pub(crate) async fn rebalance(
     caller: Caller,
     query: Query,
 ) -> Result<Response, Problem> {
-    query.end("")?;
+    query.finish("")?;
     let outcome = service.rebalance(&caller).await?;
     let status = if outcome.is_balanced { "balanced" } else { "balancing" };
-    Ok(json(StatusCode::OK, &Balance { status, nodes: nodes::all(&outcome.cluster) }))
+    Ok(json(StatusCode::OK, &Balance { status, nodes: nodes::describe_all(&outcome.cluster) }))
 }
 
 fn at_once(mut query: Query) -> Result<bool, Problem> {
     let at_once = query.boolean("at_once")?;
-    query.end("at_once")?;
+    query.finish("at_once")?;
     Ok(at_once)
 }
 

@@ -65,10 +65,10 @@ pub(crate) async fn dht(
     mut query: Query,
 ) -> Result<Response, Problem> {
     let detailed = query.boolean("detailed")?;
-    query.end("detailed")?;
+    query.finish("detailed")?;
     let (nodes, view) = if detailed {
         let cluster = service.cluster_snapshot(&caller).await;
-        (Some(nodes::all(&cluster)), cluster.view)
+        (Some(nodes::describe_all(&cluster)), cluster.view)
     } else {
         (None, service.metadata(&caller))
     };

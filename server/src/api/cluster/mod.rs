@@ -15,16 +15,16 @@ use serde::Serialize;
 use sprawl_core::cluster::metadata::{Partition, View};
 use utoipa::ToSchema;
 
-use self::nodes::NodeShown;
 use super::codec::query::NoQuery;
 use super::json;
 use crate::duration;
 use crate::problem::{Problem, ProblemDocument};
 use crate::service::cluster::{ClusterStatus, node_name};
 use crate::service::{Caller, Service};
+use nodes::NodeShown;
 
 /// Maximum number of partitions in each list of the response.
-const NAMED_MAX: usize = 100;
+const LISTED_MAX: usize = 100;
 
 /// The state of the cluster, as seen by the responding node.
 #[derive(Serialize, ToSchema)]
@@ -119,7 +119,7 @@ pub(super) async fn status(
         time: duration::rfc3339(control.time),
         clock_off: control.clock_off.map(|off| off.as_secs_f64()),
         metadata_version: view.version.0,
-        nodes: nodes::all(&cluster),
+        nodes: nodes::describe_all(&cluster),
         sessions: sessions.collect(),
         partitions: PartitionsShown::of(view),
     };
@@ -128,10 +128,10 @@ pub(super) async fn status(
 
 impl PartitionsShown {
     fn of(view: &View) -> Self {
-        let named = |is_one: fn(&View, &Partition) -> bool| {
-            let all: Vec<_> = view.partitions.values().filter(|one| is_one(view, one)).collect();
+        let named = |predicate: fn(&View, &Partition) -> bool| {
+            let all: Vec<_> = view.partitions.values().filter(|one| predicate(view, one)).collect();
             let name = |one: &&Arc<Partition>| format!("{}/{}", one.topic, one.number);
-            (all.len(), all.iter().take(NAMED_MAX).map(name).collect())
+            (all.len(), all.iter().take(LISTED_MAX).map(name).collect())
         };
         let (leaderless, leaderless_partitions) = named(View::is_leaderless);
         let (lost, lost_partitions) = named(View::is_lost);

@@ -69,15 +69,15 @@ pub(crate) fn incarnation(Incarnation { boot, counter }: Incarnation) -> String 
     format!("{}.{counter}", boot.0)
 }
 
-fn role(group: &RaftStatus, node: &Node) -> &'static str {
-    if group.leader == Some(node.id) {
+fn role(raft: &RaftStatus, node: &Node) -> &'static str {
+    if raft.leader == Some(node.id) {
         "leader"
-    } else if group.undecided.contains(&node.id) {
+    } else if raft.undecided.contains(&node.id) {
         // A membership change that adds or removes this voter is in progress.
         "learner"
-    } else if group.voters.contains(&node.id) {
+    } else if raft.voters.contains(&node.id) {
         "voter"
-    } else if group.learners.iter().any(|(id, _)| *id == node.id) {
+    } else if raft.learners.iter().any(|(id, _)| *id == node.id) {
         "learner"
     } else {
         "none"
@@ -93,22 +93,22 @@ fn leaving(how: Leaving) -> &'static str {
 }
 
 /// Describes all nodes, sorted by disk id.
-pub(crate) fn all(cluster: &ClusterSnapshot) -> Vec<NodeShown> {
-    let ClusterSnapshot { view, raft: group, membership } = cluster;
+pub(crate) fn describe_all(cluster: &ClusterSnapshot) -> Vec<NodeShown> {
+    let ClusterSnapshot { view, raft, membership } = cluster;
     let mut led: BTreeMap<DiskId, usize> = BTreeMap::new();
     for partition in view.partitions.values() {
         *led.entry(partition.leader).or_default() += 1;
     }
     let shown = |(disk, node): (&DiskId, &std::sync::Arc<Node>)| {
         let leads = led.get(disk).copied().unwrap_or_default();
-        one(view, group, &membership.members, (*disk, node), leads)
+        describe(view, raft, &membership.members, (*disk, node), leads)
     };
     view.nodes.iter().map(shown).collect()
 }
 
-fn one(
+fn describe(
     view: &View,
-    group: &RaftStatus,
+    raft: &RaftStatus,
     members: &Members,
     (disk, node): (DiskId, &Node),
     leads: usize,
@@ -125,7 +125,7 @@ fn one(
         state: member.map_or("unknown", |member| state(member.state())),
         down_since: node.down.map(duration::rfc3339),
         leaving: node.leaving.map(leaving),
-        role: role(group, node),
+        role: role(raft, node),
         partitions: view.partitions_held(disk),
         leads,
         busy: member.map(|member| busy(member.load)),

@@ -87,8 +87,8 @@ pub(crate) async fn status(
         partitions.damaged += usize::from(partition.damaged.is_some());
     }
     let identity = service.identity();
-    let (view, group) = (&cluster.view, &cluster.raft);
-    let leader = view.nodes.iter().find(|(_, node)| Some(node.id) == group.leader);
+    let (view, raft) = (&cluster.view, &cluster.raft);
+    let leader = view.nodes.iter().find(|(_, node)| Some(node.id) == raft.leader);
     let status = Status {
         node_id: service.node_id(),
         disk_id: identity.disk.to_string(),
@@ -98,7 +98,7 @@ pub(crate) async fn status(
         http_port: state.http_port,
         uptime: service.uptime().as_secs_f64(),
         cluster_id: view.cluster.map(|cluster| cluster.to_string()),
-        cluster_members: nodes::all(&cluster),
+        cluster_members: nodes::describe_all(&cluster),
         leader: leader.map(|(_, node)| node.name.clone()),
         is_leader: leader.is_some_and(|(disk, _)| *disk == identity.disk),
         metadata_version: view.version.0,

@@ -18,7 +18,7 @@ use crate::service::{Service, ServiceError};
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
 /// A request body, charged to its client's quota until it is dropped.
-pub(crate) struct Held {
+pub(crate) struct BufferedBody {
     pub(crate) bytes: Bytes,
     _share: Reservation,
 }
@@ -29,41 +29,43 @@ pub(crate) struct Held {
 ///
 /// 413 if it is too large, 415 if it is compressed, 408 on timeout, 429 if the client is over its
 /// quota, and 400 if the body is incomplete.
-pub(crate) async fn read(service: &Service, request: Request) -> Result<Held, Problem> {
+pub(crate) async fn read(service: &Service, request: Request) -> Result<BufferedBody, Problem> {
     let wait = service.limits().body_wait_max;
     let seconds = wait.as_secs();
-    tokio::time::timeout(wait, gather(service, request)).await.unwrap_or_else(|_| {
+    tokio::time::timeout(wait, buffer_body(service, request)).await.unwrap_or_else(|_| {
         let detail = format!("the request body did not arrive within {seconds} s");
         Err(Problem::new(Kind::TooSlow, detail))
     })
 }
 
-async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
+async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody, Problem> {
     let limit = service.limits().body_bytes_max;
     let quota = connection(request.extensions()).quota.clone();
-    let waits_for_leave = request.headers().contains_key(EXPECT);
-    let announced = request.headers().get(CONTENT_LENGTH);
-    let announced = announced.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let expects_continue = request.headers().contains_key(EXPECT);
+    let content_length = request.headers().get(CONTENT_LENGTH);
+    let content_length =
+        content_length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
     let encoding = request.headers().get(CONTENT_ENCODING);
     let encoding = encoding.filter(|one| !one.as_bytes().eq_ignore_ascii_case(b"identity"));
     let encoding = encoding.map(|one| String::from_utf8_lossy(one.as_bytes()).into_owned());
     let mut body = request.into_body();
-    if announced.is_some_and(|length| length > limit) {
-        if !waits_for_leave {
+    if content_length.is_some_and(|length| length > limit) {
+        if !expects_continue {
             discard(&mut body).await;
         }
         return Err(too_large(limit));
     }
     if let Some(encoding) = encoding {
-        if !waits_for_leave {
+        if !expects_continue {
             discard(&mut body).await;
         }
         let detail = format!(
-            "Content-Encoding '{encoding}' is not supported; send the body uncompressed, or put the compressed data in payload_base64"
+            "Content-Encoding '{encoding}' is not supported; send the body uncompressed, or put \
+             the compressed data in payload_base64"
         );
         return Err(Problem::new(Kind::Encoded, detail));
     }
-    let mut share = quota.reserve(0)?;
+    let mut reservation = quota.reserve(0)?;
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
     while let Some(frame) = body.frame().await {
@@ -74,7 +76,7 @@ async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
             discard(&mut body).await;
             return Err(too_large(limit));
         }
-        if !share.grow(part.len()) {
+        if !reservation.grow(part.len()) {
             discard(&mut body).await;
             return Err(ServiceError::OverQuota.into());
         }
@@ -84,14 +86,14 @@ async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
             continue;
         }
         if all.is_empty() {
-            all.reserve(announced.unwrap_or(2 * (first.len() + part.len())));
+            all.reserve(content_length.unwrap_or(2 * (first.len() + part.len())));
             all.extend_from_slice(&first);
             first = Bytes::new();
         }
         all.extend_from_slice(&part);
     }
     let bytes = if all.is_empty() { first } else { all.freeze() };
-    Ok(Held { bytes, _share: share })
+    Ok(BufferedBody { bytes, _share: reservation })
 }
 
 /// Charges a body that has already been received to the client's quota.
@@ -99,13 +101,19 @@ async fn gather(service: &Service, request: Request) -> Result<Held, Problem> {
 /// # Errors
 ///
 /// 429 if the client is over its quota.
-pub(crate) fn hold_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<Held, Problem> {
-    let share = quota.reserve(bytes.len())?;
-    Ok(Held { bytes, _share: share })
+pub(crate) fn charge_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<BufferedBody, Problem> {
+    let reservation = quota.reserve(bytes.len())?;
+    Ok(BufferedBody { bytes, _share: reservation })
 }
 
 fn too_large(limit: usize) -> Problem {
-    Problem::new(Kind::TooLarge, format!("the request body exceeds the limit of {limit} bytes; send less per request, or raise --body-max-size"))
+    Problem::new(
+        Kind::TooLarge,
+        format!(
+            "the request body exceeds the limit of {limit} bytes; send less per request, or \
+             raise --body-max-size"
+        ),
+    )
 }
 
 async fn discard(body: &mut Body) {

@@ -7,9 +7,9 @@ use serde::{Deserialize, Deserializer};
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// A JSON number that is an exact `u64`.
-pub(crate) struct Whole(pub(crate) u64);
+pub(crate) struct JsonInteger(pub(crate) u64);
 
-impl<'de> Deserialize<'de> for Whole {
+impl<'de> Deserialize<'de> for JsonInteger {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct Visitor;
         impl serde::de::Visitor<'_> for Visitor {
@@ -36,19 +36,19 @@ impl<'de> Deserialize<'de> for Whole {
 }
 
 /// Deserializes an optional integer. `null` gives `None`.
-pub(crate) fn whole<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
+pub(crate) fn optional<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
-    let Some(Whole(number)) = Option::deserialize(from)? else { return Ok(None) };
+    let Some(JsonInteger(number)) = Option::deserialize(from)? else { return Ok(None) };
     let fits = T::try_from(number).map(Some);
     fits.map_err(|_| D::Error::custom(format!("{number} is too large")))
 }
 
 /// Deserializes an integer so that `null` (`Some(None)`) differs from an omitted field (`None`).
-pub(crate) fn whole_or_null<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
+pub(crate) fn nullable<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Option<T>>, D::Error> {
-    whole(from).map(Some)
+    optional(from).map(Some)
 }
 
 #[cfg(test)]
@@ -56,11 +56,11 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Option<Option<u32>> {
-        whole(&mut serde_json::Deserializer::from_str(text)).ok()
+        optional(&mut serde_json::Deserializer::from_str(text)).ok()
     }
 
     #[test]
-    fn a_whole_number_is_one_however_it_is_written() {
+    fn integers_parse_in_any_json_notation() {
         for (text, number) in [("6", Some(6)), ("6.0", Some(6)), ("60e-1", Some(6)), ("null", None)]
         {
             assert_eq!(read(text), Some(number), "{text}");

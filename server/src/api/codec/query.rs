@@ -18,21 +18,23 @@ pub(crate) const MESSAGES_DEFAULT: usize = 100;
 const PARAMETERS_MAX: usize = 64;
 
 /// The percent-decoded value of a route's only path parameter.
-pub(crate) struct Named(pub(crate) String);
+pub(crate) struct PathParam(pub(crate) String);
 
-impl<S: Send + Sync> FromRequestParts<S> for Named {
+impl<S: Send + Sync> FromRequestParts<S> for PathParam {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        let params = RawPathParams::from_request_parts(parts, state).await.map_err(|_| {
-            Problem::new(Kind::Malformed, "the percent-decoded path is not UTF-8")
-        })?;
+        let params = RawPathParams::from_request_parts(parts, state)
+            .await
+            .map_err(|_| Problem::new(Kind::Malformed, "the percent-decoded path is not UTF-8"))?;
         let named = params.iter().next().map(|(_, value)| value.to_owned());
-        named.map(Self).ok_or_else(|| Problem::new(Kind::NoEndpoint, "the path has no resource name"))
+        named
+            .map(Self)
+            .ok_or_else(|| Problem::new(Kind::NoEndpoint, "the path has no resource name"))
     }
 }
 
-impl Named {
+impl PathParam {
     /// Parses the parameter as a name or id.
     ///
     /// # Errors
@@ -78,7 +80,7 @@ impl<S: Send + Sync> FromRequestParts<S> for NoQuery {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        Query::from_request_parts(parts, state).await?.end("")?;
+        Query::from_request_parts(parts, state).await?.finish("")?;
         Ok(Self)
     }
 }
@@ -113,7 +115,8 @@ impl Query {
     ) -> Result<Option<T>, Problem> {
         let Some(value) = self.take(name) else { return Ok(None) };
         let number = value.parse().map_err(|_| {
-            let detail = format!("{name}: '{value}' is not a non-negative integer, or is too large");
+            let detail =
+                format!("{name}: '{value}' is not a non-negative integer, or is too large");
             Problem::new(Kind::Malformed, detail)
         })?;
         Ok(Some(number))
@@ -124,7 +127,7 @@ impl Query {
     /// # Errors
     ///
     /// 400 if the value is not a number; 422 if it exceeds the largest offset.
-    pub(crate) fn position(&mut self, name: &str) -> Result<Option<Offset>, Problem> {
+    pub(crate) fn offset(&mut self, name: &str) -> Result<Option<Offset>, Problem> {
         let offset = self.optional::<u64>(name)?.map(Offset::try_from).transpose();
         offset.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
     }
@@ -166,7 +169,7 @@ impl Query {
     /// # Errors
     ///
     /// 422, which names the first of them.
-    pub(crate) fn alone(self, with: &str, known: &str) -> Result<(), Problem> {
+    pub(crate) fn finish_exclusive(self, with: &str, known: &str) -> Result<(), Problem> {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
         let detail = format!("{name}: cannot be used with '{with}'; allowed parameters: {known}");
         Err(Problem::new(Kind::Impossible, detail))
@@ -177,7 +180,7 @@ impl Query {
     /// # Errors
     ///
     /// 400, which names the first of them.
-    pub(crate) fn end(self, known: &str) -> Result<(), Problem> {
+    pub(crate) fn finish(self, known: &str) -> Result<(), Problem> {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
         let known = if known.is_empty() { "none" } else { known };
         let detail = format!("unknown query parameter '{name}'; supported parameters: {known}");

@@ -10,7 +10,7 @@ use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use super::publish::{Published, outcome};
 use super::submission;
 use super::submission::Publish;
-use crate::api::codec::body::Held;
+use crate::api::codec::body::BufferedBody;
 use crate::api::codec::query::Query;
 use crate::api::codec::{body, decode};
 use crate::problem::{Kind, Problem, ProblemDocument, Stored};
@@ -18,7 +18,7 @@ use crate::service::admission::Permit;
 use crate::service::{Caller, Service};
 
 /// Approximate size of one result, for preallocating the response.
-const ANSWER_BYTES: usize = 192;
+const RESULT_BYTES: usize = 192;
 
 /// The result of publishing one message.
 type Outcome = Result<Published, Problem>;
@@ -29,11 +29,14 @@ type Outcome = Result<Published, Problem>;
 #[utoipa::path(
     post, path = "/publish/batch", tag = "messages",
     request_body(content = Vec<Publish>, description =
-        "Up to 10,000 messages, as a JSON array or as consecutive JSON objects (NDJSON or indented)"),
+        "Up to 10,000 messages, as a JSON array or as consecutive JSON objects (NDJSON or \
+         indented)"),
     responses(
-        (status = 200, description = "All messages were stored. One result per message, in request order",
+        (status = 200, description = "All messages were stored. One result per message, in \
+             request order",
             body = Vec<Published>),
-        (status = 207, description = "Some messages failed. One result or problem document per message, in request order",
+        (status = 207, description = "Some messages failed. One result or problem document per \
+             message, in request order",
             body = Vec<serde_json::Value>),
         (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
         (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
@@ -45,36 +48,37 @@ pub(crate) async fn publish_batch(
     query: Result<Query, Problem>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let whole = |problem: Problem| problem.of_publish(None, Stored::No);
-    query.and_then(|query| query.end("")).map_err(whole)?;
-    let held = body::read(&service, request).await.map_err(whole)?;
-    let permit = service.admit(&caller, held.bytes.len()).await;
-    let permit = permit.map_err(Problem::from).map_err(whole)?;
-    let parts = decode::split_batch(&held.bytes, BATCH_ITEMS_MAX).map_err(whole)?;
-    let outcomes = store(&service, &caller, &permit, &held, &parts).await.map_err(whole)?;
-    Ok(answer(&outcomes))
+    let reject_batch = |problem: Problem| problem.of_publish(None, Stored::No);
+    query.and_then(|query| query.finish("")).map_err(reject_batch)?;
+    let buffered = body::read(&service, request).await.map_err(reject_batch)?;
+    let permit = service.admit(&caller, buffered.bytes.len()).await;
+    let permit = permit.map_err(Problem::from).map_err(reject_batch)?;
+    let parts = decode::split_batch(&buffered.bytes, BATCH_ITEMS_MAX).map_err(reject_batch)?;
+    let outcomes =
+        publish_all(&service, &caller, &permit, &buffered, &parts).await.map_err(reject_batch)?;
+    Ok(batch_response(&outcomes))
 }
 
 /// Publishes the messages that parse. The others get their parse error as their outcome.
-async fn store(
+async fn publish_all(
     service: &Service,
     caller: &Caller,
     permit: &Permit,
-    held: &Held,
+    buffered: &BufferedBody,
     parts: &[&[u8]],
 ) -> Result<Vec<Outcome>, Problem> {
     let mut outcomes: Vec<Option<Outcome>> = Vec::with_capacity(parts.len());
-    let mut asked: Vec<usize> = Vec::with_capacity(parts.len());
+    let mut submitted: Vec<usize> = Vec::with_capacity(parts.len());
     let mut items = Vec::with_capacity(parts.len());
     for (at, json) in parts.iter().enumerate() {
-        match submission::read(service, caller, &held.bytes, json) {
+        match submission::parse(service, caller, &buffered.bytes, json) {
             Ok(item) => {
-                asked.push(at);
+                submitted.push(at);
                 items.push(item);
                 outcomes.push(None);
             }
             Err(problem) => {
-                let id = submission::id_of(json, service);
+                let id = submission::rejected_id(json, service);
                 let problem = match problem.kind() {
                     Kind::Malformed => problem.about(&format!("message {}", at + 1)),
                     _ => problem,
@@ -84,15 +88,15 @@ async fn store(
         }
     }
     let responses = service.publish_batch(permit, items).await?;
-    for (at, response) in asked.into_iter().zip(responses) {
+    for (at, response) in submitted.into_iter().zip(responses) {
         outcomes[at] = Some(outcome(response));
     }
     Ok(outcomes.into_iter().map(|one| one.expect("every message has an outcome")).collect())
 }
 
 /// Serializes all outcomes into one JSON array, without building an intermediate value.
-fn answer(outcomes: &[Outcome]) -> Response {
-    let mut written = Vec::with_capacity(outcomes.len() * ANSWER_BYTES);
+fn batch_response(outcomes: &[Outcome]) -> Response {
+    let mut written = Vec::with_capacity(outcomes.len() * RESULT_BYTES);
     let mut all_stored = true;
     written.push(b'[');
     for (at, one) in outcomes.iter().enumerate() {

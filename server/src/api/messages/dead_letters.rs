@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::ids::TopicName;
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{Named, NoQuery};
+use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, integer, schema};
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
@@ -18,7 +18,7 @@ use crate::service::{Caller, Service};
 #[serde(deny_unknown_fields)]
 pub(crate) struct Redrive {
     /// Maximum number of messages to redrive, oldest first, from 1 to 1000. Defaults to 100.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 1000)]
     max: Option<usize>,
 }
@@ -51,16 +51,16 @@ pub(crate) struct Redriven {
 pub(crate) async fn redrive(
     State(service): State<Service>,
     caller: Caller,
-    topic: Named,
+    topic: PathParam,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let topic: TopicName = topic.parse()?;
-    let held = body::read(&service, request).await?;
-    let asked = match held.bytes.iter().all(u8::is_ascii_whitespace) {
+    let buffered = body::read(&service, request).await?;
+    let params = match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
         true => Redrive { max: None },
-        false => crate::api::codec::decode::parse(&held.bytes)?,
+        false => crate::api::codec::decode::parse(&buffered.bytes)?,
     };
-    let outcome = service.redrive(&caller, &topic, asked.max.unwrap_or(100)).await?;
+    let outcome = service.redrive(&caller, &topic, params.max.unwrap_or(100)).await?;
     Ok(json(StatusCode::OK, &Redriven { redriven: outcome.redriven, left: outcome.remaining }))
 }

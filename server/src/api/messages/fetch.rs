@@ -8,11 +8,11 @@ use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{MessageId, Offset, TopicName};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{Named, Query};
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::schema;
 use crate::api::json;
 use crate::duration;
-use crate::duration::BadMoment;
+use crate::duration::InvalidTime;
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::service::fetch::FetchRequest;
@@ -44,11 +44,14 @@ pub(crate) struct Messages {
         ("offset" = inline(Option<schema::Position>), Query,
             description = "First offset to read. Defaults to 0"),
         ("partition_id" = inline(Option<schema::Position>), Query,
-            description = "The `partition_id` of the previous response. The request fails with 409 if the topic has been re-created since"),
+            description = "The `partition_id` of the previous response. The request fails with \
+                 409 if the topic has been re-created since"),
         ("at" = Option<String>, Query, format = DateTime,
-            description = "Start at the first message stored at or after this time, instead of at an offset"),
+            description = "Start at the first message stored at or after this time, instead of \
+                 at an offset"),
         ("id" = inline(Option<schema::Id>), Query,
-            description = "Return only the message with this id, if it is still in the partition's deduplication window"),
+            description = "Return only the message with this id, if it is still in the partition's \
+                 deduplication window"),
         ("max" = Option<usize>, Query, minimum = 1, maximum = 1000,
             description = "Maximum number of messages, from 1 to 1000. Defaults to 100"),
         ("wait" = inline(Option<schema::SpanText>), Query,
@@ -66,23 +69,26 @@ pub(crate) struct Messages {
 pub(crate) async fn fetch(
     State(service): State<Service>,
     caller: Caller,
-    topic: Named,
+    topic: PathParam,
     mut query: Query,
 ) -> Result<Response, Problem> {
     let topic: TopicName = topic.parse()?;
     if let Some(id) = query.take("id") {
         let partition = query.optional("partition")?;
-        query.alone("id", "id, partition")?;
+        query.finish_exclusive("id", "id, partition")?;
         let id: MessageId =
             id.parse().map_err(|error| Problem::new(Kind::Impossible, format!("id: {error}")))?;
-        return page(&topic, &service.find_message(&caller, &topic, &id, partition).await?);
+        return page_response(
+            &topic,
+            &service.find_message(&caller, &topic, &id, partition).await?,
+        );
     }
     let partition = query.number("partition", 0)?;
-    let from = match (query.take("at"), query.position("offset")?) {
+    let from = match (query.take("at"), query.offset("offset")?) {
         (Some(at), None) => {
-            let moment = duration::moment(&at);
+            let moment = duration::parse_time(&at);
             let malformed =
-                |error: BadMoment| Problem::new(Kind::Malformed, format!("at: {error}"));
+                |error: InvalidTime| Problem::new(Kind::Malformed, format!("at: {error}"));
             FetchFrom::Time(moment.map_err(malformed)?)
         }
         (None, offset) => FetchFrom::Offset(offset.unwrap_or(Offset(0))),
@@ -93,15 +99,15 @@ pub(crate) async fn fetch(
     };
     let partition_id: Option<u64> = query.optional("partition_id")?;
     let (count_max, wait) = (query.max()?, query.wait()?);
-    query.end("partition, offset, at, id, max, wait, partition_id")?;
+    query.finish("partition, offset, at, id, max, wait, partition_id")?;
     let request =
         FetchRequest { topic: topic.clone(), partition, from, partition_id, count_max, wait };
-    page(&topic, &service.fetch(&caller, request).await?)
+    page_response(&topic, &service.fetch(&caller, request).await?)
 }
 
-fn page(topic: &TopicName, page: &Page) -> Result<Response, Problem> {
+fn page_response(topic: &TopicName, page: &Page) -> Result<Response, Problem> {
     let messages = page.records.iter().map(|record| Message::of(topic, page.partition, record));
-    let messages = messages.collect::<Result<_, _>>().map_err(damaged)?;
+    let messages = messages.collect::<Result<_, _>>().map_err(corrupt_entry)?;
     let (next_offset, end_offset, start_offset) = (page.next.0, page.end.0, page.start.0);
     let (partition, partition_id) = (page.partition, page.partition_id.0);
     let shown =
@@ -110,6 +116,6 @@ fn page(topic: &TopicName, page: &Page) -> Result<Response, Problem> {
 }
 
 /// Returns the problem for an entry that has a valid checksum but does not decode as a message.
-pub(crate) fn damaged(error: sprawl_core::broker::log::BadEntry) -> Problem {
+pub(crate) fn corrupt_entry(error: sprawl_core::broker::log::BadEntry) -> Problem {
     ServiceError::from(error).into()
 }

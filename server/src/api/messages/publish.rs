@@ -13,8 +13,8 @@ use utoipa::ToSchema;
 
 use super::submission;
 use super::submission::Publish;
-use crate::api::codec::body::Held;
-use crate::api::codec::query::{Named, Query};
+use crate::api::codec::body::BufferedBody;
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{body, schema};
 use crate::api::json;
 use crate::duration;
@@ -60,9 +60,9 @@ pub(crate) async fn publish(
     query: Result<Query, Problem>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    query.and_then(|query| query.end("")).map_err(not_stored)?;
-    let held = body::read(&service, request).await.map_err(not_stored)?;
-    Ok(json(StatusCode::OK, &store(&service, &caller, &held).await?))
+    query.and_then(|query| query.finish("")).map_err(not_stored)?;
+    let buffered = body::read(&service, request).await.map_err(not_stored)?;
+    Ok(json(StatusCode::OK, &publish_json(&service, &caller, &buffered).await?))
 }
 
 /// Marks a problem as a publish that was rejected before its id was known.
@@ -71,28 +71,28 @@ fn not_stored(problem: Problem) -> Problem {
 }
 
 /// Parses and publishes a JSON message, from HTTP or a WebSocket.
-pub(crate) async fn store(
+pub(crate) async fn publish_json(
     service: &Service,
     caller: &Caller,
-    held: &Held,
+    buffered: &BufferedBody,
 ) -> Result<Published, Problem> {
-    store_after(service, caller, held, async {}).await
+    publish_json_after(service, caller, buffered, async {}).await
 }
 
 /// Like `publish_json`, but enqueues the message only in the poll in which `turn` completes.
-pub(crate) async fn store_after(
+pub(crate) async fn publish_json_after(
     service: &Service,
     caller: &Caller,
-    held: &Held,
+    buffered: &BufferedBody,
     turn: impl Future<Output = ()>,
 ) -> Result<Published, Problem> {
-    let body = &held.bytes;
+    let body = &buffered.bytes;
     let permit = service.admit(caller, body.len()).await;
     turn.await;
-    let refused =
-        |problem: Problem| problem.of_publish(submission::id_of(body, service), Stored::No);
-    let permit = permit.map_err(Problem::from).map_err(refused)?;
-    let message = submission::read(service, caller, body, body).map_err(refused)?;
+    let reject =
+        |problem: Problem| problem.of_publish(submission::rejected_id(body, service), Stored::No);
+    let permit = permit.map_err(Problem::from).map_err(reject)?;
+    let message = submission::parse(service, caller, body, body).map_err(reject)?;
     outcome(service.publish(&permit, message).await)
 }
 
@@ -101,13 +101,13 @@ pub(crate) fn outcome(
     PublishOutcome { id, topic, result }: PublishOutcome,
 ) -> Result<Published, Problem> {
     match result {
-        Ok(place) => Ok(Published {
+        Ok(receipt) => Ok(Published {
             status: "published",
             id,
             topic,
-            partition: place.partition,
-            offset: place.offset.0,
-            duplicate: place.duplicate,
+            partition: receipt.partition,
+            offset: receipt.offset.0,
+            duplicate: receipt.duplicate,
             stored: Stored::Yes,
         }),
         Err(error) => {
@@ -122,7 +122,8 @@ pub(crate) fn outcome(
     post, path = "/topics/{topic}/messages", tag = "messages",
     params(
         ("topic" = inline(schema::Name), Path,
-            description = "Topic name. A missing topic is created, unless auto-creation is disabled"),
+            description = "Topic name. A missing topic is created, unless auto-creation is \
+                 disabled"),
         ("Sprawl-Id" = inline(Option<schema::Id>), Header, description = "Message id, used for deduplication"),
         ("Sprawl-Key" = Option<String>, Header, description = "Message key"),
         ("Sprawl-Ttl" = inline(Option<schema::SpanText>), Header, description = "Time to live"),
@@ -148,88 +149,96 @@ pub(crate) fn outcome(
 pub(crate) async fn publish_raw(
     State(service): State<Service>,
     caller: Caller,
-    topic: Result<Named, Problem>,
+    topic: Result<PathParam, Problem>,
     query: Result<Query, Problem>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let headers = request.headers().clone();
-    let given = text_of(&headers, "sprawl-id").map_err(not_stored)?;
-    let refused = |problem: Problem| problem.of_publish(given.clone(), Stored::No);
-    let topic = topic.map_err(refused)?;
-    query.and_then(|query| query.end("")).map_err(refused)?;
-    let held = body::read(&service, request).await.map_err(refused)?;
-    let permit = service.admit(&caller, held.bytes.len()).await;
-    let permit = permit.map_err(Problem::from).map_err(refused)?;
-    let message = described(&headers).map_err(refused)?;
-    let (topic, id, payload) = (topic.0, given.clone(), held.bytes.clone());
+    let client_id = header_value(&headers, "sprawl-id").map_err(not_stored)?;
+    let reject = |problem: Problem| problem.of_publish(client_id.clone(), Stored::No);
+    let topic = topic.map_err(reject)?;
+    query.and_then(|query| query.finish("")).map_err(reject)?;
+    let buffered = body::read(&service, request).await.map_err(reject)?;
+    let permit = service.admit(&caller, buffered.bytes.len()).await;
+    let permit = permit.map_err(Problem::from).map_err(reject)?;
+    let message = parse_headers(&headers).map_err(reject)?;
+    let (topic, id, payload) = (topic.0, client_id.clone(), buffered.bytes.clone());
     let message = service.prepare(&caller, NewMessage { topic, id, payload, ..message });
-    let message = message.map_err(Problem::from).map_err(refused)?;
+    let message = message.map_err(Problem::from).map_err(reject)?;
     Ok(json(StatusCode::OK, &outcome(service.publish(&permit, message).await)?))
 }
 
 /// Returns the value of a header that may appear at most once.
-fn text_of(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
+fn header_value(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
     let text = |value: &HeaderValue| {
-        std::str::from_utf8(value.as_bytes())
-            .map(str::to_owned)
-            .map_err(|_| Problem::new(Kind::Malformed, format!("{name}: the header value is not UTF-8")))
+        std::str::from_utf8(value.as_bytes()).map(str::to_owned).map_err(|_| {
+            Problem::new(Kind::Malformed, format!("{name}: the header value is not UTF-8"))
+        })
     };
     let mut all = headers.get_all(name).iter();
     let first = all.next().map(text).transpose()?;
     if all.next().is_some() {
-        return Err(Problem::new(Kind::Malformed, format!("{name}: the header appears more than once")));
+        return Err(Problem::new(
+            Kind::Malformed,
+            format!("{name}: the header appears more than once"),
+        ));
     }
     Ok(first)
 }
 
 /// Reads the message attributes from the `Sprawl-*` headers. `Sprawl-Header-*` become message
 /// headers, and any other unknown `Sprawl-*` header is an error.
-fn described(headers: &HeaderMap) -> Result<NewMessage, Problem> {
+fn parse_headers(headers: &HeaderMap) -> Result<NewMessage, Problem> {
     let mut message = NewMessage::default();
     for name in headers.keys() {
         let Some(field) = name.as_str().strip_prefix("sprawl-") else { continue };
-        let value = text_of(headers, name.as_str())?.unwrap_or_default();
+        let value = header_value(headers, name.as_str())?.unwrap_or_default();
         match field {
             "id" => {}
             "key" => message.key = Some(value),
-            "ttl" => message.ttl = Some(span(name, &value)?),
-            "delay" => message.delay = span(name, &value)?,
-            "priority" => message.priority = Some(priority(name, &value)?),
+            "ttl" => message.ttl = Some(parse_duration(name, &value)?),
+            "delay" => message.delay = parse_duration(name, &value)?,
+            "priority" => message.priority = Some(parse_priority(name, &value)?),
             "producer" => message.producer = Some(value),
-            "sequence" => message.sequence = Some(number(name, &value)?),
-            "expected-offset" => message.expected_offset = Some(expected(name, &value)?.0),
+            "sequence" => message.sequence = Some(parse_number(name, &value)?),
+            "expected-offset" => {
+                message.expected_offset = Some(parse_expected_offset(name, &value)?.0)
+            }
             other => match other.strip_prefix("header-").filter(|name| !name.is_empty()) {
                 Some(name) => message.headers.push((name.to_owned(), value)),
                 None => {
-                    let detail = format!("unknown header '{name}'; for a message header, use the prefix Sprawl-Header-");
+                    let detail = format!(
+                        "unknown header '{name}'; for a message header, use the prefix \
+                         Sprawl-Header-"
+                    );
                     return Err(Problem::new(Kind::Malformed, detail));
                 }
             },
         }
     }
-    message.content_type = text_of(headers, CONTENT_TYPE.as_str())?;
+    message.content_type = header_value(headers, CONTENT_TYPE.as_str())?;
     // Errors in these headers are reported before an invalid id.
     parse_sequence(message.producer.as_deref(), message.sequence)?;
     Ok(message)
 }
 
-fn span(name: &HeaderName, value: &str) -> Result<Duration, Problem> {
+fn parse_duration(name: &HeaderName, value: &str) -> Result<Duration, Problem> {
     duration::parse(value)
         .map_err(|error| Problem::new(Kind::Malformed, format!("{name}: {error}")))
 }
 
-fn number(name: &HeaderName, value: &str) -> Result<u64, Problem> {
+fn parse_number(name: &HeaderName, value: &str) -> Result<u64, Problem> {
     value.parse().map_err(|_| {
         let detail = format!("{name}: '{value}' is not a non-negative integer, or is too large");
         Problem::new(Kind::Malformed, detail)
     })
 }
 
-fn expected(name: &HeaderName, value: &str) -> Result<Offset, Problem> {
-    let offset = Offset::try_from(number(name, value)?);
+fn parse_expected_offset(name: &HeaderName, value: &str) -> Result<Offset, Problem> {
+    let offset = Offset::try_from(parse_number(name, value)?);
     offset.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
 }
 
-fn priority(name: &HeaderName, value: &str) -> Result<u64, Problem> {
-    Ok(parse_priority(number(name, value)?)?.number().into())
+fn parse_priority(name: &HeaderName, value: &str) -> Result<u64, Problem> {
+    Ok(parse_priority(parse_number(name, value)?)?.number().into())
 }

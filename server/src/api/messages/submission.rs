@@ -59,7 +59,7 @@ pub(crate) struct Publish<'a> {
     #[schema(value_type = Option<schema::Span>, inline)]
     delay: Option<Span>,
     /// Delivery priority for subscriptions, from 0 to 9. Defaults to 4.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 0, maximum = 9)]
     priority: Option<u64>,
     /// Producer name, chosen by the client. Requires `sequence`.
@@ -68,12 +68,12 @@ pub(crate) struct Publish<'a> {
     producer: Option<String>,
     /// The producer's sequence number, which must increase. A repeated number is treated as a
     /// duplicate. Requires `producer`.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(value_type = Option<schema::Position>, inline)]
     sequence: Option<u64>,
     /// Stores the message only at this offset. Fails with 409 if the partition's next offset
     /// differs.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(value_type = Option<schema::Position>, inline)]
     expected_offset: Option<u64>,
 }
@@ -83,13 +83,13 @@ fn given<'de: 'a, 'a, D: Deserializer<'de>>(from: D) -> Result<Option<&'a RawVal
     <&RawValue>::deserialize(from).map(Some)
 }
 
-fn impossible(field: &str, why: &dyn Display) -> Problem {
+fn invalid_field(field: &str, why: &dyn Display) -> Problem {
     Problem::new(Kind::Impossible, format!("{field}: {why}"))
 }
 
 /// Parses the message in `json`, which must be a slice of `body`. A payload that needs no
 /// unescaping shares the buffer of `body`.
-pub(crate) fn read(
+pub(crate) fn parse(
     service: &Service,
     caller: &Caller,
     body: &Bytes,
@@ -97,8 +97,8 @@ pub(crate) fn read(
 ) -> Result<PreparedMessage, Problem> {
     let publish: Publish<'_> = decode::parse_with_raw_fields(json, &["payload", "payload_base64"])?;
     let payload = match (publish.payload, publish.payload_base64) {
-        (Some(value), None) => text(body, value)?,
-        (None, Some(value)) => decoded(value)?,
+        (Some(value), None) => json_payload(body, value)?,
+        (None, Some(value)) => base64_payload(value)?,
         (Some(_), Some(_)) => {
             let detail = "payload and payload_base64 cannot be used together";
             return Err(Problem::new(Kind::Impossible, detail));
@@ -129,7 +129,7 @@ pub(crate) fn read(
 
 /// Returns the bytes of a JSON payload: the content of a string, or the JSON text of any other
 /// value. Copies only if it has to unescape.
-fn text(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
+fn json_payload(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
     let raw = value.get();
     let Some(inner) = raw.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
         return Ok(body.slice_ref(raw.as_bytes()));
@@ -143,7 +143,7 @@ fn text(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
     Ok(Bytes::from(unescaped))
 }
 
-fn decoded(value: &RawValue) -> Result<Bytes, Problem> {
+fn base64_payload(value: &RawValue) -> Result<Bytes, Problem> {
     let mut text = decode::string(value)
         .ok_or_else(|| Problem::new(Kind::Malformed, "payload_base64: must be a string"))?;
     let bytes = STANDARD.decode(&text).or_else(|_| {
@@ -158,17 +158,18 @@ fn decoded(value: &RawValue) -> Result<Bytes, Problem> {
     });
     let bytes = bytes.map_err(|error| match error {
         base64::DecodeError::InvalidByte(_, byte) => {
-            let why = format!("the value is not base64: unexpected character '{}'", byte.escape_ascii());
-            impossible("payload_base64", &why)
+            let why =
+                format!("the value is not base64: unexpected character '{}'", byte.escape_ascii());
+            invalid_field("payload_base64", &why)
         }
-        _ => impossible("payload_base64", &"the value is not base64, or is truncated"),
+        _ => invalid_field("payload_base64", &"the value is not base64, or is truncated"),
     })?;
     Ok(Bytes::from(bytes))
 }
 
 /// Returns the id to report for a rejected message: the client's if it can be read, a generated one
 /// for a valid object without an id, and otherwise `None`.
-pub(crate) fn id_of(json: &[u8], service: &Service) -> Option<String> {
+pub(crate) fn rejected_id(json: &[u8], service: &Service) -> Option<String> {
     let (id, is_object) = decode::message_id(json);
     let id = id.filter(|id| id.len() <= MESSAGE_ID_BYTES_MAX);
     id.or_else(|| is_object.then(|| service.generate_id()))
@@ -181,7 +182,7 @@ mod tests {
     fn payload(json: &'static str) -> Option<Bytes> {
         let body = Bytes::from_static(json.as_bytes());
         let publish: Publish<'_> = serde_json::from_slice(&body).expect("a publish");
-        publish.payload.map(|value| text(&body, value).expect("a payload"))
+        publish.payload.map(|value| json_payload(&body, value).expect("a payload"))
     }
 
     #[test]
@@ -201,8 +202,8 @@ mod tests {
     }
 
     #[test]
-    fn base64_is_read_as_tools_write_it() {
-        let decode = |json: &str| decoded(serde_json::from_str(json).expect("JSON"));
+    fn common_base64_variants_are_accepted() {
+        let decode = |json: &str| base64_payload(serde_json::from_str(json).expect("JSON"));
         for json in [r#""+/8=""#, r#""+/\r\n8=\n""#, r#""+/8""#, r#""-_8=""#, r#""-_8""#] {
             assert_eq!(decode(json), Ok(Bytes::from_static(b"\xfb\xff")), "{json}");
         }
@@ -215,7 +216,7 @@ mod tests {
     fn a_plain_payload_is_a_slice_of_the_body() {
         let body = Bytes::from_static(br#"{"topic":"t","payload":"plain"}"#);
         let publish: Publish<'_> = serde_json::from_slice(&body).expect("a publish");
-        let payload = text(&body, publish.payload.expect("a payload")).expect("text");
+        let payload = json_payload(&body, publish.payload.expect("a payload")).expect("text");
         assert!(body.as_ptr_range().contains(&payload.as_ptr()));
     }
 }

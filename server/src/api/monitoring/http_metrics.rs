@@ -18,28 +18,28 @@ const BUCKETS: [f64; 12] =
 /// Request counts and latencies. Labels are the router's route patterns, so their number is
 /// bounded.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(Mutex<Answered>);
+pub(crate) struct HttpMetrics(Mutex<RouteStats>);
 
 #[derive(Debug, Default)]
-struct Answered {
+struct RouteStats {
     counts: BTreeMap<(String, u16), u64>,
-    times: BTreeMap<String, Histogram>,
+    latencies: BTreeMap<String, Histogram>,
 }
 
-impl Traffic {
+impl HttpMetrics {
     /// Records one response.
-    pub(crate) fn count(&self, route: &str, status: u16, took: Duration) {
-        let mut answered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *answered.counts.entry((route.to_owned(), status)).or_default() += 1;
-        let times = answered.times.entry(route.to_owned());
-        times.or_insert_with(|| Histogram::new(BUCKETS)).observe(took.as_secs_f64());
+    pub(crate) fn record(&self, route: &str, status: u16, latency: Duration) {
+        let mut stats = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *stats.counts.entry((route.to_owned(), status)).or_default() += 1;
+        let times = stats.latencies.entry(route.to_owned());
+        times.or_insert_with(|| Histogram::new(BUCKETS)).observe(latency.as_secs_f64());
     }
 
     /// Returns response counts by status class (the first digit of the status).
-    pub(crate) fn classes(&self) -> BTreeMap<u16, u64> {
-        let answered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn counts_by_class(&self) -> BTreeMap<u16, u64> {
+        let stats = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut classes = BTreeMap::new();
-        for ((_, status), count) in &answered.counts {
+        for ((_, status), count) in &stats.counts {
             *classes.entry(status / 100).or_default() += count;
         }
         classes
@@ -47,11 +47,11 @@ impl Traffic {
 
     /// Writes the metrics in Prometheus format.
     pub(crate) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let answered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let stats = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let help = "HTTP requests served, by route and status";
         let name = "sprawl_http_requests";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for ((route, status), count) in &answered.counts {
+        for ((route, status), count) in &stats.counts {
             let labels = [("route", route.as_str()), ("status", &status.to_string())];
             let member: MetricEncoder = family.encode_family(&labels)?;
             ConstCounter::new(*count).encode(member)?;
@@ -59,7 +59,7 @@ impl Traffic {
         let help = "Time from receiving the request headers to the response, by route";
         let name = "sprawl_http_request_duration_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        for (route, times) in &answered.times {
+        for (route, times) in &stats.latencies {
             times.encode(family.encode_family(&[("route", route.as_str())])?)?;
         }
         Ok(())
@@ -70,14 +70,14 @@ impl Traffic {
 #[derive(Debug)]
 pub(crate) struct Scrape<T>(pub(crate) T);
 
-impl<T: Figures> Collector for Scrape<T> {
+impl<T: MetricSource> Collector for Scrape<T> {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         self.0.write(&mut encoder)
     }
 }
 
 /// A set of metrics that can be written in Prometheus format.
-pub(crate) trait Figures: fmt::Debug + Send + Sync + 'static {
+pub(crate) trait MetricSource: fmt::Debug + Send + Sync + 'static {
     /// Writes all metrics.
     fn write(&self, encoder: &mut DescriptorEncoder) -> fmt::Result;
 }

@@ -30,7 +30,9 @@ const PROBLEM: &str = "ProblemDocument";
 #[openapi(
     info(
         title = "Sprawl",
-        description = "Sprawl is a self-hosted publish/subscribe broker. Publish, read, subscribe and acknowledge over plain HTTP. Errors are returned as problem documents (RFC 9457).",
+        description = "Sprawl is a self-hosted publish/subscribe broker. Publish, read, \
+             subscribe and acknowledge over plain HTTP. Errors are returned as problem documents \
+             (RFC 9457).",
     ),
     paths(
         index::index,
@@ -78,35 +80,35 @@ const PROBLEM: &str = "ProblemDocument";
         metrics::metrics,
         openapi,
     ),
-    modifiers(&Failures)
+    modifiers(&CommonRules)
 )]
 struct Api;
 
 /// Applies the rules common to all operations: unique ids, non-null parameters, required bodies, a
 /// 4XX response, and the media type of problem documents.
-struct Failures;
+struct CommonRules;
 
-impl Modify for Failures {
+impl Modify for CommonRules {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
-        name_apart(document);
+        deduplicate_operation_ids(document);
         let items = document.paths.paths.values_mut();
         let operations = items.flat_map(|item| {
             [&mut item.get, &mut item.put, &mut item.post, &mut item.patch, &mut item.delete]
         });
         for operation in operations.flatten() {
             for parameter in operation.parameters.iter_mut().flatten() {
-                parameter.schema = parameter.schema.take().map(never_null);
+                parameter.schema = parameter.schema.take().map(remove_null);
             }
             // Only the body of a redrive is optional.
             if let Some(body) = &mut operation.request_body {
-                let optional = body.content.values().any(|content| refers(content, "Redrive"));
+                let optional = body.content.values().any(|content| refers_to(content, "Redrive"));
                 body.required = Some(if optional { Required::False } else { Required::True });
             }
             let responses = &mut operation.responses.responses;
-            responses.entry("4XX".to_owned()).or_insert_with(|| RefOr::T(refused()));
+            responses.entry("4XX".to_owned()).or_insert_with(|| RefOr::T(client_error_response()));
             for response in responses.values_mut() {
                 if let RefOr::T(response) = response {
-                    say_problem(response);
+                    set_problem_media_type(response);
                 }
             }
         }
@@ -115,7 +117,7 @@ impl Modify for Failures {
 
 /// Makes operation ids unique. An id is the handler's name; duplicates get the first path segment
 /// as a suffix.
-fn name_apart(document: &mut openapi::OpenApi) {
+fn deduplicate_operation_ids(document: &mut openapi::OpenApi) {
     let mut named: BTreeMap<String, Vec<(String, &mut Operation)>> = BTreeMap::new();
     for (path, item) in &mut document.paths.paths {
         let of = [&mut item.get, &mut item.put, &mut item.post, &mut item.patch, &mut item.delete];
@@ -133,7 +135,7 @@ fn name_apart(document: &mut openapi::OpenApi) {
 }
 
 /// Removes `null` from a parameter's schema. A parameter is present or absent, never `null`.
-fn never_null(schema: RefOr<Schema>) -> RefOr<Schema> {
+fn remove_null(schema: RefOr<Schema>) -> RefOr<Schema> {
     let is_null = |schema: &RefOr<Schema>| match schema {
         RefOr::T(Schema::Object(object)) => object.schema_type == SchemaType::Type(Type::Null),
         RefOr::T(_) | RefOr::Ref(_) => false,
@@ -160,23 +162,24 @@ fn never_null(schema: RefOr<Schema>) -> RefOr<Schema> {
 }
 
 /// Returns whether `content` refers to the schema `name`.
-fn refers(content: &Content, name: &str) -> bool {
+fn refers_to(content: &Content, name: &str) -> bool {
     match &content.schema {
         Some(RefOr::Ref(schema)) => schema.ref_location.ends_with(&format!("/{name}")),
         Some(RefOr::T(_)) | None => false,
     }
 }
 
-fn refused() -> openapi::Response {
+fn client_error_response() -> openapi::Response {
     let document = RefOr::Ref(Ref::from_schema_name(PROBLEM));
     let content = ContentBuilder::new().schema(Some(document)).build();
-    let response = ResponseBuilder::new().description("The request is invalid, or the resource does not exist");
+    let response = ResponseBuilder::new()
+        .description("The request is invalid, or the resource does not exist");
     response.content("application/json", content).build()
 }
 
 /// Sets the media type of problem responses to `application/problem+json`.
-fn say_problem(response: &mut openapi::Response) {
-    let is_problem = |content| refers(content, PROBLEM);
+fn set_problem_media_type(response: &mut openapi::Response) {
+    let is_problem = |content| refers_to(content, PROBLEM);
     if response.content.get("application/json").is_some_and(is_problem)
         && let Some(content) = response.content.swap_remove("application/json")
     {
@@ -206,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_operations_share_a_name() {
+    fn operation_ids_are_unique() {
         let document = serde_json::to_value(Api::openapi()).expect("document serializes");
         let paths = document["paths"].as_object().expect("paths").values();
         let operations = paths.flat_map(|path| path.as_object().expect("operations").values());

@@ -22,7 +22,7 @@ use sprawl_core::ids::SubscriptionId;
 use tokio::time::Instant;
 
 use super::ApiState;
-use super::codec::query::{Named, Query};
+use super::codec::query::{PathParam, Query};
 use super::codec::schema;
 use super::messages::fetch;
 use super::subscriptions::ack;
@@ -38,11 +38,11 @@ const EVENTS_MAX: usize = 1_000;
 const EVENTS_BYTES_MAX: usize = 16 << 20;
 /// A stream ends when its oldest unacknowledged event reaches the age `ack_wait /
 /// ACK_WAIT_DIVISOR`. The rest of `ack_wait` is left for the client to reconnect.
-const ACK_WAIT_PART: u32 = 3;
+const ACK_WAIT_DIVISOR: u32 = 3;
 /// Idle time after which a keepalive comment is sent.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The first bytes of a stream, which set the client's reconnect delay in milliseconds.
-const GREETING: &[u8] = b"retry: 100\n\n";
+const RETRY_DIRECTIVE: &[u8] = b"retry: 100\n\n";
 
 /// Streams the messages of a subscription as Server-Sent Events.
 #[utoipa::path(
@@ -50,12 +50,17 @@ const GREETING: &[u8] = b"retry: 100\n\n";
     params(
         ("id" = inline(schema::Name), Path, description = "Subscription id"),
         ("Last-Event-ID" = Option<String>, Header,
-            description = "Id of the last event received. Acknowledges all messages that the previous stream sent up to and including that event"),
+            description = "Id of the last event received. Acknowledges all messages that the \
+                 previous stream sent up to and including that event"),
         ("lastEventId" = Option<String>, Query,
-            description = "Alternative to `Last-Event-ID` for clients that cannot set headers. The header takes precedence"),
+            description = "Alternative to `Last-Event-ID` for clients that cannot set headers. \
+                 The header takes precedence"),
     ),
     responses(
-        (status = 200, description = "An event stream. A `message` event holds a message with its `ack_token`, a `problem` event holds a problem document, and comments are keepalives. The server ends the stream periodically; reconnect to acknowledge and continue",
+        (status = 200, description = "An event stream. A `message` event holds a message with \
+             its `ack_token`, a `problem` event holds a problem document, and comments are \
+             keepalives. The server ends the stream periodically; reconnect to acknowledge and \
+             continue",
             content_type = "text/event-stream", body = String),
         (status = "4XX", description = "The request is invalid, or the subscription does not exist",
             body = ProblemDocument),
@@ -65,35 +70,35 @@ const GREETING: &[u8] = b"retry: 100\n\n";
 pub(super) async fn stream(
     State(state): State<Arc<ApiState>>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     mut query: Query,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let subscription: SubscriptionId = id.parse()?;
     let last_in_query = query.take("lastEventId");
-    query.end("lastEventId")?;
+    query.finish("lastEventId")?;
     let known = state.service.subscription(&caller, &subscription)?;
-    let patience = known.delivery.ack_wait / ACK_WAIT_PART;
+    let unacked_age_max = known.delivery.ack_wait / ACK_WAIT_DIVISOR;
     let last = request.headers().get("last-event-id").and_then(|last| last.to_str().ok());
     // A browser that reconnects repeats its first URL, and sends the newer id as the header.
     let last = last.filter(|last| !last.is_empty()).or(last_in_query.as_deref());
     resume(&state, &caller, &subscription, last).await;
-    let session = Session::open(&state, &subscription)?;
+    let session = SessionGuard::open(&state, &subscription)?;
     let mut consumer = state.service.consume(&caller, subscription.clone());
     consumer.add_credit(EVENTS_MAX);
-    let stream = Stream {
+    let stream = EventStream {
         consumer,
         scope: None,
         state,
         subscription,
         session,
-        patience,
+        unacked_age_max,
         batch: VecDeque::new(),
         events: 0,
         bytes: 0,
-        spoke: None,
+        last_sent: None,
     };
-    let events = futures_util::stream::unfold(stream, Stream::next);
+    let events = futures_util::stream::unfold(stream, EventStream::next);
     let mut response = Body::from_stream(events).into_response();
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
@@ -114,24 +119,24 @@ async fn resume(
 ) {
     let Some((session, number)) = last.and_then(|last| last.rsplit_once('-')) else { return };
     let Ok(number) = number.parse() else { return };
-    if !Session::is_current(session, state, subscription) {
+    if !SessionGuard::is_current(session, state, subscription) {
         return;
     }
-    let tokens = state.sessions.up_to(session, subscription, number, Instant::now());
+    let tokens = state.sessions.tokens_up_to(session, subscription, number, Instant::now());
     if !tokens.is_empty() {
         let request = SettleRequest::ack_tracked(tokens);
-        let settled = ack::settled(state, caller, subscription, request).await;
+        let settled = ack::settle_request(state, caller, subscription, request).await;
         tracing::debug!(%subscription, refused = settled.is_err(), "resumed event stream");
     }
 }
 
 /// An SSE session, which is marked as closed on drop.
-struct Session {
+struct SessionGuard {
     id: String,
     state: Arc<ApiState>,
 }
 
-impl Session {
+impl SessionGuard {
     fn open(state: &Arc<ApiState>, subscription: &SubscriptionId) -> Result<Self, Problem> {
         let scope = state.service.token_scope(subscription);
         let id = format!("{}{scope}", state.service.generate_id());
@@ -149,50 +154,52 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.state.sessions.end(&self.id, Instant::now());
     }
 }
 
-struct Stream {
+struct EventStream {
     state: Arc<ApiState>,
     subscription: SubscriptionId,
-    session: Session,
+    session: SessionGuard,
     consumer: Consumer,
     /// The scope of the tokens in `batch`.
     scope: Option<TokenScope>,
     /// Age of the oldest unacknowledged event at which the stream ends.
-    patience: Duration,
+    unacked_age_max: Duration,
     /// Messages that were pulled but not yet sent.
     batch: VecDeque<Delivered>,
     events: usize,
     bytes: usize,
     /// Time of the last write; `None` before the first.
-    spoke: Option<Instant>,
+    last_sent: Option<Instant>,
 }
 
-impl Stream {
+impl EventStream {
     async fn next(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
-        let part = self.part().await?;
-        self.spoke = Some(Instant::now());
-        Some((Ok(part), self))
+        let chunk = self.next_chunk().await?;
+        self.last_sent = Some(Instant::now());
+        Some((Ok(chunk), self))
     }
 
     /// Returns the next chunk to send, or `None` when the stream ends.
-    async fn part(&mut self) -> Option<Bytes> {
-        let Some(spoke) = self.spoke else { return Some(Bytes::from_static(GREETING)) };
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        let Some(last_sent) = self.last_sent else {
+            return Some(Bytes::from_static(RETRY_DIRECTIVE));
+        };
         loop {
             // Pulled messages are leased, so send them even if the stream is about to end.
             if let Some(delivered) = self.batch.pop_front() {
                 return Some(self.event(&delivered));
             }
-            let silence = SILENCE_MAX.saturating_sub(spoke.elapsed());
-            let left = self.left()?;
-            if silence.is_zero() {
+            let until_heartbeat = HEARTBEAT_INTERVAL.saturating_sub(last_sent.elapsed());
+            let left = self.time_left()?;
+            if until_heartbeat.is_zero() {
                 return Some(Bytes::from_static(b":\n\n"));
             }
-            match self.pull(PULL_WAIT_MAX.min(silence).min(left)).await? {
+            match self.pull(PULL_WAIT_MAX.min(until_heartbeat).min(left)).await? {
                 Ok(Deliveries { messages, scope }) => {
                     self.batch = messages.into();
                     self.scope = scope;
@@ -206,17 +213,17 @@ impl Stream {
     }
 
     /// Returns the time until the stream must end, or `None` if it must end now.
-    fn left(&self) -> Option<Duration> {
+    fn time_left(&self) -> Option<Duration> {
         if self.events >= EVENTS_MAX
             || self.bytes >= EVENTS_BYTES_MAX
-            || !Session::is_current(&self.session.id, &self.state, &self.subscription)
+            || !SessionGuard::is_current(&self.session.id, &self.state, &self.subscription)
         {
             return None;
         }
-        let Some(since) = self.state.sessions.waits_since(&self.session.id) else {
+        let Some(since) = self.state.sessions.oldest_unacked(&self.session.id) else {
             return Some(Duration::MAX);
         };
-        let left = self.patience.saturating_sub(since.elapsed());
+        let left = self.unacked_age_max.saturating_sub(since.elapsed());
         (!left.is_zero()).then_some(left)
     }
 
@@ -231,17 +238,19 @@ impl Stream {
     }
 
     fn event(&mut self, delivered: &Delivered) -> Bytes {
-        let part = match Message::delivered_in(delivered, self.scope).map_err(fetch::damaged) {
+        let chunk = match Message::delivered_in(delivered, self.scope).map_err(fetch::corrupt_entry)
+        {
             Ok(message) => {
                 let sessions = &self.state.sessions;
-                let number = sessions.sent(&self.session.id, delivered.token, Instant::now());
+                let number =
+                    sessions.record_sent(&self.session.id, delivered.token, Instant::now());
                 event("message", Some((&self.session.id, number)), &message)
             }
             Err(problem) => event("problem", None, &problem.document()),
         };
         self.events += 1;
-        self.bytes += part.len();
-        part
+        self.bytes += chunk.len();
+        chunk
     }
 }
 

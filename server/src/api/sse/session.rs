@@ -13,7 +13,7 @@ use sprawl_core::ids::{Offset, PartitionId, SubscriptionId};
 use tokio::time::Instant;
 
 /// Time for which a session is kept after its connection closes.
-const LIFE_MAX: Duration = Duration::from_secs(300);
+const SESSION_TTL: Duration = Duration::from_secs(300);
 /// Maximum number of sessions.
 const SESSIONS_MAX: usize = 10_000;
 /// Maximum number of ack tokens in all sessions together.
@@ -25,10 +25,10 @@ const TOKENS_MAX: usize = 1_000_000;
 /// `numbers` is the inverse of `sent`; `ended` and `by_subscription` refer only to existing
 /// sessions.
 #[derive(Debug, Default)]
-pub(crate) struct Sessions(Mutex<Book>);
+pub(crate) struct Sessions(Mutex<SessionTable>);
 
 #[derive(Debug, Default)]
-struct Book {
+struct SessionTable {
     sessions: BTreeMap<String, Session>,
     by_subscription: BTreeMap<SubscriptionId, BTreeSet<String>>,
     ended: BTreeSet<(Instant, String)>,
@@ -47,16 +47,16 @@ struct Session {
 }
 
 impl Sessions {
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn lock(&self) -> MutexGuard<'_, SessionTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens a session. Returns `false` if the limit is reached and all sessions are still
     /// connected.
     pub(crate) fn open(&self, id: &str, subscription: &SubscriptionId, now: Instant) -> bool {
-        let mut book = self.book();
-        book.forget_old(now);
-        if book.sessions.len() >= SESSIONS_MAX && !book.forget_oldest() {
+        let mut table = self.lock();
+        table.evict_expired(now);
+        if table.sessions.len() >= SESSIONS_MAX && !table.evict_oldest() {
             return false;
         }
         let session = Session {
@@ -65,57 +65,57 @@ impl Sessions {
             sent: BTreeMap::new(),
             numbers: BTreeMap::new(),
         };
-        book.sessions.insert(id.to_owned(), session);
-        book.by_subscription.entry(subscription.clone()).or_default().insert(id.to_owned());
+        table.sessions.insert(id.to_owned(), session);
+        table.by_subscription.entry(subscription.clone()).or_default().insert(id.to_owned());
         true
     }
 
     /// Records a message that is about to be sent, and returns its event number.
-    pub(crate) fn sent(&self, id: &str, token: AckToken, now: Instant) -> u64 {
-        let mut book = self.book();
+    pub(crate) fn record_sent(&self, id: &str, token: AckToken, now: Instant) -> u64 {
+        let mut table = self.lock();
         // At the limit, the token is not recorded, and the message is redelivered when its lease
         // expires.
-        let room = book.tokens < TOKENS_MAX || book.forget_oldest();
-        let Some(session) = book.sessions.get_mut(id) else { return 0 };
+        let has_space = table.tokens < TOKENS_MAX || table.evict_oldest();
+        let Some(session) = table.sessions.get_mut(id) else { return 0 };
         let number = session.next;
         session.next += 1;
-        if room {
+        if has_space {
             let forgotten = session.forget(token);
             session.sent.insert(number, (token, now));
             session.numbers.insert((token.partition, token.offset), number);
-            book.tokens += 1;
-            book.tokens -= usize::from(forgotten);
+            table.tokens += 1;
+            table.tokens -= usize::from(forgotten);
         }
         number
     }
 
     /// Returns the send time of the oldest unacknowledged event, if any.
-    pub(crate) fn waits_since(&self, id: &str) -> Option<Instant> {
-        let book = self.book();
-        let (_, (_, since)) = book.sessions.get(id)?.sent.first_key_value()?;
+    pub(crate) fn oldest_unacked(&self, id: &str) -> Option<Instant> {
+        let table = self.lock();
+        let (_, (_, since)) = table.sessions.get(id)?.sent.first_key_value()?;
         Some(*since)
     }
 
     /// Returns the tokens that a session sent up to and including event `number`. Returns none if
     /// the session is unknown or belongs to another subscription.
-    pub(crate) fn up_to(
+    pub(crate) fn tokens_up_to(
         &self,
         id: &str,
         subscription: &SubscriptionId,
         number: u64,
         now: Instant,
     ) -> Vec<AckToken> {
-        let mut book = self.book();
-        book.forget_old(now);
-        let session = book.sessions.get(id).filter(|one| one.subscription == *subscription);
+        let mut table = self.lock();
+        table.evict_expired(now);
+        let session = table.sessions.get(id).filter(|one| one.subscription == *subscription);
         let sent = session.map(|session| session.sent.range(..=number));
         sent.into_iter().flatten().map(|(_, (token, _))| *token).collect()
     }
 
     /// Removes settled messages from all sessions of the subscription.
-    pub(crate) fn acknowledged(&self, subscription: &SubscriptionId, tokens: &[AckToken]) {
-        let mut book = self.book();
-        let Book { sessions, by_subscription, tokens: held, .. } = &mut *book;
+    pub(crate) fn on_settled(&self, subscription: &SubscriptionId, tokens: &[AckToken]) {
+        let mut table = self.lock();
+        let SessionTable { sessions, by_subscription, tokens: held, .. } = &mut *table;
         for id in by_subscription.get(subscription).into_iter().flatten() {
             let Some(session) = sessions.get_mut(id) else { continue };
             for token in tokens {
@@ -126,10 +126,10 @@ impl Sessions {
 
     /// Marks the session's connection as closed.
     pub(crate) fn end(&self, id: &str, now: Instant) {
-        let mut book = self.book();
-        book.forget_old(now);
-        if book.sessions.contains_key(id) {
-            book.ended.insert((now, id.to_owned()));
+        let mut table = self.lock();
+        table.evict_expired(now);
+        if table.sessions.contains_key(id) {
+            table.ended.insert((now, id.to_owned()));
         }
     }
 }
@@ -141,17 +141,17 @@ impl Session {
     }
 }
 
-impl Book {
-    fn forget_old(&mut self, now: Instant) {
-        let old = |ended: &&(Instant, String)| now.duration_since(ended.0) >= LIFE_MAX;
+impl SessionTable {
+    fn evict_expired(&mut self, now: Instant) {
+        let old = |ended: &&(Instant, String)| now.duration_since(ended.0) >= SESSION_TTL;
         while self.ended.first().as_ref().is_some_and(old) {
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
     /// Evicts the session whose connection closed first. Returns `false` if all are still
     /// connected.
-    fn forget_oldest(&mut self) -> bool {
+    fn evict_oldest(&mut self) -> bool {
         let Some((_, id)) = self.ended.pop_first() else { return false };
         if let Some(session) = self.sessions.remove(&id) {
             self.tokens -= session.sent.len();
@@ -179,54 +179,54 @@ mod tests {
     }
 
     #[test]
-    fn coming_back_acknowledges_what_was_sent_up_to_there() {
+    fn resume_returns_tokens_up_to_the_last_event() {
         let (sessions, now, s) = (Sessions::default(), Instant::now(), subscription("s"));
         assert!(sessions.open("a", &s, now));
         for offset in 0..3 {
-            assert_eq!(sessions.sent("a", token(offset, 1), now), offset + 1);
+            assert_eq!(sessions.record_sent("a", token(offset, 1), now), offset + 1);
         }
-        assert_eq!(sessions.up_to("a", &s, 2, now), [token(0, 1), token(1, 1)]);
-        assert_eq!(sessions.up_to("a", &subscription("other"), 2, now), []);
-        assert_eq!(sessions.up_to("b", &s, 2, now), []);
-        sessions.acknowledged(&s, &[token(0, 1), token(9, 1)]);
-        assert_eq!(sessions.up_to("a", &s, u64::MAX, now), [token(1, 1), token(2, 1)]);
-        assert_eq!(sessions.book().tokens, 2);
+        assert_eq!(sessions.tokens_up_to("a", &s, 2, now), [token(0, 1), token(1, 1)]);
+        assert_eq!(sessions.tokens_up_to("a", &subscription("other"), 2, now), []);
+        assert_eq!(sessions.tokens_up_to("b", &s, 2, now), []);
+        sessions.on_settled(&s, &[token(0, 1), token(9, 1)]);
+        assert_eq!(sessions.tokens_up_to("a", &s, u64::MAX, now), [token(1, 1), token(2, 1)]);
+        assert_eq!(sessions.lock().tokens, 2);
     }
 
     #[test]
-    fn the_window_begins_with_what_is_not_acknowledged() {
+    fn oldest_unacked_follows_redeliveries_and_acks() {
         let (sessions, now, s) = (Sessions::default(), Instant::now(), subscription("s"));
         let later = now + Duration::from_secs(1);
         assert!(sessions.open("a", &s, now));
-        assert_eq!(sessions.waits_since("a"), None);
-        sessions.sent("a", token(0, 1), now);
-        sessions.sent("a", token(1, 1), later);
-        assert_eq!(sessions.waits_since("a"), Some(now));
+        assert_eq!(sessions.oldest_unacked("a"), None);
+        sessions.record_sent("a", token(0, 1), now);
+        sessions.record_sent("a", token(1, 1), later);
+        assert_eq!(sessions.oldest_unacked("a"), Some(now));
         // A redelivery replaces the earlier event, and the token of any attempt settles the
         // message.
-        sessions.sent("a", token(0, 2), later);
-        assert_eq!(sessions.waits_since("a"), Some(later));
-        sessions.acknowledged(&s, &[token(0, 1), token(1, 1)]);
-        assert_eq!((sessions.waits_since("a"), sessions.book().tokens), (None, 0));
+        sessions.record_sent("a", token(0, 2), later);
+        assert_eq!(sessions.oldest_unacked("a"), Some(later));
+        sessions.on_settled(&s, &[token(0, 1), token(1, 1)]);
+        assert_eq!((sessions.oldest_unacked("a"), sessions.lock().tokens), (None, 0));
     }
 
     #[test]
-    fn sessions_are_forgotten_in_time_and_for_room() {
+    fn closed_sessions_are_evicted_by_age_and_at_the_limit() {
         let (sessions, now, s) = (Sessions::default(), Instant::now(), subscription("s"));
         assert!(sessions.open("old", &s, now));
-        sessions.sent("old", token(0, 1), now);
+        sessions.record_sent("old", token(0, 1), now);
         sessions.end("old", now);
-        assert_eq!(sessions.up_to("old", &s, 1, now + LIFE_MAX / 2).len(), 1);
-        assert_eq!(sessions.up_to("old", &s, 1, now + LIFE_MAX), []);
+        assert_eq!(sessions.tokens_up_to("old", &s, 1, now + SESSION_TTL / 2).len(), 1);
+        assert_eq!(sessions.tokens_up_to("old", &s, 1, now + SESSION_TTL), []);
         for number in 0..SESSIONS_MAX {
             assert!(sessions.open(&number.to_string(), &s, now));
         }
         assert!(!sessions.open("one more", &s, now));
-        sessions.sent("7", token(0, 1), now);
+        sessions.record_sent("7", token(0, 1), now);
         sessions.end("7", now);
         assert!(sessions.open("one more", &s, now));
-        assert_eq!(sessions.up_to("7", &s, 1, now), []);
-        let book = sessions.book();
-        assert_eq!((book.sessions.len(), book.tokens), (SESSIONS_MAX, 0));
+        assert_eq!(sessions.tokens_up_to("7", &s, 1, now), []);
+        let table = sessions.lock();
+        assert_eq!((table.sessions.len(), table.tokens), (SESSIONS_MAX, 0));
     }
 }

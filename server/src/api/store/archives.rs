@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::ids::{ClusterId, TopicName};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{Named, NoQuery};
+use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema::{given, nullable_duration};
 use crate::api::codec::{body, integer, schema};
 use crate::api::json;
@@ -119,11 +119,11 @@ pub(crate) struct Check {
     #[schema(value_type = schema::Name, inline)]
     topic: String,
     /// Partition at which to start. Defaults to 0.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 0)]
     partition: Option<u32>,
     /// Offset in that partition at which to start. Defaults to the first offset.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(value_type = Option<schema::Position>, inline)]
     from: Option<u64>,
 }
@@ -152,8 +152,8 @@ struct Next {
     from: u64,
 }
 
-fn named<T: FromStr<Err: Display>>(text: String) -> Result<T, Problem> {
-    Named(text).parse()
+fn parse_name<T: FromStr<Err: Display>>(text: String) -> Result<T, Problem> {
+    PathParam(text).parse()
 }
 
 /// Lists the cluster archives in this node's object store.
@@ -219,7 +219,8 @@ pub(crate) async fn adopt(
     responses(
         (status = 200, description = "The topic was restored", body = Restored),
         (status = 404, description = "The cluster or topic is not in the archive", body = ProblemDocument),
-        (status = 409, description = "The topic already exists, no partition of this cluster's topic is lost, or the node has no object store",
+        (status = 409, description = "The topic already exists, no partition of this cluster's \
+             topic is lost, or the node has no object store",
             body = ProblemDocument),
         (status = 500, description = "Objects of the topic are missing or corrupt", body = ProblemDocument),
         (status = 503, description = "Nothing was restored; retry", body = ProblemDocument),
@@ -235,7 +236,7 @@ pub(crate) async fn restore(
     let held = body::read(&service, request).await?;
     let Wanted { cluster_id, topic, retention } = crate::api::codec::decode::parse(&held.bytes)?;
     let retention = check_lifetime("retention", nullable_duration(retention))?;
-    let (cluster, name): (ClusterId, TopicName) = (named(cluster_id)?, named(topic)?);
+    let (cluster, name): (ClusterId, TopicName) = (parse_name(cluster_id)?, parse_name(topic)?);
     let outcome = service.restore_topic(&caller, cluster, &name, retention).await?;
     let restored = Restored {
         status: "restored",
@@ -272,7 +273,7 @@ pub(crate) async fn check(
     let held = body::read(&service, request).await?;
     let Check { cluster_id, topic, partition, from } =
         crate::api::codec::decode::parse(&held.bytes)?;
-    let (cluster, name): (ClusterId, TopicName) = (named(cluster_id)?, named(topic)?);
+    let (cluster, name): (ClusterId, TopicName) = (parse_name(cluster_id)?, parse_name(topic)?);
     let start = ArchivePosition { partition: partition.unwrap_or(0), offset: from.unwrap_or(0) };
     let VerifyOutcome { objects, messages, bytes, problems, next } =
         service.verify_archive(&caller, cluster, &name, start).await?;

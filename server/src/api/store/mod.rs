@@ -10,9 +10,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
-use sprawl_core::broker::status::{ArchiveStatus, Held, PartitionStatus};
+use sprawl_core::broker::status::{ArchiveStatus, PartitionStatus, TierUsage};
 use sprawl_core::ids::TopicName;
-use sprawl_io::reclaim::Reclaimed;
+use sprawl_io::reclaim::ReclaimProgress;
 use utoipa::ToSchema;
 
 use super::codec::query::NoQuery;
@@ -98,9 +98,9 @@ pub(super) struct Compacting {
 impl Tier {
     fn of<'a>(
         partitions: impl Iterator<Item = &'a PartitionStatus>,
-        held: fn(&PartitionStatus) -> Held,
+        held: fn(&PartitionStatus) -> TierUsage,
     ) -> Self {
-        let (mut topics, mut all) = (BTreeSet::<&TopicName>::new(), Held::default());
+        let (mut topics, mut all) = (BTreeSet::<&TopicName>::new(), TierUsage::default());
         for partition in partitions {
             let held = held(partition);
             if held.messages > 0 {
@@ -131,8 +131,8 @@ impl Archive {
     }
 }
 
-impl From<Reclaimed> for Compaction {
-    fn from(Reclaimed { is_running, done, of, completed }: Reclaimed) -> Self {
+impl From<ReclaimProgress> for Compaction {
+    fn from(ReclaimProgress { is_running, done, of, completed }: ReclaimProgress) -> Self {
         Self { running: is_running, done, parts: of, completed }
     }
 }

@@ -8,7 +8,7 @@ use sprawl_core::cluster::topic::Tier;
 use sprawl_core::ids::TopicName;
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{Named, NoQuery};
+use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, schema};
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
@@ -97,9 +97,9 @@ pub(crate) async fn pin(
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let held = body::read(&service, request).await?;
-    let Pin { topic, tier: wanted } = crate::api::codec::decode::parse(&held.bytes)?;
-    let name: TopicName = Named(topic).parse()?;
+    let buffered = body::read(&service, request).await?;
+    let Pin { topic, tier: wanted } = crate::api::codec::decode::parse(&buffered.bytes)?;
+    let name: TopicName = PathParam(topic).parse()?;
     let pinned = wanted.as_deref().map(parse_tier).transpose()?;
     service.pin_topic(&caller, &name, pinned).await?;
     let shown = Pinned { topic: name.to_string(), tier: pinned.map(Tier::name) };

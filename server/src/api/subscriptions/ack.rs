@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::ids::SubscriptionId;
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{Named, NoQuery};
+use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, schema};
 use crate::api::{ApiState, json};
 use crate::duration::Span;
@@ -67,22 +67,26 @@ pub(crate) struct Settled {
 
 impl TryFrom<Acknowledge> for SettleRequest {
     type Error = Problem;
-    fn try_from(asked: Acknowledge) -> Result<Self, Problem> {
-        Ok(Self::ack(&asked.tokens)?)
+    fn try_from(requested: Acknowledge) -> Result<Self, Problem> {
+        Ok(Self::ack(&requested.tokens)?)
     }
 }
 
 impl TryFrom<GiveBack> for SettleRequest {
     type Error = Problem;
-    fn try_from(asked: GiveBack) -> Result<Self, Problem> {
-        Ok(Self::nack(&asked.tokens, asked.delay.map(|span| span.0), asked.dead_letter)?)
+    fn try_from(requested: GiveBack) -> Result<Self, Problem> {
+        Ok(Self::nack(
+            &requested.tokens,
+            requested.delay.map(|span| span.0),
+            requested.dead_letter,
+        )?)
     }
 }
 
 impl TryFrom<Extend> for SettleRequest {
     type Error = Problem;
-    fn try_from(asked: Extend) -> Result<Self, Problem> {
-        Ok(Self::extend(&asked.tokens, asked.by.map(|span| span.0))?)
+    fn try_from(requested: Extend) -> Result<Self, Problem> {
+        Ok(Self::extend(&requested.tokens, requested.by.map(|span| span.0))?)
     }
 }
 
@@ -92,7 +96,8 @@ impl TryFrom<Extend> for SettleRequest {
     params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     request_body = Acknowledge,
     responses(
-        (status = 200, description = "The request was processed; `expired` lists the rejected tokens", body = Settled),
+        (status = 200, description = "The request was processed; `expired` lists the rejected \
+             tokens", body = Settled),
         (status = "4XX", description = "Nothing was acknowledged", body = ProblemDocument),
         (status = 503, description = "Nothing was acknowledged; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
@@ -101,11 +106,11 @@ impl TryFrom<Extend> for SettleRequest {
 pub(crate) async fn acknowledge(
     State(state): State<Arc<ApiState>>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    judge::<Acknowledge>(&state, &caller, id, request).await
+    handle_settle::<Acknowledge>(&state, &caller, id, request).await
 }
 
 /// Nacks messages, so that they are redelivered after a delay, or dead-lettered.
@@ -114,21 +119,23 @@ pub(crate) async fn acknowledge(
     params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     request_body = GiveBack,
     responses(
-        (status = 200, description = "The request was processed; `expired` lists the rejected tokens", body = Settled),
+        (status = 200, description = "The request was processed; `expired` lists the rejected \
+             tokens", body = Settled),
         (status = "4XX", description = "Nothing was nacked", body = ProblemDocument),
         (status = 503, description = "Nothing was nacked; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; the deliveries end at their ack deadlines in any case",
+        (status = 504, description = "The outcome is unknown; the deliveries end at their ack \
+             deadlines in any case",
             body = ProblemDocument),
     )
 )]
 pub(crate) async fn give_back(
     State(state): State<Arc<ApiState>>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    judge::<GiveBack>(&state, &caller, id, request).await
+    handle_settle::<GiveBack>(&state, &caller, id, request).await
 }
 
 /// Extends the ack deadlines of messages that are still being processed.
@@ -137,7 +144,8 @@ pub(crate) async fn give_back(
     params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     request_body = Extend,
     responses(
-        (status = 200, description = "The request was processed; `expired` lists the rejected tokens", body = Settled),
+        (status = 200, description = "The request was processed; `expired` lists the rejected \
+             tokens", body = Settled),
         (status = "4XX", description = "Nothing was extended", body = ProblemDocument),
         (status = 503, description = "Nothing was extended; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
@@ -146,17 +154,17 @@ pub(crate) async fn give_back(
 pub(crate) async fn extend(
     State(state): State<Arc<ApiState>>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    judge::<Extend>(&state, &caller, id, request).await
+    handle_settle::<Extend>(&state, &caller, id, request).await
 }
 
-async fn judge<T>(
+async fn handle_settle<T>(
     state: &ApiState,
     caller: &Caller,
-    id: Named,
+    id: PathParam,
     request: HttpRequest,
 ) -> Result<Response, Problem>
 where
@@ -164,14 +172,14 @@ where
     SettleRequest: TryFrom<T, Error = Problem>,
 {
     let subscription: SubscriptionId = id.parse()?;
-    let held = body::read(&state.service, request).await?;
-    let judged = crate::api::codec::decode::parse::<T>(&held.bytes)?.try_into()?;
-    Ok(json(StatusCode::OK, &settled(state, caller, &subscription, judged).await?))
+    let buffered = body::read(&state.service, request).await?;
+    let settlement = crate::api::codec::decode::parse::<T>(&buffered.bytes)?.try_into()?;
+    Ok(json(StatusCode::OK, &settle_request(state, caller, &subscription, settlement).await?))
 }
 
 /// Executes a client's settle request, from HTTP or a WebSocket. Tokens of another subscription are
 /// reported as expired.
-pub(crate) async fn settled(
+pub(crate) async fn settle_request(
     state: &ApiState,
     caller: &Caller,
     subscription: &SubscriptionId,
@@ -179,7 +187,7 @@ pub(crate) async fn settled(
 ) -> Result<Settled, Problem> {
     let outcome = state.service.settle(caller, subscription, request).await?;
     if !outcome.finished.is_empty() {
-        state.sessions.acknowledged(subscription, &outcome.finished);
+        state.sessions.on_settled(subscription, &outcome.finished);
     }
     let expired = outcome.expired.iter().map(ToString::to_string).collect();
     Ok(Settled { acked: outcome.accepted, expired })

@@ -26,7 +26,7 @@ pub(crate) struct SubscriptionPatch {
     pub(crate) ack_wait: Option<Option<Span>>,
     /// Maximum number of deliveries before a message is dead-lettered. `null` restores the default,
     /// 5.
-    #[serde(default, deserialize_with = "integer::whole_or_null")]
+    #[serde(default, deserialize_with = "integer::nullable")]
     #[schema(value_type = Option<u64>, minimum = 1, maximum = 10_000)]
     pub(crate) max_deliver: Option<Option<u64>>,
     /// Delays before the second delivery, the third, and so on. `null` removes them.

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use crate::api::codec::bounded_list;
 
 /// The accepted forms of a condition, for error messages.
-const TEST_FORMS: &str = r#"a text, a list of texts, {"prefix": "…"} or {"exists": true}"#;
+const CONDITION_FORMS: &str = r#"a text, a list of texts, {"prefix": "…"} or {"exists": true}"#;
 
 /// A subscription filter. A message is delivered only if it meets every condition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -66,7 +66,7 @@ impl<'de> Visitor<'de> for TestVisitor {
     type Value = Test;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(TEST_FORMS)
+        f.write_str(CONDITION_FORMS)
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Test, E> {
@@ -81,10 +81,10 @@ impl<'de> Visitor<'de> for TestVisitor {
         let test = match map.next_key::<String>()?.as_deref() {
             Some("prefix") => Test::Prefix { prefix: map.next_value()? },
             Some("exists") => Test::Exists { exists: map.next_value()? },
-            Some(_) | None => return Err(Error::custom(TEST_FORMS)),
+            Some(_) | None => return Err(Error::custom(CONDITION_FORMS)),
         };
         match map.next_key::<IgnoredAny>()? {
-            Some(_) => Err(Error::custom(TEST_FORMS)),
+            Some(_) => Err(Error::custom(CONDITION_FORMS)),
             None => Ok(test),
         }
     }
@@ -137,7 +137,7 @@ impl From<Filter> for subscription::Filter {
     }
 }
 
-impl From<Test> for subscription::Test {
+impl From<Test> for subscription::Condition {
     fn from(test: Test) -> Self {
         match test {
             Test::Is(text) => Self::OneOf(vec![text]),
@@ -148,15 +148,15 @@ impl From<Test> for subscription::Test {
     }
 }
 
-impl From<&subscription::Test> for Test {
-    fn from(test: &subscription::Test) -> Self {
+impl From<&subscription::Condition> for Test {
+    fn from(test: &subscription::Condition) -> Self {
         match test {
-            subscription::Test::OneOf(texts) => match &texts[..] {
+            subscription::Condition::OneOf(texts) => match &texts[..] {
                 [one] => Self::Is(one.clone()),
                 _ => Self::OneOf(texts.clone()),
             },
-            subscription::Test::Prefix(prefix) => Self::Prefix { prefix: prefix.clone() },
-            subscription::Test::Exists(exists) => Self::Exists { exists: *exists },
+            subscription::Condition::Prefix(prefix) => Self::Prefix { prefix: prefix.clone() },
+            subscription::Condition::Exists(exists) => Self::Exists { exists: *exists },
         }
     }
 }
@@ -167,40 +167,40 @@ mod tests {
     use crate::service::delivery_settings::check_filter;
 
     impl Filter {
-        fn checked(self) -> Result<subscription::Filter, String> {
+        fn validate(self) -> Result<subscription::Filter, String> {
             check_filter(self.into())
         }
     }
 
     #[test]
-    fn a_filter_comes_back_as_it_was_written() {
+    fn filter_round_trips_through_json() {
         let text =
             r#"{"key":{"prefix":"eu-"},"headers":{"a":"1","b":["2","3"],"c":{"exists":true}}}"#;
         let filter: Filter = serde_json::from_str(text).expect("a filter");
-        let filter = filter.checked().expect("within limits");
+        let filter = filter.validate().expect("within limits");
         let shown = Filter::of(&filter).expect("filter has conditions");
         assert_eq!(serde_json::to_string(&shown).expect("JSON"), text);
         assert!(Filter::of(&subscription::Filter::default()).is_none());
     }
 
     #[test]
-    fn a_huge_filter_is_cut_while_it_is_parsed() {
+    fn oversized_filter_is_truncated_during_parsing() {
         let texts = vec!["\"x\""; 1_000].join(",");
         let headers: Vec<_> = (0..1_000).map(|name| format!(r#""{name}":"x""#)).collect();
         let text = format!(r#"{{"key":[{texts}],"headers":{{{}}}}}"#, headers.join(","));
         let filter: Filter = serde_json::from_str(&text).expect("a filter");
         assert_eq!(filter.headers.len(), FILTER_TEXTS_MAX + 1);
         assert!(matches!(&filter.key, Some(Test::OneOf(all)) if all.len() == FILTER_TEXTS_MAX + 1));
-        assert!(filter.checked().is_err());
+        assert!(filter.validate().is_err());
     }
 
     #[test]
-    fn a_filter_has_its_bounds() {
+    fn filter_limits_are_enforced() {
         let nothing = |number: u32| (number.to_string(), Test::Exists { exists: true });
         let many = Filter { key: None, headers: (0..201).map(nothing).collect() };
-        assert!(many.checked().is_err());
+        assert!(many.validate().is_err());
         let long = Filter { key: Some(Test::Is("x".repeat(32_769))), ..Filter::default() };
-        assert!(long.checked().is_err());
+        assert!(long.validate().is_err());
         assert!(serde_json::from_str::<Filter>(r#"{"key":{"suffix":"x"}}"#).is_err());
     }
 }

@@ -17,9 +17,7 @@ use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::ids::SubscriptionId;
 use utoipa::ToSchema;
 
-use self::delivery_settings::SubscriptionPatch;
-use self::filter::Filter;
-use super::codec::query::{Named, NoQuery, Query};
+use super::codec::query::{NoQuery, PathParam, Query};
 use super::codec::schema::Deleted;
 use super::codec::{body, schema};
 use super::json;
@@ -30,6 +28,8 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::service::consumer::Deliveries;
 use crate::service::subscriptions::SubscriptionInfo;
 use crate::service::{Caller, Service};
+use delivery_settings::SubscriptionPatch;
+use filter::Filter;
 
 /// A durable subscription.
 #[derive(Serialize, ToSchema)]
@@ -108,7 +108,7 @@ pub(super) async fn list(
     caller: Caller,
     query: Query,
 ) -> Result<Response, Problem> {
-    query.end("")?;
+    query.finish("")?;
     let all = service.list_subscriptions(&caller).await?;
     let subscriptions: Vec<_> = all.iter().map(Subscription::of).collect();
     let count = subscriptions.len();
@@ -128,7 +128,7 @@ pub(super) async fn list(
 pub(super) async fn one(
     State(service): State<Service>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = service.describe_subscription(&caller, &id.parse()?).await?;
@@ -143,7 +143,8 @@ pub(super) async fn one(
     responses(
         (status = 200, description = "The updated subscription", body = Subscription),
         (status = 404, description = "The subscription does not exist", body = ProblemDocument),
-        (status = 409, description = "The subscription was re-created during the request, or a node has not been upgraded yet",
+        (status = 409, description = "The subscription was re-created during the request, or a \
+             node has not been upgraded yet",
             body = ProblemDocument),
         (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
         (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
@@ -153,7 +154,7 @@ pub(super) async fn one(
 pub(super) async fn update(
     State(service): State<Service>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
@@ -181,7 +182,7 @@ pub(super) async fn update(
 pub(super) async fn delete(
     State(service): State<Service>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
@@ -219,14 +220,14 @@ pub(super) struct Pulled {
 pub(super) async fn pull(
     State(service): State<Service>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     mut query: Query,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
     let (count_max, wait) = (query.max()?, query.wait()?);
-    query.end("max, wait")?;
+    query.finish("max, wait")?;
     let Deliveries { messages, scope } = service.pull(&caller, &id, count_max, wait).await?;
     let messages = messages.iter().map(|one| Message::delivered_in(one, scope));
-    let messages = messages.collect::<Result<_, _>>().map_err(fetch::damaged)?;
+    let messages = messages.collect::<Result<_, _>>().map_err(fetch::corrupt_entry)?;
     Ok(json(StatusCode::OK, &Pulled { messages }))
 }

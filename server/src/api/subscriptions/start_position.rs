@@ -76,11 +76,12 @@ impl StartText {
             let offset = Offset::try_from(offset).map_err(|error| impossible("from", &error))?;
             return Ok(StartFrom::Offset(offset));
         }
-        duration::moment(&text).map(StartFrom::Time).map_err(|error| {
+        duration::parse_time(&text).map(StartFrom::Time).map_err(|error| {
             if text.starts_with(|first: char| first.is_ascii_digit()) {
                 return impossible("from", &format!("{error}; {TIME_HINT}"));
             }
-            let why = format!("must be \"latest\", \"earliest\", an offset, or a time; {TIME_HINT}");
+            let why =
+                format!("must be \"latest\", \"earliest\", an offset, or a time; {TIME_HINT}");
             impossible("from", &why)
         })
     }

@@ -45,7 +45,7 @@ pub(crate) struct Subscribe {
     #[schema(value_type = Option<schema::Span>, inline)]
     ack_wait: Option<Span>,
     /// Maximum number of deliveries before a message is dead-lettered. Defaults to 5.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 10_000)]
     max_deliver: Option<u64>,
     /// Delays before the second delivery, the third, and so on. The last delay repeats. Defaults to
@@ -80,7 +80,8 @@ pub(crate) struct Subscribed {
     post, path = "/subscribe", tag = "subscriptions", request_body = Subscribe,
     responses(
         (status = 200, description = "The subscription exists, and its start position is fixed", body = Subscribed),
-        (status = 409, description = "A subscription with this id has different settings, or a limit is reached",
+        (status = 409, description = "A subscription with this id has different settings, or a \
+             limit is reached",
             body = ProblemDocument),
         (status = "4XX", description = "Nothing was created", body = ProblemDocument),
         (status = 503, description = "Nothing was created; retry", body = ProblemDocument),
@@ -94,17 +95,17 @@ pub(crate) async fn subscribe(
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let held = body::read(&service, request).await?;
-    let asked: Subscribe = crate::api::codec::decode::parse(&held.bytes)?;
-    let subscription = service.prepare_subscription(&caller, asked.id, &asked.topics.0)?;
-    let from = asked.from.map_or(Ok(StartFrom::Latest), StartText::parse)?;
+    let buffered = body::read(&service, request).await?;
+    let params: Subscribe = crate::api::codec::decode::parse(&buffered.bytes)?;
+    let subscription = service.prepare_subscription(&caller, params.id, &params.topics.0)?;
+    let from = params.from.map_or(Ok(StartFrom::Latest), StartText::parse)?;
     // Here `null` is the same as omitting a field, except for `expires`.
     let settings = SubscriptionPatch {
-        ack_wait: asked.ack_wait.map(Some),
-        max_deliver: asked.max_deliver.map(Some),
-        backoff: asked.backoff.map(Some),
-        filter: asked.filter.map(Some),
-        expires: asked.expires,
+        ack_wait: params.ack_wait.map(Some),
+        max_deliver: params.max_deliver.map(Some),
+        backoff: params.backoff.map(Some),
+        filter: params.filter.map(Some),
+        expires: params.expires,
     };
     let outcome = service.subscribe(&caller, subscription, from, settings.into()).await?;
     let subscribed = Subscribed {

@@ -9,7 +9,7 @@ use sprawl_core::cluster::topic::{Tier, TopicConfig};
 use sprawl_core::ids::TopicName;
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{Named, NoQuery, Query};
+use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::schema::{Deleted, given, nullable_duration};
 use crate::api::codec::{body, byte_size, integer, schema};
 use crate::api::json;
@@ -24,16 +24,16 @@ use crate::service::{Caller, Service};
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wishes {
     /// Number of partitions. Cannot be changed after the topic is created.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 1024)]
     partitions: Option<u32>,
     /// Replication factor: the number of replicas of each partition.
-    #[serde(default, deserialize_with = "integer::whole")]
+    #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 5)]
     replication: Option<u32>,
     /// Minimum number of in-sync replicas required to acknowledge a publish. `null` means half of
     /// `replication`, rounded up. Must not exceed `replication`.
-    #[serde(default, deserialize_with = "integer::whole_or_null")]
+    #[serde(default, deserialize_with = "integer::nullable")]
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 5)]
     min_in_sync: Option<Option<u32>>,
     /// The point at which a publish is acknowledged: after all in-sync replicas have synced it to
@@ -161,7 +161,7 @@ impl From<Wishes> for TopicSettings {
 pub(crate) async fn put(
     State(service): State<Service>,
     caller: Caller,
-    topic: Named,
+    topic: PathParam,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
@@ -185,7 +185,7 @@ pub(crate) async fn put(
 pub(crate) async fn patch(
     State(service): State<Service>,
     caller: Caller,
-    topic: Named,
+    topic: PathParam,
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
@@ -222,7 +222,7 @@ async fn configure(
 pub(crate) async fn delete(
     State(service): State<Service>,
     caller: Caller,
-    topic: Named,
+    topic: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.parse()?;
@@ -255,7 +255,8 @@ struct Left {
     delete, path = "/topics/{topic}/messages", tag = "messages",
     params(
         ("topic" = inline(schema::Name), Path, description = "Topic name"),
-        ("partition" = Option<u32>, Query, description = "Partition to purge. Defaults to all partitions"),
+        ("partition" = Option<u32>, Query, description = "Partition to purge. Defaults to all \
+             partitions"),
         ("before" = inline(Option<schema::Position>), Query,
             description = "Purge only messages below this offset. Requires `partition`"),
     ),
@@ -269,16 +270,17 @@ struct Left {
 pub(crate) async fn purge(
     State(service): State<Service>,
     caller: Caller,
-    topic: Named,
+    topic: PathParam,
     mut query: Query,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let topic: TopicName = topic.parse()?;
-    let (partition, before) = (query.optional("partition")?, query.position("before")?);
-    query.end("partition, before")?;
+    let (partition, before) = (query.optional("partition")?, query.offset("before")?);
+    query.finish("partition, before")?;
     if !body::read(&service, request).await?.bytes.iter().all(u8::is_ascii_whitespace) {
         // Ignoring a range given in the body would purge the whole topic.
-        let detail = "this endpoint takes no body; select the messages with the query parameters partition and before";
+        let detail = "this endpoint takes no body; select the messages with the query parameters \
+             partition and before";
         return Err(Problem::new(Kind::Malformed, detail));
     }
     let purged = service.purge_topic(&caller, &topic, partition, before).await?;
@@ -299,13 +301,13 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<ConfigPatch, Kind> {
-        let wishes = crate::api::codec::decode::parse::<Wishes>(text.as_bytes());
-        let patch = wishes.and_then(|body| Ok(TopicSettings::from(body).validate()?));
+        let settings = crate::api::codec::decode::parse::<Wishes>(text.as_bytes());
+        let patch = settings.and_then(|body| Ok(TopicSettings::from(body).validate()?));
         patch.map_err(|problem| problem.kind())
     }
 
     #[test]
-    fn null_is_without_bound_and_absence_is_no_wish() {
+    fn null_clears_a_limit_and_omitted_fields_are_unchanged() {
         let patch = read(r#"{"retention":null,"ttl":"10s","partitions":3}"#).expect("a patch");
         let wanted = ConfigPatch {
             partitions: Some(3),
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_settings_are_rejected() {
         for (bad, kind) in [
             (r#"{"partitions":0}"#, Kind::Impossible),
             (r#"{"partitions":4000000000}"#, Kind::Impossible),

@@ -7,18 +7,18 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::cluster::metadata;
-use sprawl_core::cluster::metadata::{Standing, View};
+use sprawl_core::cluster::metadata::{IsrState, View};
 use sprawl_core::ids::{DiskId, TopicName};
 use utoipa::ToSchema;
 
-use self::config::Config;
-use super::codec::query::{Named, NoQuery, Query};
+use super::codec::query::{NoQuery, PathParam, Query};
 use super::codec::schema;
 use super::json;
 use crate::problem::{Problem, ProblemDocument};
 use crate::service::cluster::node_name;
 use crate::service::topics::{PartitionInfo, TopicInfo};
 use crate::service::{Caller, Service};
+use config::Config;
 
 /// A list of topics.
 #[derive(Serialize, ToSchema)]
@@ -130,7 +130,7 @@ pub(super) async fn list(
     caller: Caller,
     query: Query,
 ) -> Result<Response, Problem> {
-    query.end("")?;
+    query.finish("")?;
     let topics: Vec<Summary> = service.list_topics(&caller).await?.iter().map(summary).collect();
     Ok(json(StatusCode::OK, &Topics { count: topics.len(), topics }))
 }
@@ -148,7 +148,7 @@ pub(super) async fn list(
 pub(super) async fn one(
     State(service): State<Service>,
     caller: Caller,
-    topic: Named,
+    topic: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.parse()?;
@@ -160,7 +160,7 @@ pub(super) async fn one(
         message_count: info.message_count(),
         subscribers: info.subscribers().iter().map(ToString::to_string).collect(),
         storage_tier: info.oldest_tier().name(),
-        partitions: info.partitions.iter().map(|one| partition(&info.view, one)).collect(),
+        partitions: info.partitions.iter().map(|one| describe_partition(&info.view, one)).collect(),
     };
     Ok(json(StatusCode::OK, &shown))
 }
@@ -178,11 +178,11 @@ fn summary(info: &TopicInfo) -> Summary {
     }
 }
 
-fn partition(view: &View, info: &PartitionInfo) -> Partition {
-    let (part, held) = (&info.metadata, info.stats.as_ref());
-    let those = |which: fn(&metadata::Member) -> bool| {
-        let those = part.in_sync.iter().filter(|one| which(one)).map(|one| one.disk);
-        those.collect::<Vec<_>>()
+fn describe_partition(view: &View, info: &PartitionInfo) -> Partition {
+    let (part, stats) = (&info.metadata, info.stats.as_ref());
+    let members = |predicate: fn(&metadata::IsrMember) -> bool| {
+        let members = part.in_sync.iter().filter(|one| predicate(one)).map(|one| one.disk);
+        members.collect::<Vec<_>>()
     };
     let names = |disks: &[DiskId]| disks.iter().map(|disk| node_name(view, *disk)).collect();
     Partition {
@@ -191,19 +191,19 @@ fn partition(view: &View, info: &PartitionInfo) -> Partition {
         epoch: part.epoch.0,
         leader: part.led_by().map(|leader| node_name(view, leader)),
         replicas: names(&part.replicas),
-        in_sync: names(&those(|_| true)),
-        lost: names(&those(|one| one.standing == Standing::Lost)),
-        tail: names(&those(|one| one.counts() && !one.is_electable())),
+        in_sync: names(&members(|_| true)),
+        lost: names(&members(|one| one.standing == IsrState::Lost)),
+        tail: names(&members(|one| one.counts() && !one.is_electable())),
         min_in_sync: part.min_in_sync,
         frozen: part.frozen,
         trusted: part.trusted,
-        serving: held.is_some_and(|held| held.serving),
-        start_offset: held.map(|held| held.start.0),
-        end_offset: held.map(|held| held.end.0),
-        message_count: held.map(|held| held.messages),
-        bytes: held.map(|held| held.bytes),
-        delayed: held.map(|held| held.delayed),
-        window_ids: held.map(|held| held.window_ids),
-        damaged: held.and_then(|held| held.damaged.clone()),
+        serving: stats.is_some_and(|stats| stats.serving),
+        start_offset: stats.map(|stats| stats.start.0),
+        end_offset: stats.map(|stats| stats.end.0),
+        message_count: stats.map(|stats| stats.messages),
+        bytes: stats.map(|stats| stats.bytes),
+        delayed: stats.map(|stats| stats.delayed),
+        window_ids: stats.map(|stats| stats.window_ids),
+        damaged: stats.and_then(|stats| stats.damaged.clone()),
     }
 }

@@ -9,7 +9,7 @@ use sprawl_core::broker::request::{Delivered, TokenScope};
 use tokio_tungstenite::tungstenite::protocol::Message as Frame;
 
 use crate::api::codec::decode;
-use crate::api::codec::integer::Whole;
+use crate::api::codec::integer::JsonInteger;
 use crate::api::messages::fetch;
 use crate::api::messages::publish::Published;
 use crate::api::subscriptions::ack::{Acknowledge, Extend, GiveBack, Settled};
@@ -24,7 +24,7 @@ const REF_BYTES_MAX: usize = 256;
 const KINDS: &str = "credit, ack, nack, extend, publish";
 
 /// A frame from the client.
-pub(super) enum Up {
+pub(super) enum ClientFrame {
     /// Allows the server to send this many more messages.
     Credit(usize),
     /// Acks, nacks or extends deliveries.
@@ -34,26 +34,26 @@ pub(super) enum Up {
 }
 
 /// A decoded client frame or its decoding error, and the `ref` to echo in the response.
-pub(super) struct Heard {
+pub(super) struct ParsedFrame {
     pub(super) reference: Option<String>,
-    pub(super) said: Result<Up, Problem>,
+    pub(super) result: Result<ClientFrame, Problem>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Credit {
-    messages: Whole,
+    messages: JsonInteger,
 }
 
 /// Decodes a client frame.
-pub(super) fn read(text: &str) -> Heard {
+pub(super) fn parse(text: &str) -> ParsedFrame {
     let mut fields = match decode::frame_fields(text) {
         Ok(fields) => fields,
-        Err(problem) => return Heard { reference: None, said: Err(problem) },
+        Err(problem) => return ParsedFrame { reference: None, result: Err(problem) },
     };
     match reference(fields.remove("ref")) {
-        Ok(reference) => Heard { reference, said: understand(fields) },
-        Err(problem) => Heard { reference: None, said: Err(problem) },
+        Ok(reference) => ParsedFrame { reference, result: parse_by_type(fields) },
+        Err(problem) => ParsedFrame { reference: None, result: Err(problem) },
     }
 }
 
@@ -69,7 +69,7 @@ fn reference(value: Option<&RawValue>) -> Result<Option<String>, Problem> {
 }
 
 /// Decodes a frame by its `type`. The other fields are the body of the equivalent HTTP request.
-fn understand(mut fields: BTreeMap<String, &RawValue>) -> Result<Up, Problem> {
+fn parse_by_type(mut fields: BTreeMap<String, &RawValue>) -> Result<ClientFrame, Problem> {
     let kind = fields.remove("type").and_then(decode::string).map(|kind| kind.to_ascii_lowercase());
     let rest = || {
         let rest = serde_json::to_vec(&fields);
@@ -78,18 +78,18 @@ fn understand(mut fields: BTreeMap<String, &RawValue>) -> Result<Up, Problem> {
     match kind.as_deref() {
         Some("credit") => {
             let Credit { messages } = crate::api::codec::decode::parse(&rest()?)?;
-            Ok(Up::Credit(usize::try_from(messages.0).unwrap_or(usize::MAX)))
+            Ok(ClientFrame::Credit(usize::try_from(messages.0).unwrap_or(usize::MAX)))
         }
-        Some("ack") => {
-            Ok(Up::Settle(crate::api::codec::decode::parse::<Acknowledge>(&rest()?)?.try_into()?))
-        }
-        Some("nack") => {
-            Ok(Up::Settle(crate::api::codec::decode::parse::<GiveBack>(&rest()?)?.try_into()?))
-        }
-        Some("extend") => {
-            Ok(Up::Settle(crate::api::codec::decode::parse::<Extend>(&rest()?)?.try_into()?))
-        }
-        Some("publish") => Ok(Up::Publish(rest()?.into())),
+        Some("ack") => Ok(ClientFrame::Settle(
+            crate::api::codec::decode::parse::<Acknowledge>(&rest()?)?.try_into()?,
+        )),
+        Some("nack") => Ok(ClientFrame::Settle(
+            crate::api::codec::decode::parse::<GiveBack>(&rest()?)?.try_into()?,
+        )),
+        Some("extend") => Ok(ClientFrame::Settle(
+            crate::api::codec::decode::parse::<Extend>(&rest()?)?.try_into()?,
+        )),
+        Some("publish") => Ok(ClientFrame::Publish(rest()?.into())),
         Some(other) => {
             let detail = format!("type: unknown frame type '{other}'; expected one of: {KINDS}");
             Err(Problem::new(Kind::Malformed, detail))
@@ -104,16 +104,16 @@ fn understand(mut fields: BTreeMap<String, &RawValue>) -> Result<Up, Problem> {
 /// A frame from the server.
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
-enum Down<'a> {
+enum ServerFrame<'a> {
     Message(Box<Message>),
-    Acked(Answer<'a, Settled>),
-    Published(Answer<'a, Published>),
-    Problem(Refusal<'a>),
+    Acked(ResponseFrame<'a, Settled>),
+    Published(ResponseFrame<'a, Published>),
+    Problem(ProblemFrame<'a>),
 }
 
 /// A response, and the `ref` of its request.
 #[derive(Serialize)]
-struct Answer<'a, T> {
+struct ResponseFrame<'a, T> {
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
     reference: Option<&'a str>,
     #[serde(flatten)]
@@ -122,37 +122,37 @@ struct Answer<'a, T> {
 
 /// An error response. The problem document is nested, because it has its own `type` field.
 #[derive(Serialize)]
-struct Refusal<'a> {
+struct ProblemFrame<'a> {
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
     reference: Option<&'a str>,
     problem: ProblemDocument<'a>,
 }
 
-fn frame(down: &Down<'_>) -> Frame {
-    Frame::text(serde_json::to_string(down).expect("a server frame serializes to JSON"))
+fn encode(server_frame: &ServerFrame<'_>) -> Frame {
+    Frame::text(serde_json::to_string(server_frame).expect("a server frame serializes to JSON"))
 }
 
 /// Encodes a delivered message.
 pub(super) fn message(delivered: &Delivered, scope: Option<TokenScope>) -> Frame {
-    match Message::delivered_in(delivered, scope).map_err(fetch::damaged) {
-        Ok(message) => frame(&Down::Message(Box::new(message))),
+    match Message::delivered_in(delivered, scope).map_err(fetch::corrupt_entry) {
+        Ok(message) => encode(&ServerFrame::Message(Box::new(message))),
         Err(damaged) => problem(None, &damaged),
     }
 }
 
 /// Encodes the response to an ack, nack or extend.
 pub(super) fn acked(reference: Option<&str>, answer: Settled) -> Frame {
-    frame(&Down::Acked(Answer { reference, answer }))
+    encode(&ServerFrame::Acked(ResponseFrame { reference, answer }))
 }
 
 /// Encodes the response to a publish.
 pub(super) fn published(reference: Option<&str>, answer: Published) -> Frame {
-    frame(&Down::Published(Answer { reference, answer }))
+    encode(&ServerFrame::Published(ResponseFrame { reference, answer }))
 }
 
 /// Encodes an error response.
 pub(super) fn problem(reference: Option<&str>, problem: &Problem) -> Frame {
-    frame(&Down::Problem(Refusal { reference, problem: problem.document() }))
+    encode(&ServerFrame::Problem(ProblemFrame { reference, problem: problem.document() }))
 }
 
 #[cfg(test)]
@@ -160,27 +160,32 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn refused(text: &str) -> String {
-        match read(text).said {
+    fn parse_error(text: &str) -> String {
+        match parse(text).result {
             Ok(_) => panic!("expected an error for {text}"),
             Err(problem) => serde_json::to_string(&problem.document()).expect("JSON"),
         }
     }
 
     #[test]
-    fn frames_are_understood() {
-        let heard = read(r#"{"type":"credit","messages":7,"ref":"a"}"#);
-        assert!(matches!(heard.said, Ok(Up::Credit(7))));
-        assert_eq!(heard.reference.as_deref(), Some("a"));
-        assert!(matches!(read(r#"{"tokens":[],"type":"ack"}"#).said, Ok(Up::Settle(_))));
-        let published = read(r#"{"type":"publish","topic":"t","payload":{ "a": [1, 2.50] }}"#);
-        let Ok(Up::Publish(body)) = published.said else { panic!("expected a publish frame") };
+    fn parses_valid_frames() {
+        let parsed = parse(r#"{"type":"credit","messages":7,"ref":"a"}"#);
+        assert!(matches!(parsed.result, Ok(ClientFrame::Credit(7))));
+        assert_eq!(parsed.reference.as_deref(), Some("a"));
+        assert!(matches!(
+            parse(r#"{"tokens":[],"type":"ack"}"#).result,
+            Ok(ClientFrame::Settle(_))
+        ));
+        let published = parse(r#"{"type":"publish","topic":"t","payload":{ "a": [1, 2.50] }}"#);
+        let Ok(ClientFrame::Publish(body)) = published.result else {
+            panic!("expected a publish frame")
+        };
         assert_eq!(body, r#"{"payload":{ "a": [1, 2.50] },"topic":"t"}"#.as_bytes());
     }
 
     #[test]
-    fn what_is_not_understood_is_said() {
-        for (text, says) in [
+    fn invalid_frames_name_the_cause() {
+        for (text, expected) in [
             ("", "not a JSON object"),
             ("[]", "not a JSON object"),
             ("{}", "every frame says its own"),
@@ -192,15 +197,15 @@ mod tests {
             (r#"{"type":"ack","tokens":7}"#, "expected form"),
             (r#"{"type":"credit","messages":1,"ref":2}"#, "ref: it is a string"),
         ] {
-            let said = refused(text);
-            assert!(said.contains(says), "{text}: {said}");
+            let said = parse_error(text);
+            assert!(said.contains(expected), "{text}: {said}");
         }
         let long = format!(r#"{{"type":"credit","messages":1,"ref":"{}"}}"#, "x".repeat(257));
-        assert!(refused(&long).contains("longer than 256 bytes"));
+        assert!(parse_error(&long).contains("longer than 256 bytes"));
     }
 
     #[test]
-    fn a_problem_keeps_its_document_whole() {
+    fn problem_frame_nests_the_document() {
         let refusal = problem(Some("a"), &Problem::new(Kind::Malformed, "why"));
         let said: serde_json::Value =
             serde_json::from_str(refusal.to_text().expect("text")).expect("JSON");

@@ -27,9 +27,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Message as Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use self::frame::{Heard, Up};
-use self::transport::{News, Parcel, Wire};
-use super::codec::query::{Named, Query};
+use super::codec::query::{PathParam, Query};
 use super::codec::{body, schema};
 use super::messages::{publish, submission};
 use super::subscriptions::ack;
@@ -38,23 +36,27 @@ use crate::problem::{Kind, Problem, ProblemDocument, Stored};
 use crate::service::consumer::{Consumer, Deliveries, PULL_MAX, PULL_WAIT_MAX};
 use crate::service::quota::ClientQuota;
 use crate::service::{Caller, ErrorKind, Protocol, ServiceError};
+use frame::{ClientFrame, ParsedFrame};
+use transport::{Outgoing, TransportEvent, WsTransport};
 
 /// Maximum number of in-flight publishes and settlements per socket. At the limit, reading pauses.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// Number of frames queued for a slow client at which reading from it pauses.
-const WAITING_MAX: usize = UNDER_WAY_MAX + PULL_MAX;
-const PING_PAUSE: Duration = Duration::from_secs(20);
+const SEND_QUEUE_MAX: usize = IN_FLIGHT_MAX + PULL_MAX;
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Time without any frame from the client after which the socket is closed.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for in-flight requests to finish during shutdown.
-const FINISH_WAIT_MAX: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens a WebSocket to consume from a subscription and to publish.
 #[utoipa::path(
     get, path = "/subscriptions/{id}/ws", tag = "subscriptions",
     params(("id" = inline(schema::Name), Path, description = "Subscription id")),
     responses(
-        (status = 101, description = "Frames are JSON objects with a `type`. The client sends `credit`, `ack`, `nack`, `extend` and `publish`; the server sends `message`, `acked`, `published` and `problem`"),
+        (status = 101, description = "Frames are JSON objects with a `type`. The client sends \
+             `credit`, `ack`, `nack`, `extend` and `publish`; the server sends `message`, \
+             `acked`, `published` and `problem`"),
         (status = 426, description = "The request is not a WebSocket upgrade of version 13",
             body = ProblemDocument),
         (status = "4XX", description = "The request is invalid, or the subscription does not exist",
@@ -64,30 +66,32 @@ const FINISH_WAIT_MAX: Duration = Duration::from_secs(5);
 pub(super) async fn socket(
     State(state): State<Arc<ApiState>>,
     caller: Caller,
-    id: Named,
+    id: PathParam,
     query: Query,
     mut request: HttpRequest,
 ) -> Result<Response, Problem> {
     let subscription: SubscriptionId = id.parse()?;
-    query.end("")?;
-    let accept = shake_hands(request.version(), request.headers())?;
+    query.finish("")?;
+    let accept = handshake(request.version(), request.headers())?;
     state.service.subscription(&caller, &subscription)?;
     // The WebSocket keeps the slot of the HTTP connection that it replaces.
-    let place = connection(request.extensions()).clone();
-    let share = place.quota.reserve(0)?;
+    let permit = connection(request.extensions()).clone();
+    let reservation = permit.quota.reserve(0)?;
     let upgraded = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         match upgraded.await {
             Ok(stream) => {
-                let caller = place.caller(Protocol::WebSocket);
+                let caller = permit.caller(Protocol::WebSocket);
                 let consumer = state.service.consume(&caller, subscription.clone());
-                let wire = Wire::new(stream, share, state.service.limits().body_bytes_max).await;
-                let quota = place.quota.clone();
-                Conversation::new(state, caller, subscription, quota, consumer).hold(wire).await;
+                let transport =
+                    WsTransport::new(stream, reservation, state.service.limits().body_bytes_max)
+                        .await;
+                let quota = permit.quota.clone();
+                WsSession::new(state, caller, subscription, quota, consumer).run(transport).await;
             }
             Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
         }
-        drop(place);
+        drop(permit);
     });
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -99,7 +103,7 @@ pub(super) async fn socket(
 }
 
 /// Validates the client handshake (RFC 6455, 4.2.1), and returns `Sec-WebSocket-Accept`.
-fn shake_hands(version: Version, headers: &HeaderMap) -> Result<HeaderValue, Problem> {
+fn handshake(version: Version, headers: &HeaderMap) -> Result<HeaderValue, Problem> {
     let names = |header, wanted: &str| {
         let values = headers.get_all(header).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).any(|one| one.trim().eq_ignore_ascii_case(wanted))
@@ -119,31 +123,32 @@ fn shake_hands(version: Version, headers: &HeaderMap) -> Result<HeaderValue, Pro
     let key = headers.get(SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
     let key = key.filter(|key| STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == 16));
     let accept = key.and_then(|key| HeaderValue::try_from(derive_accept_key(key)).ok());
-    accept
-        .ok_or_else(|| Problem::new(Kind::Malformed, "Sec-WebSocket-Key: must be 16 bytes in base64"))
+    accept.ok_or_else(|| {
+        Problem::new(Kind::Malformed, "Sec-WebSocket-Key: must be 16 bytes in base64")
+    })
 }
 
 type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The close code, if one can still be sent, and the reason for closing.
-type End = (Option<CloseCode>, &'static str);
+type CloseReason = (Option<CloseCode>, &'static str);
 
 /// The state of one WebSocket connection.
-struct Conversation {
+struct WsSession {
     state: Arc<ApiState>,
     caller: Caller,
     subscription: SubscriptionId,
     quota: Arc<ClientQuota>,
     /// In-flight publishes and settlements. Each resolves to its response frame.
-    under_way: FuturesUnordered<Task<Frame>>,
+    in_flight: FuturesUnordered<Task<Frame>>,
     /// Closes when the newest publish has been enqueued or rejected.
     last_publish: Option<oneshot::Receiver<()>>,
     consumer: Consumer,
-    heard: Instant,
-    asked: Instant,
+    last_received: Instant,
+    last_ping: Instant,
 }
 
-impl Conversation {
+impl WsSession {
     fn new(
         state: Arc<ApiState>,
         caller: Caller,
@@ -157,63 +162,65 @@ impl Conversation {
             caller,
             subscription,
             quota,
-            under_way: FuturesUnordered::new(),
+            in_flight: FuturesUnordered::new(),
             last_publish: None,
             consumer,
-            heard: now,
-            asked: now,
+            last_received: now,
+            last_ping: now,
         }
     }
 
     /// Runs the session, then closes the socket.
-    async fn hold(mut self, mut wire: Wire) {
-        let (code, reason) = self.talk(&mut wire).await;
+    async fn run(mut self, mut transport: WsTransport) {
+        let (code, reason) = self.event_loop(&mut transport).await;
         tracing::debug!(subscription = %self.subscription, reason, "closing WebSocket");
         if code == Some(CloseCode::Away) {
             // Respond to the requests that arrived before the shutdown.
             let finish = async {
-                while let Some(frame) = self.under_way.next().await {
-                    wire.push(Parcel::Frame(frame));
+                while let Some(frame) = self.in_flight.next().await {
+                    transport.push(Outgoing::Frame(frame));
                 }
             };
             // For requests that take longer, the outcome is unknown to the client, as after any
             // disconnect.
-            let _ = tokio::time::timeout(FINISH_WAIT_MAX, finish).await;
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, finish).await;
         }
-        wire.close(code, reason).await;
+        transport.close(code, reason).await;
     }
 
-    async fn talk(&mut self, wire: &mut Wire) -> End {
+    async fn event_loop(&mut self, transport: &mut WsTransport) -> CloseReason {
         let service = self.state.service.clone();
         loop {
-            self.pull_on_credit(wire);
-            let reads = self.under_way.len() < UNDER_WAY_MAX && wire.waiting() < WAITING_MAX;
-            let until = (self.asked + PING_PAUSE).min(self.heard + SILENCE_MAX);
+            self.pull_on_credit(transport);
+            let can_read =
+                self.in_flight.len() < IN_FLIGHT_MAX && transport.queued() < SEND_QUEUE_MAX;
+            let until = (self.last_ping + PING_INTERVAL).min(self.last_received + IDLE_TIMEOUT);
             tokio::select! {
                 biased;
                 () = service.shutting_down() => return (Some(CloseCode::Away), "the node is shutting down"),
-                Some(frame) = self.under_way.next() => wire.push(Parcel::Frame(frame)),
+                Some(frame) = self.in_flight.next() => transport.push(Outgoing::Frame(frame)),
                 pulled = self.consumer.next_batch() => {
-                    if let Some(end) = self.pulled(pulled, wire) {
+                    if let Some(end) = self.on_pulled(pulled, transport) {
                         return end;
                     }
                 }
-                news = wire.news(reads) => match news {
-                    News::Sent => {}
-                    News::Frame(frame) => {
-                        self.heard = Instant::now();
-                        if let Some(end) = self.hear(frame, wire) {
+                news = transport.next_event(can_read) => match news {
+                    TransportEvent::Sent => {}
+                    TransportEvent::Frame(frame) => {
+                        self.last_received = Instant::now();
+                        if let Some(end) = self.on_frame(frame, transport) {
                             return end;
                         }
                     }
-                    News::Over(code) => return (code, "the client disconnected or violated the protocol"),
+                    TransportEvent::Closed(code) => return (code, "the client disconnected or \
+                         violated the protocol"),
                 },
                 () = tokio::time::sleep_until(until) => {
-                    if self.heard.elapsed() >= SILENCE_MAX {
+                    if self.last_received.elapsed() >= IDLE_TIMEOUT {
                         return (Some(CloseCode::Policy), "no frame received for 60 s");
                     }
-                    self.asked = Instant::now();
-                    wire.push(Parcel::Frame(Frame::Ping(bytes::Bytes::new())));
+                    self.last_ping = Instant::now();
+                    transport.push(Outgoing::Frame(Frame::Ping(bytes::Bytes::new())));
                 }
             }
         }
@@ -221,35 +228,42 @@ impl Conversation {
 
     /// Starts a pull if the client has credit and the send queue is empty, so that a slow client
     /// does not lease messages that it is not reading.
-    fn pull_on_credit(&mut self, wire: &Wire) {
-        if wire.is_idle() {
+    fn pull_on_credit(&mut self, transport: &WsTransport) {
+        if transport.is_idle() {
             self.consumer.start_pull(PULL_WAIT_MAX);
         }
     }
 
     /// Handles the result of a pull. Returns a reason if the socket must close.
-    fn pulled(&mut self, pulled: Result<Deliveries, ServiceError>, wire: &mut Wire) -> Option<End> {
+    fn on_pulled(
+        &mut self,
+        pulled: Result<Deliveries, ServiceError>,
+        transport: &mut WsTransport,
+    ) -> Option<CloseReason> {
         match pulled {
             Ok(Deliveries { messages, scope }) => {
-                messages.into_iter().for_each(|one| wire.push(Parcel::Message(one, scope)));
+                messages.into_iter().for_each(|one| transport.push(Outgoing::Message(one, scope)));
                 None
             }
             Err(error) => {
                 let gone = error.kind() == ErrorKind::NotFound;
-                wire.push(Parcel::Frame(frame::problem(None, &error.into())));
+                transport.push(Outgoing::Frame(frame::problem(None, &error.into())));
                 gone.then_some((Some(CloseCode::Normal), "the subscription was deleted"))
             }
         }
     }
 
     /// Handles a frame from the client. Returns a reason if the socket must close.
-    fn hear(&mut self, frame: Frame, wire: &mut Wire) -> Option<End> {
+    fn on_frame(&mut self, frame: Frame, transport: &mut WsTransport) -> Option<CloseReason> {
         match frame {
             Frame::Text(text) => {
-                self.obey(frame::read(&text), wire);
+                self.on_request(frame::parse(&text), transport);
                 None
             }
-            Frame::Binary(_) => Some((Some(CloseCode::Unsupported), "binary frames are not supported; send JSON text")),
+            Frame::Binary(_) => Some((
+                Some(CloseCode::Unsupported),
+                "binary frames are not supported; send JSON text",
+            )),
             // The WebSocket library responds to ping and close frames, and then reports the end of
             // the stream.
             Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => None,
@@ -271,39 +285,45 @@ impl Conversation {
     }
 
     /// Executes a decoded client frame.
-    fn obey(&mut self, Heard { reference, said }: Heard, wire: &mut Wire) {
+    fn on_request(
+        &mut self,
+        ParsedFrame { reference, result }: ParsedFrame,
+        transport: &mut WsTransport,
+    ) {
         let (state, subscription) = (self.state.clone(), self.subscription.clone());
         let (caller, quota) = (self.caller.clone(), self.quota.clone());
-        match said {
-            Ok(Up::Credit(messages)) => self.consumer.add_credit(messages),
-            Ok(Up::Settle(judged)) => self.under_way.push(Box::pin(async move {
-                let acked = ack::settled(&state, &caller, &subscription, judged).await;
+        match result {
+            Ok(ClientFrame::Credit(messages)) => self.consumer.add_credit(messages),
+            Ok(ClientFrame::Settle(settlement)) => self.in_flight.push(Box::pin(async move {
+                let acked = ack::settle_request(&state, &caller, &subscription, settlement).await;
                 let reference = reference.as_deref();
                 match acked {
                     Ok(acked) => frame::acked(reference, acked),
                     Err(problem) => frame::problem(reference, &problem),
                 }
             })),
-            Ok(Up::Publish(body)) => {
+            Ok(ClientFrame::Publish(body)) => {
                 let turn = self.next_turn();
-                self.under_way.push(Box::pin(async move {
+                self.in_flight.push(Box::pin(async move {
                     let reference = reference.as_deref();
-                    let held = match body::hold_body(&quota, body.clone()) {
-                        Ok(held) => held,
+                    let buffered = match body::charge_body(&quota, body.clone()) {
+                        Ok(buffered) => buffered,
                         Err(problem) => {
                             turn.await;
-                            let id = submission::id_of(&body, &state.service);
+                            let id = submission::rejected_id(&body, &state.service);
                             return frame::problem(reference, &problem.of_publish(id, Stored::No));
                         }
                     };
-                    match publish::store_after(&state.service, &caller, &held, turn).await {
+                    match publish::publish_json_after(&state.service, &caller, &buffered, turn)
+                        .await
+                    {
                         Ok(published) => frame::published(reference, published),
                         Err(problem) => frame::problem(reference, &problem),
                     }
                 }));
             }
             Err(problem) => {
-                wire.push(Parcel::Frame(frame::problem(reference.as_deref(), &problem)));
+                transport.push(Outgoing::Frame(frame::problem(reference.as_deref(), &problem)));
             }
         }
     }
@@ -314,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hands_are_shaken_as_the_standard_says() {
+    fn handshake_follows_rfc_6455() {
         let good = [
             ("connection", "keep-alive, Upgrade"),
             ("upgrade", "WebSocket"),
@@ -329,7 +349,7 @@ mod tests {
             if !changed.1.is_empty() {
                 headers.insert(changed.0, HeaderValue::from_static(changed.1));
             }
-            shake_hands(version, &headers).map_err(|problem| problem.kind())
+            handshake(version, &headers).map_err(|problem| problem.kind())
         };
         // The key and the accept value are the example of RFC 6455, 1.3.
         let accept = shake(Version::HTTP_11, ("origin", "http://x"));

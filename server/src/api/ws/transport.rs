@@ -24,11 +24,11 @@ use crate::service::quota::Reservation;
 /// Size of the read buffer and of the write buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 /// Time allowed for the closing handshake.
-const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An item in the send queue. Messages are encoded only when they are sent, so that the queue does
 /// not hold a second copy.
-pub(super) enum Parcel {
+pub(super) enum Outgoing {
     /// A delivery that is not yet encoded.
     Message(Delivered, Option<TokenScope>),
     /// An encoded frame.
@@ -36,25 +36,25 @@ pub(super) enum Parcel {
 }
 
 /// An event on the socket.
-pub(super) enum News {
+pub(super) enum TransportEvent {
     /// A frame was received.
     Frame(Message),
     /// The send queue was flushed.
     Sent,
     /// The connection has ended. Holds the close code to send, if one can still be sent.
-    Over(Option<CloseCode>),
+    Closed(Option<CloseCode>),
 }
 
 /// The upgraded stream. Bytes of a large, incomplete frame are charged to the client's quota, like
 /// a request body.
-struct Counted {
+struct MeteredStream {
     stream: TokioIo<Upgraded>,
     /// Bytes received since the last complete data frame.
-    part: usize,
+    partial_bytes: usize,
     share: Reservation,
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for MeteredStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -63,14 +63,14 @@ impl AsyncRead for Counted {
         let before = buffer.filled().len();
         std::task::ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let more = buffer.filled().len() - before;
-        self.part += more;
+        self.partial_bytes += more;
         // Small frames are not charged, so that acks get through even when the quota is exhausted.
-        let has_room = self.part <= BUFFER_BYTES || self.share.grow(more);
-        Poll::Ready(if has_room { Ok(()) } else { Err(io::ErrorKind::OutOfMemory.into()) })
+        let within_quota = self.partial_bytes <= BUFFER_BYTES || self.share.grow(more);
+        Poll::Ready(if within_quota { Ok(()) } else { Err(io::ErrorKind::OutOfMemory.into()) })
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for MeteredStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -89,56 +89,63 @@ impl AsyncWrite for Counted {
 }
 
 /// A WebSocket and its send queue. The caller must limit the length of the queue.
-pub(super) struct Wire {
-    socket: WebSocketStream<Counted>,
-    waiting: VecDeque<Parcel>,
+pub(super) struct WsTransport {
+    socket: WebSocketStream<MeteredStream>,
+    send_queue: VecDeque<Outgoing>,
     /// Whether the socket may hold unflushed data.
-    unsent: bool,
+    needs_flush: bool,
 }
 
-impl Wire {
+impl WsTransport {
     /// Wraps an upgraded connection. Frames are limited to `frame_bytes_max`, and large ones are
     /// charged to `reservation`.
-    pub(super) async fn new(stream: Upgraded, share: Reservation, frame_bytes_max: usize) -> Self {
+    pub(super) async fn new(
+        stream: Upgraded,
+        reservation: Reservation,
+        frame_bytes_max: usize,
+    ) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
             .write_buffer_size(BUFFER_BYTES)
             .max_message_size(Some(frame_bytes_max))
             .max_frame_size(Some(frame_bytes_max));
-        let stream = Counted { stream: TokioIo::new(stream), part: 0, share };
+        let stream =
+            MeteredStream { stream: TokioIo::new(stream), partial_bytes: 0, share: reservation };
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
-        Self { socket, waiting: VecDeque::new(), unsent: false }
+        Self { socket, send_queue: VecDeque::new(), needs_flush: false }
     }
 
     /// Returns the length of the send queue.
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting.len()
+    pub(super) fn queued(&self) -> usize {
+        self.send_queue.len()
     }
 
     /// Returns whether everything has been sent and flushed.
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && !self.unsent
+        self.send_queue.is_empty() && !self.needs_flush
     }
 
     /// Appends an item to the send queue.
-    pub(super) fn push(&mut self, parcel: Parcel) {
-        self.waiting.push_back(parcel);
+    pub(super) fn push(&mut self, item: Outgoing) {
+        self.send_queue.push_back(item);
     }
 
     /// Sends queued items and, if `can_read`, reads a frame. Returns the first event. Cancel-safe.
-    pub(super) async fn news(&mut self, reads: bool) -> News {
-        poll_fn(|context| self.poll_news(context, reads)).await
+    pub(super) async fn next_event(&mut self, can_read: bool) -> TransportEvent {
+        poll_fn(|context| self.poll_event(context, can_read)).await
     }
 
-    fn poll_news(&mut self, context: &mut Context<'_>, reads: bool) -> Poll<News> {
+    fn poll_event(&mut self, context: &mut Context<'_>, can_read: bool) -> Poll<TransportEvent> {
         if !self.is_idle() {
             match self.poll_send(context) {
-                Poll::Ready(Ok(())) => return Poll::Ready(News::Sent),
-                Poll::Ready(Err(error)) => return Poll::Ready(News::Over(farewell_to(&error))),
+                Poll::Ready(Ok(())) => return Poll::Ready(TransportEvent::Sent),
+                Poll::Ready(Err(error)) => {
+                    return Poll::Ready(TransportEvent::Closed(close_code_for(&error)));
+                }
                 Poll::Pending => {}
             }
         }
-        if !reads {
+        if !can_read {
             return Poll::Pending;
         }
         self.socket.poll_next_unpin(context).map(|read| match read {
@@ -146,30 +153,30 @@ impl Wire {
                 // Control frames can arrive between the fragments of a data frame, and must not
                 // reset the count.
                 if frame.is_text() || frame.is_binary() {
-                    let counted = self.socket.get_mut();
-                    counted.part = 0;
-                    counted.share.clear();
+                    let metered = self.socket.get_mut();
+                    metered.partial_bytes = 0;
+                    metered.share.clear();
                 }
-                News::Frame(frame)
+                TransportEvent::Frame(frame)
             }
-            Some(Err(error)) => News::Over(farewell_to(&error)),
-            None => News::Over(None),
+            Some(Err(error)) => TransportEvent::Closed(close_code_for(&error)),
+            None => TransportEvent::Closed(None),
         })
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        while !self.waiting.is_empty() {
+        while !self.send_queue.is_empty() {
             std::task::ready!(self.socket.poll_ready_unpin(context))?;
-            let frame = match self.waiting.pop_front() {
-                Some(Parcel::Message(delivered, scope)) => frame::message(&delivered, scope),
-                Some(Parcel::Frame(frame)) => frame,
+            let frame = match self.send_queue.pop_front() {
+                Some(Outgoing::Message(delivered, scope)) => frame::message(&delivered, scope),
+                Some(Outgoing::Frame(frame)) => frame,
                 None => break,
             };
-            self.unsent = true;
+            self.needs_flush = true;
             self.socket.start_send_unpin(frame)?;
         }
         std::task::ready!(self.socket.poll_flush_unpin(context))?;
-        self.unsent = false;
+        self.needs_flush = false;
         Poll::Ready(Ok(()))
     }
 
@@ -177,16 +184,17 @@ impl Wire {
     pub(super) async fn close(mut self, code: Option<CloseCode>, reason: &'static str) {
         if let Some(code) = code {
             let frame = CloseFrame { code, reason: reason.into() };
-            self.push(Parcel::Frame(Message::Close(Some(frame))));
+            self.push(Outgoing::Frame(Message::Close(Some(frame))));
         }
-        let over = async { while !matches!(self.news(true).await, News::Over(_)) {} };
+        let closed =
+            async { while !matches!(self.next_event(true).await, TransportEvent::Closed(_)) {} };
         // Drop the connection if the peer does not close in time.
-        let _ = tokio::time::timeout(CLOSE_WAIT_MAX, over).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
     }
 }
 
 /// Returns the close code for an error caused by the peer, or `None` if no close frame can be sent.
-fn farewell_to(error: &Error) -> Option<CloseCode> {
+fn close_code_for(error: &Error) -> Option<CloseCode> {
     match error {
         Error::Capacity(CapacityError::MessageTooLong { .. }) => Some(CloseCode::Size),
         Error::Utf8(_) => Some(CloseCode::Invalid),

@@ -11,6 +11,8 @@ fn main() -> std::process::ExitCode {
 /// The simulation build has no real disk, so nodes run only inside `sprawl-sim`.
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
-    eprintln!("sprawl: this is a simulation build and cannot run a node; use `cargo run --release`");
+    eprintln!(
+        "sprawl: this is a simulation build and cannot run a node; use `cargo run --release`"
+    );
     std::process::ExitCode::FAILURE
 }

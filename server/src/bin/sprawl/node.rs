@@ -15,10 +15,9 @@ use rustix::process::{Resource, Rlimit};
 use sprawl_core::broker::ShardOptions;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::folder::Folder;
-use sprawl_io::archive::objects::Objects;
-use sprawl_io::archive::s3::CaBundle;
-use sprawl_io::archive::s3::S3;
-use sprawl_io::call::Ended;
+use sprawl_io::archive::objects::ObjectStore;
+use sprawl_io::archive::s3::{CaBundle, S3};
+use sprawl_io::call::ExitReason;
 use sprawl_io::cgroup;
 use sprawl_io::data_dir::{DataDir, Name};
 use sprawl_io::handle::NodeHandle;
@@ -27,11 +26,10 @@ use sprawl_io::peer::{ClusterKey, Sockets as _};
 use sprawl_io::seeds::{Resolver, SeedName, SystemResolver};
 use sprawl_io::start::{Cluster, Options, start_here};
 use sprawl_io::storage::rocks::RocksOptions;
-use sprawl_server::config::{Asked, Config, LogFormat, Place};
+use sprawl_server::config::{CliAction, Config, LogFormat, ObjectStoreConfig};
 use sprawl_server::host::Machine;
-use sprawl_server::serve::{Doors, serve_with_origins};
-use sprawl_server::settings::Limits;
-use sprawl_server::settings::Settings;
+use sprawl_server::serve::{Listeners, serve_with_origins};
+use sprawl_server::settings::{Limits, Settings};
 use sprawl_server::{VERSION, config};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -41,7 +39,7 @@ use tracing_subscriber::EnvFilter;
 const ACCEPT_QUEUE_MAX: u32 = 1_024;
 /// Maximum time that a starting node keeps clients waiting until it can serve. A node that is
 /// waiting for peers reports that instead.
-const SETTLE_MAX: Duration = Duration::from_secs(2);
+const STARTUP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause between attempts to resolve the advertised name.
 const RESOLVE_RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of threads for blocking disk reads.
@@ -49,13 +47,13 @@ const READERS_MAX: usize = 32;
 /// The descriptor limit to ask for where an unlimited one is rejected, as on macOS.
 const DESCRIPTORS_FALLBACK: u64 = 10_240;
 /// Exit code after a second stop signal.
-const STOPPED_TWICE: i32 = 130;
+const FORCED_EXIT_CODE: i32 = 130;
 
 /// Parses the command line and runs a node until it stops.
 pub(super) fn run() -> ExitCode {
     let ended = match config::from_process() {
-        Ok(Asked::Print(text)) => print(&text),
-        Ok(Asked::Start(config)) => serve_until_told(*config),
+        Ok(CliAction::Print(text)) => print(&text),
+        Ok(CliAction::Start(config)) => start_runtime(*config),
         Err(error) => Err(error.into()),
     };
     match ended {
@@ -74,13 +72,13 @@ fn print(text: &str) -> anyhow::Result<()> {
     out.flush().context("cannot write to standard output")
 }
 
-fn serve_until_told(config: Config) -> anyhow::Result<()> {
+fn start_runtime(config: Config) -> anyhow::Result<()> {
     #[cfg(target_arch = "x86_64")]
     ensure!(
         is_x86_feature_detected!("sse4.2") && is_x86_feature_detected!("pclmulqdq"),
         "this CPU lacks SSE 4.2 or PCLMULQDQ, which this build of RocksDB requires"
     );
-    start_log(&config)?;
+    init_logging(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     raise_descriptor_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -88,13 +86,13 @@ fn serve_until_told(config: Config) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    runtime.block_on(live(config))
+    runtime.block_on(run_node(config))
 }
 
-fn start_log(config: &Config) -> anyhow::Result<()> {
+fn init_logging(config: &Config) -> anyhow::Result<()> {
     // openraft is verbose, so it logs only errors unless the filter names it.
-    let asked = config.log_level.contains("openraft");
-    let quiet = if asked { "" } else { ",openraft=error" };
+    let names_openraft = config.log_level.contains("openraft");
+    let quiet = if names_openraft { "" } else { ",openraft=error" };
     let filter = EnvFilter::try_new(format!("{}{quiet}", config.log_level));
     let filter = filter.context("invalid log level")?;
     let log = tracing_subscriber::fmt()
@@ -108,25 +106,25 @@ fn start_log(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn live(mut config: Config) -> anyhow::Result<()> {
+async fn run_node(mut config: Config) -> anyhow::Result<()> {
     let api = listen("http", config.http)?;
     let health = config.health.map(|at| listen("health", at)).transpose()?;
-    let doors = Doors { api, health };
+    let listeners = Listeners { api, health };
     let sockets = bind(&mut config).await?;
-    let mut told = Told::listen()?;
+    let mut signals = StopSignals::listen()?;
     let data = data_dir(&config);
-    let memory = config.in_memory.then(|| Memory::take(&data)).transpose()?;
-    let http = doors.api.local_addr().context("cannot get the address of the HTTP listener")?;
+    let memory = config.in_memory.then(|| TmpfsDir::create(&data)).transpose()?;
+    let http = listeners.api.local_addr().context("cannot get the address of the HTTP listener")?;
     let address = tokio::select! {
         biased;
         address = advertised_address(&config, &SystemResolver) => address,
-        () = told.stop() => return Ok(()),
+        () = signals.recv() => return Ok(()),
     };
-    let cluster = cluster(&config, address, http)?;
+    let cluster = cluster_options(&config, address, http)?;
     let node = start_node(&config, &data, sockets, cluster).await?;
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
-    node.settled(SETTLE_MAX).await;
-    announce(&config, &node, &doors, &data)?;
+    node.settled(STARTUP_WAIT_MAX).await;
+    announce(&config, &node, &listeners, &data)?;
     let settings = Settings {
         address: advertised(&config),
         entropy: entropy()?,
@@ -136,33 +134,41 @@ async fn live(mut config: Config) -> anyhow::Result<()> {
     };
     let ended = node.clone();
     let in_memory = memory.as_ref().map(|memory| memory.0.clone());
-    serve_with_origins(doors, node.clone(), settings, config.cors_origins.clone(), async move {
-        tokio::select! {
-            biased;
-            () = told.stop() => tracing::info!("received a stop signal; finishing in-flight requests"),
-            _ = ended.ended() => {}
-        }
-        tokio::spawn(async move {
-            told.stop().await;
-            eprintln!("sprawl: received a second stop signal; exiting immediately");
-            in_memory.as_deref().into_iter().for_each(clear_up);
-            std::process::exit(STOPPED_TWICE);
-        });
-    })
+    serve_with_origins(
+        listeners,
+        node.clone(),
+        settings,
+        config.cors_origins.clone(),
+        async move {
+            tokio::select! {
+                biased;
+                () = signals.recv() => tracing::info!("received a stop signal; finishing in-flight \
+                     requests"),
+                _ = ended.ended() => {}
+            }
+            tokio::spawn(async move {
+                signals.recv().await;
+                eprintln!("sprawl: received a second stop signal; exiting immediately");
+                in_memory.as_deref().into_iter().for_each(remove_tmpfs_dir);
+                std::process::exit(FORCED_EXIT_CODE);
+            });
+        },
+    )
     .await;
     let ended = node.shutdown().await;
     drop(memory);
     match ended {
-        Ended::Shutdown => Ok(()),
-        Ended::DiskFailed(why) => Err(anyhow!(
-            "the disk failed: {why}; nothing was acknowledged after the failure; check the disk, then restart the node"
+        ExitReason::Shutdown => Ok(()),
+        ExitReason::DiskFailed(why) => Err(anyhow!(
+            "the disk failed: {why}; nothing was acknowledged after the failure; check the disk, \
+             then restart the node"
         )),
-        Ended::Halted(why) => Err(anyhow!("{why}")),
+        ExitReason::Halted(why) => Err(anyhow!("{why}")),
     }
 }
 
 /// Returns advice for a failure to bind. `what` is the prefix of the relevant flags.
-fn another(what: &str, port: u16, error: &io::Error) -> String {
+fn bind_hint(what: &str, port: u16, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrNotAvailable => {
             format!("set --{what}-addr to an address of this machine")
@@ -181,8 +187,8 @@ fn listen(what: &str, at: SocketAddr) -> anyhow::Result<TcpListener> {
         socket.listen(ACCEPT_QUEUE_MAX)
     };
     listen().map_err(|error| {
-        let way = another(what, at.port(), &error);
-        anyhow!("cannot listen on {at}: {error}; {way}")
+        let hint = bind_hint(what, at.port(), &error);
+        anyhow!("cannot listen on {at}: {error}; {hint}")
     })
 }
 
@@ -219,8 +225,8 @@ fn within_memory_limit(default_bytes: usize, config: &Config) -> usize {
 /// Binds the peer port, or a free port if 0 is configured.
 async fn bind(config: &mut Config) -> anyhow::Result<TcpSockets> {
     let sockets = TcpSockets::bind(config.bind).await.map_err(|error| {
-        let way = another("bind", config.bind.port(), &error);
-        anyhow!("cannot listen on {}: {error}; {way}", config.bind)
+        let hint = bind_hint("bind", config.bind.port(), &error);
+        anyhow!("cannot listen on {}: {error}; {hint}", config.bind)
     })?;
     config.bind = sockets.local();
     if config.advertise.1 == 0 {
@@ -230,7 +236,11 @@ async fn bind(config: &mut Config) -> anyhow::Result<TcpSockets> {
 }
 
 /// Builds the cluster options: the addresses of this node, and its seeds.
-fn cluster(config: &Config, address: SocketAddr, http: SocketAddr) -> anyhow::Result<Cluster> {
+fn cluster_options(
+    config: &Config,
+    address: SocketAddr,
+    http: SocketAddr,
+) -> anyhow::Result<Cluster> {
     let (mut seeds, mut seed_names) = (BTreeSet::new(), Vec::new());
     for (host, port) in config.seeds.iter().cloned() {
         match host.parse::<IpAddr>() {
@@ -298,44 +308,47 @@ fn advertised(config: &Config) -> String {
 }
 
 /// The tmpfs mount that holds the data of an in-memory node.
-const MEMORY: &str = "/dev/shm";
+const TMPFS_ROOT: &str = "/dev/shm";
 
 /// Data directory on tmpfs, removed on drop. It is named after the bind address, so it belongs to
 /// this process alone.
-struct Memory(PathBuf);
+struct TmpfsDir(PathBuf);
 
 /// Removes a tmpfs directory. After a kill, the next process with the same bind address removes it.
-fn clear_up(memory: &Path) {
+fn remove_tmpfs_dir(memory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(memory) {
         eprintln!("sprawl: cannot remove {}: {error}", memory.display());
     }
 }
 
-impl Memory {
-    fn take(path: &Path) -> anyhow::Result<Self> {
-        ensure!(Path::new(MEMORY).is_dir(), "in-memory storage needs {MEMORY}, which this system lacks; use --storage-type disk");
+impl TmpfsDir {
+    fn create(path: &Path) -> anyhow::Result<Self> {
+        ensure!(
+            Path::new(TMPFS_ROOT).is_dir(),
+            "in-memory storage needs {TMPFS_ROOT}, which this system lacks; use --storage-type disk"
+        );
         // Remove any leftovers of a killed process.
         if let Err(error) = std::fs::remove_dir_all(path)
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(error).with_context(|| format!("cannot clear {}", path.display()));
         }
-        let made = std::fs::DirBuilder::new().mode(0o700).create(path);
-        made.with_context(|| format!("cannot create {}", path.display()))?;
+        let created = std::fs::DirBuilder::new().mode(0o700).create(path);
+        created.with_context(|| format!("cannot create {}", path.display()))?;
         tracing::warn!("messages are stored in memory only and will be lost when the node stops");
         Ok(Self(path.to_owned()))
     }
 }
 
-impl Drop for Memory {
+impl Drop for TmpfsDir {
     fn drop(&mut self) {
-        clear_up(&self.0);
+        remove_tmpfs_dir(&self.0);
     }
 }
 
 fn data_dir(config: &Config) -> PathBuf {
     if config.in_memory {
-        return Path::new(MEMORY).join(format!("sprawl-{}", config.bind));
+        return Path::new(TMPFS_ROOT).join(format!("sprawl-{}", config.bind));
     }
     let default = || Path::new("data").join(format!("node-{}", config.bind.port()));
     config.data_dir.clone().unwrap_or_else(default)
@@ -368,7 +381,7 @@ async fn start_node(
             ..default
         },
         archive: match &config.archive {
-            Some(wanted) => Some(archive(wanted).await?),
+            Some(archive_config) => Some(open_archive(archive_config).await?),
             None => None,
         },
         entropy: entropy()?,
@@ -378,13 +391,15 @@ async fn start_node(
 }
 
 /// Opens the object store client. The node starts even if the store is unreachable.
-async fn archive(archive: &config::Archive) -> anyhow::Result<Archive> {
-    let objects: Arc<dyn Objects> = match &archive.place {
-        Place::Folder(path) => {
+async fn open_archive(archive: &config::Archive) -> anyhow::Result<Archive> {
+    let objects: Arc<dyn ObjectStore> = match &archive.place {
+        ObjectStoreConfig::Folder(path) => {
             let folder = Folder::open(path);
-            Arc::new(folder.with_context(|| format!("cannot open archive folder {}", path.display()))?)
+            Arc::new(
+                folder.with_context(|| format!("cannot open archive folder {}", path.display()))?,
+            )
         }
-        Place::S3(options) => {
+        ObjectStoreConfig::S3(options) => {
             // Without TLS to the bucket or to a credential service, the bundle is not needed.
             let is_plain = options.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
             let uses_tls = !is_plain || options.keys.is_none();
@@ -397,15 +412,21 @@ async fn archive(archive: &config::Archive) -> anyhow::Result<Archive> {
 
 fn entropy() -> anyhow::Result<[u8; 32]> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).map_err(|error| anyhow!("cannot get random bytes from the operating system: {error}"))?;
+    getrandom::fill(&mut bytes)
+        .map_err(|error| anyhow!("cannot get random bytes from the operating system: {error}"))?;
     Ok(bytes)
 }
 
 /// Prints the startup line, which lists every address of the node.
-fn announce(config: &Config, node: &NodeHandle, doors: &Doors, data: &Path) -> anyhow::Result<()> {
+fn announce(
+    config: &Config,
+    node: &NodeHandle,
+    listeners: &Listeners,
+    data: &Path,
+) -> anyhow::Result<()> {
     let (name, at) = (&node.identity().name, advertised(config));
-    let (data, http) = (data.display(), doors.api.local_addr()?);
-    let health = match &doors.health {
+    let (data, http) = (data.display(), listeners.api.local_addr()?);
+    let health = match &listeners.health {
         Some(listener) => format!("health on http://{}, ", listener.local_addr()?),
         None => String::new(),
     };
@@ -415,12 +436,12 @@ fn announce(config: &Config, node: &NodeHandle, doors: &Doors, data: &Path) -> a
 }
 
 /// Listeners for SIGTERM and SIGINT.
-struct Told {
+struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Told {
+impl StopSignals {
     fn listen() -> anyhow::Result<Self> {
         let listen = |kind| signal(kind).context("cannot install a signal handler");
         let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
@@ -428,7 +449,7 @@ impl Told {
     }
 
     /// Waits for either signal.
-    async fn stop(&mut self) {
+    async fn recv(&mut self) {
         tokio::select! {
             biased;
             _ = self.terminate.recv() => {}
@@ -463,7 +484,7 @@ mod tests {
     #[tokio::test]
     async fn advertised_name_is_awaited_and_matches_the_bound_family() {
         let flags = ["--bind-addr=0.0.0.0", "--advertise-addr=pod"].map(str::to_owned);
-        let Ok(Asked::Start(config)) = config::read(flags.into(), &|_| None) else {
+        let Ok(CliAction::Start(config)) = config::read(flags.into(), &|_| None) else {
             panic!("the flags are valid");
         };
         let address = advertised_address(&config, &LateResolver::default()).await;

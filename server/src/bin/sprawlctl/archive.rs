@@ -9,14 +9,14 @@ use indicatif::ProgressBar;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::client::{Client, Patient};
+use crate::client::{Client, RetryingClient};
 use crate::output;
 use crate::output::{Format, plain};
 
 /// Time for which a request is retried while the object store is unavailable.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that a node may take to scan all objects of a topic.
-const WAIT: Duration = Duration::from_secs(600);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The subcommands of `archive`.
 #[derive(Debug, Subcommand)]
@@ -62,20 +62,24 @@ pub(crate) async fn archive(
     command: Option<Command>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let client = client.patient(PATIENCE);
+    let client = client.with_retries(RETRY_TIMEOUT);
     if matches!(command, Some(Command::Adopt)) {
-        let adopted = client.ask(Method::POST, "/store/archives/adopt", None, WAIT).await?;
+        let adopted =
+            client.request(Method::POST, "/store/archives/adopt", None, SCAN_TIMEOUT).await?;
         output::line(&match format {
             Format::Json => adopted.to_string(),
-            Format::Text => format!("cluster {} now archives to this object store", plain(&adopted["cluster_id"])),
+            Format::Text => format!(
+                "cluster {} now archives to this object store",
+                plain(&adopted["cluster_id"])
+            ),
         })?;
         return Ok(true);
     }
-    let archives = archives(&client).await?;
+    let archives = list_archives(&client).await?;
     match command {
-        None | Some(Command::Adopt) => list(&archives, format),
+        None | Some(Command::Adopt) => print_archives(&archives, format),
         Some(Command::Verify { cluster, topics }) => {
-            let archive = choose(&archives, cluster.as_deref(), true)?;
+            let archive = select_archive(&archives, cluster.as_deref(), true)?;
             verify(&client, archive, &topics, format).await
         }
     }
@@ -88,9 +92,9 @@ pub(crate) async fn restore(
     format: Format,
 ) -> anyhow::Result<bool> {
     let Arguments { check, lost, from, retention, topics } = arguments;
-    let client = client.patient(PATIENCE);
-    let archives = archives(&client).await?;
-    let archive = choose(&archives, from.as_deref(), lost)?;
+    let client = client.with_retries(RETRY_TIMEOUT);
+    let archives = list_archives(&client).await?;
+    let archive = select_archive(&archives, from.as_deref(), lost)?;
     if check {
         return verify(&client, archive, &topics, format).await;
     }
@@ -98,19 +102,22 @@ pub(crate) async fn restore(
     let titles = ["TOPIC", "MESSAGES", "LOST", "NEWEST", "SUBSCRIPTIONS"];
     let mut rows = vec![titles.map(str::to_owned).to_vec()];
     let mut failures = Vec::new();
-    for topic in wanted(archive, if lost { "lost" } else { "topics" }, &topics) {
+    for topic in select_topics(archive, if lost { "lost" } else { "topics" }, &topics) {
         let mut body = json!({"cluster_id": cluster, "topic": topic});
         if let Some(retention) = &retention {
             body["retention"] = json!(retention);
         }
-        match client.ask(Method::POST, path, Some(&body), WAIT).await {
-            Ok(answer) if format == Format::Json => output::line(&answer.to_string())?,
-            Ok(answer) => {
+        match client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await {
+            Ok(response) if format == Format::Json => output::line(&response.to_string())?,
+            Ok(response) => {
                 let fields = ["topic", "message_count", "lost", "newest_message", "subscriptions"];
-                rows.push(fields.map(|field| plain(&answer[field])).to_vec());
-                let taken = answer["names_taken"].as_array().into_iter().flatten();
+                rows.push(fields.map(|field| plain(&response[field])).to_vec());
+                let taken = response["names_taken"].as_array().into_iter().flatten();
                 failures.extend(taken.map(|id| {
-                    format!("{topic}: subscription {} was not restored because its name is in use", plain(id))
+                    format!(
+                        "{topic}: subscription {} was not restored because its name is in use",
+                        plain(id)
+                    )
                 }));
             }
             Err(failure) => failures.push(format!("{topic}: {failure}")),
@@ -126,12 +133,12 @@ pub(crate) async fn restore(
     Ok(failures.is_empty())
 }
 
-async fn archives(client: &Patient) -> anyhow::Result<Vec<Value>> {
-    let answer = client.ask(Method::GET, "/store/archives", None, WAIT).await?;
-    Ok(answer["archives"].as_array().cloned().unwrap_or_default())
+async fn list_archives(client: &RetryingClient) -> anyhow::Result<Vec<Value>> {
+    let response = client.request(Method::GET, "/store/archives", None, SCAN_TIMEOUT).await?;
+    Ok(response["archives"].as_array().cloned().unwrap_or_default())
 }
 
-fn list(archives: &[Value], format: Format) -> anyhow::Result<bool> {
+fn print_archives(archives: &[Value], format: Format) -> anyhow::Result<bool> {
     if format == Format::Json {
         archives.iter().try_for_each(|archive| output::line(&archive.to_string()))?;
         return Ok(true);
@@ -150,12 +157,16 @@ fn list(archives: &[Value], format: Format) -> anyhow::Result<bool> {
 
 /// Selects the archive of cluster `id`. Without an id, selects the node's own archive if `own` is
 /// set, and otherwise the only foreign one.
-fn choose<'a>(archives: &'a [Value], id: Option<&str>, own: bool) -> anyhow::Result<&'a Value> {
-    let fits = |archive: &&Value| match id {
+fn select_archive<'a>(
+    archives: &'a [Value],
+    id: Option<&str>,
+    own: bool,
+) -> anyhow::Result<&'a Value> {
+    let is_match = |archive: &&Value| match id {
         Some(id) => archive["cluster_id"] == id,
         None => archive["is_own"] == own,
     };
-    let mut found = archives.iter().filter(fits);
+    let mut found = archives.iter().filter(is_match);
     let flag = if own { "--cluster" } else { "--from" };
     match (found.next(), found.next()) {
         (Some(only), None) => match only["problem"].as_str() {
@@ -164,7 +175,8 @@ fn choose<'a>(archives: &'a [Value], id: Option<&str>, own: bool) -> anyhow::Res
         },
         (Some(_), Some(_)) => {
             bail!(
-                "several clusters have archives; list them with `sprawlctl archive` and choose one with {flag}"
+                "several clusters have archives; list them with `sprawlctl archive` and choose \
+                 one with {flag}"
             )
         }
         (None, _) => bail!("no matching archive found; list the archives with `sprawlctl archive`"),
@@ -172,14 +184,14 @@ fn choose<'a>(archives: &'a [Value], id: Option<&str>, own: bool) -> anyhow::Res
 }
 
 /// Returns `topics`, or all topics in the archive's field `list` if `topics` is empty.
-fn wanted(archive: &Value, list: &str, topics: &[String]) -> Vec<String> {
+fn select_topics(archive: &Value, list: &str, topics: &[String]) -> Vec<String> {
     let all = archive[list].as_array().into_iter().flatten().map(plain);
     if topics.is_empty() { all.collect() } else { topics.to_vec() }
 }
 
 /// Verifies the archived data of the topics. Returns whether all of it is intact.
 async fn verify(
-    client: &Patient,
+    client: &RetryingClient,
     archive: &Value,
     topics: &[String],
     format: Format,
@@ -187,19 +199,19 @@ async fn verify(
     let (path, cluster) = ("/store/archives/check", &archive["cluster_id"]);
     let mut rows = vec![["TOPIC", "OBJECTS", "MESSAGES", "BYTES"].map(str::to_owned).to_vec()];
     let (spinner, mut problems) = (ProgressBar::new_spinner(), Vec::new());
-    for topic in wanted(archive, "topics", topics) {
+    for topic in select_topics(archive, "topics", topics) {
         let (mut sums, mut next) = ([0; 3], json!({"cluster_id": cluster, "topic": topic}));
         loop {
-            let answer = client.ask(Method::POST, path, Some(&next), WAIT).await?;
-            let fields = ["objects", "messages", "bytes"].map(|field| answer[field].as_u64());
+            let response = client.request(Method::POST, path, Some(&next), SCAN_TIMEOUT).await?;
+            let fields = ["objects", "messages", "bytes"].map(|field| response[field].as_u64());
             for (sum, found) in sums.iter_mut().zip(fields) {
                 *sum += found.context("the node's response lacks a count")?;
             }
             spinner.set_message(format!("{topic}: {} messages verified", sums[1]));
             spinner.tick();
-            problems.extend(answer["problems"].as_array().into_iter().flatten().map(plain));
-            let (partition, from) = (&answer["next"]["partition"], &answer["next"]["from"]);
-            if answer["next"].is_null() {
+            problems.extend(response["problems"].as_array().into_iter().flatten().map(plain));
+            let (partition, from) = (&response["next"]["partition"], &response["next"]["from"]);
+            if response["next"].is_null() {
                 break;
             }
             next = json!({"cluster_id": cluster, "topic": topic, "partition": partition,
@@ -207,9 +219,9 @@ async fn verify(
         }
         let [objects, messages, bytes] = sums;
         if format == Format::Json {
-            let shown = json!({"topic": topic, "objects": objects, "messages": messages,
+            let summary = json!({"topic": topic, "objects": objects, "messages": messages,
                 "bytes": bytes});
-            output::line(&shown.to_string())?;
+            output::line(&summary.to_string())?;
         }
         rows.push([topic].into_iter().chain(sums.map(|sum| sum.to_string())).collect());
     }

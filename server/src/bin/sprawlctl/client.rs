@@ -11,20 +11,20 @@ use tokio::time::Instant;
 
 use crate::output;
 
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a response, in addition to any long-poll wait of the request.
-const ANSWER_WAIT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Initial backoff between attempts. It doubles after each one.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum backoff, unless a node sends a longer `Retry-After`.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Time of retrying after which the cause is printed for the user.
-const SOON: Duration = Duration::from_secs(2);
+const RETRY_NOTICE_AFTER: Duration = Duration::from_secs(2);
 /// Upper limit on a node's `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 
 /// Time for which the deletion of a temporary resource is retried.
-const CLEANING: Duration = Duration::from_secs(5);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Client for one or more nodes. Clones share the connection pool and the current node.
 #[derive(Clone, Debug)]
@@ -36,12 +36,12 @@ pub(crate) struct Client {
     /// Whether a node has accepted a connection, or the user asked to wait for one.
     expects_node: Arc<AtomicBool>,
     /// Index, modulo the number of nodes, of the node to try first. Advances when that node fails.
-    turn: Arc<AtomicUsize>,
+    current_node: Arc<AtomicUsize>,
 }
 
 /// A node's HTTP response, with its body parsed as JSON.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct NodeResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Value,
     retry_after: Option<Duration>,
@@ -49,7 +49,7 @@ pub(crate) struct Answer {
 
 /// The reason that a request failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum RequestError {
     /// The connection failed, or the node did not respond.
     #[error("cannot reach {node}: {why}; is a node running there?")]
     Unreachable {
@@ -60,10 +60,10 @@ pub(crate) enum Failure {
     },
     /// The node responded with an error status.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
-impl Answer {
+impl NodeResponse {
     /// Returns the `detail` of the problem document, or the status if there is none.
     pub(crate) fn detail(&self) -> String {
         let detail = self.body.get("detail").and_then(Value::as_str);
@@ -71,8 +71,12 @@ impl Answer {
     }
 
     /// Returns the body of a successful response, or the problem as an error.
-    fn good(self) -> Result<Value, Failure> {
-        if self.status.is_success() { Ok(self.body) } else { Err(Failure::Refused(self.detail())) }
+    fn into_body(self) -> Result<Value, RequestError> {
+        if self.status.is_success() {
+            Ok(self.body)
+        } else {
+            Err(RequestError::Rejected(self.detail()))
+        }
     }
 
     /// Returns the node's `Retry-After`, capped at `RETRY_AFTER_MAX`.
@@ -81,7 +85,7 @@ impl Answer {
     }
 
     /// Whether the same request may succeed later.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_retryable(&self) -> bool {
         matches!(
             self.status,
             StatusCode::SERVICE_UNAVAILABLE
@@ -91,7 +95,7 @@ impl Answer {
     }
 
     /// Whether the failure may be specific to this node, so that another node is worth trying.
-    fn is_the_nodes(&self) -> bool {
+    fn is_node_failure(&self) -> bool {
         matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
     }
 }
@@ -100,7 +104,7 @@ impl Client {
     /// Creates a client. With `waits_for_node`, it also retries while no node is listening yet.
     pub(crate) fn new(nodes: &[String], waits_for_node: bool) -> anyhow::Result<Self> {
         let http = reqwest::Client::builder()
-            .connect_timeout(CONNECT_WAIT)
+            .connect_timeout(CONNECT_TIMEOUT)
             .no_proxy()
             .build()
             .context("cannot create the HTTP client")?;
@@ -113,7 +117,8 @@ impl Client {
             names.push(match public_name(&url) {
                 Some(name) => name,
                 None if may_hold_secret => anyhow::bail!(
-                    "the URL of node {number} is not valid; use http://HOST:PORT, and percent-encode special characters in a password"
+                    "the URL of node {number} is not valid; use http://HOST:PORT, and \
+                     percent-encode special characters in a password"
                 ),
                 None => anyhow::bail!("'{url}' is not a valid node URL; use http://HOST:PORT"),
             });
@@ -125,7 +130,7 @@ impl Client {
             http,
             nodes: names.into(),
             urls: urls.into(),
-            turn: Arc::default(),
+            current_node: Arc::default(),
             expects_node,
         })
     }
@@ -143,8 +148,8 @@ impl Client {
     }
 
     /// Returns a client that retries each request for up to `retry_timeout`.
-    pub(crate) fn patient(&self, patience: Duration) -> Patient {
-        Patient { client: self.clone(), patience, told: Arc::new(Once::new()) }
+    pub(crate) fn with_retries(&self, retry_timeout: Duration) -> RetryingClient {
+        RetryingClient { client: self.clone(), retry_timeout, retry_notice: Arc::new(Once::new()) }
     }
 
     /// The URLs of the nodes, without credentials.
@@ -153,33 +158,33 @@ impl Client {
     }
 
     /// Sends one request to one node, without retries.
-    pub(crate) async fn ask_at(
+    pub(crate) async fn request_once(
         &self,
         node: &str,
         method: Method,
         path: &str,
         body: Option<&Value>,
         wait: Duration,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<NodeResponse, RequestError> {
         let request = self.http.request(method, self.url(node, path));
         let request = match body {
             Some(body) => request.json(body),
             None => request,
         };
-        self.exchange(node, request.timeout(wait + ANSWER_WAIT)).await
+        self.exchange(node, request.timeout(wait + RESPONSE_TIMEOUT)).await
     }
 
     /// Posts a raw body to one node, without retries.
-    pub(crate) async fn post_at(
+    pub(crate) async fn post_once(
         &self,
         node: &str,
         path: &str,
         media_type: &str,
         body: Vec<u8>,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<NodeResponse, RequestError> {
         let request = self.http.post(self.url(node, path)).body(body);
         let request = request.header(reqwest::header::CONTENT_TYPE, media_type);
-        self.exchange(node, request.timeout(ANSWER_WAIT)).await
+        self.exchange(node, request.timeout(RESPONSE_TIMEOUT)).await
     }
 
     /// Sends a request and reads the whole response.
@@ -187,10 +192,10 @@ impl Client {
         &self,
         node: &str,
         request: reqwest::RequestBuilder,
-    ) -> Result<Answer, Failure> {
-        let unreachable = |error: reqwest::Error| Failure::Unreachable {
+    ) -> Result<NodeResponse, RequestError> {
+        let unreachable = |error: reqwest::Error| RequestError::Unreachable {
             node: node.to_owned(),
-            why: root_of(&error),
+            why: root_cause(&error),
         };
         let response = request.send().await;
         if !response.as_ref().is_err_and(reqwest::Error::is_connect) {
@@ -203,74 +208,78 @@ impl Client {
         let retry_after = seconds.map(Duration::from_secs);
         let bytes = response.bytes().await.map_err(unreachable)?;
         let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-        Ok(Answer { status, body, retry_after })
+        Ok(NodeResponse { status, body, retry_after })
     }
 
     /// Sends a request, and retries connection failures and retryable errors for up to
     /// `retry_timeout`, moving on to the next node when one fails.
     ///
     /// The request must be idempotent: a publish must carry a message id.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         method: Method,
         path: &str,
         body: Option<&Value>,
         wait: Duration,
-        patience: Duration,
-    ) -> Result<Answer, Failure> {
-        let deadline = Instant::now() + patience;
-        let mut pause = PAUSE_MIN;
+        retry_timeout: Duration,
+    ) -> Result<NodeResponse, RequestError> {
+        let deadline = Instant::now() + retry_timeout;
+        let mut backoff = BACKOFF_MIN;
         // The number of node failures so far, and the longest `Retry-After` in this round of the
         // nodes.
         let (mut failed, mut after) = (0_usize, None);
         loop {
-            let turn = self.turn.load(Ordering::Relaxed);
-            let node = &self.nodes[turn % self.nodes.len()];
-            let asked = self.ask_at(node, method.clone(), path, body, wait).await;
-            let rest = match &asked {
-                Ok(answer) if !answer.may_pass() => return asked,
-                Ok(answer) if self.nodes.len() == 1 || !answer.is_the_nodes() => {
-                    answer.retry_after().unwrap_or(pause)
+            let index = self.current_node.load(Ordering::Relaxed);
+            let node = &self.nodes[index % self.nodes.len()];
+            let result = self.request_once(node, method.clone(), path, body, wait).await;
+            let rest = match &result {
+                Ok(response) if !response.is_retryable() => return result,
+                Ok(response) if self.nodes.len() == 1 || !response.is_node_failure() => {
+                    response.retry_after().unwrap_or(backoff)
                 }
                 Ok(_) | Err(_) => {
-                    after = after.max(asked.as_ref().ok().and_then(Answer::retry_after));
+                    after = after.max(result.as_ref().ok().and_then(NodeResponse::retry_after));
                     failed += 1;
                     // Of several concurrent requests that fail, only the first advances the current
                     // node.
-                    let next = turn.wrapping_add(1);
+                    let next = index.wrapping_add(1);
                     let order = Ordering::Relaxed;
-                    let _ = self.turn.compare_exchange(turn, next, order, order);
+                    let _ = self.current_node.compare_exchange(index, next, order, order);
                     let is_last = failed.is_multiple_of(self.nodes.len());
-                    after.take_if(|_| is_last).map_or(pause, |after| after.max(pause))
+                    after.take_if(|_| is_last).map_or(backoff, |after| after.max(backoff))
                 }
             };
             if self.found_no_node() {
                 if failed >= self.nodes.len() {
-                    return asked;
+                    return result;
                 }
                 continue;
             }
             if Instant::now() + rest > deadline {
-                return asked;
+                return result;
             }
             tokio::time::sleep(rest).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
     /// Deletes the temporary resources of a command. A failure only prints a warning.
-    pub(crate) async fn clean(&self, paths: impl Iterator<Item = String>) {
+    pub(crate) async fn clean_up(&self, paths: impl Iterator<Item = String>) {
         for path in paths.filter(|_| !self.found_no_node()) {
-            let asked = self.ask(Method::DELETE, &path, None, Duration::ZERO, CLEANING).await;
-            let why = match asked {
-                Ok(answer) if answer.status.is_success() => continue,
-                Ok(answer) if answer.status == StatusCode::NOT_FOUND => continue,
+            let result =
+                self.request(Method::DELETE, &path, None, Duration::ZERO, CLEANUP_TIMEOUT).await;
+            let why = match result {
+                Ok(response) if response.status.is_success() => continue,
+                Ok(response) if response.status == StatusCode::NOT_FOUND => continue,
                 // The node does not support deletion, so the resources stay.
-                Ok(answer) if answer.status == StatusCode::METHOD_NOT_ALLOWED => return,
-                Ok(answer) => answer.detail(),
+                Ok(response) if response.status == StatusCode::METHOD_NOT_ALLOWED => return,
+                Ok(response) => response.detail(),
                 Err(failure) => failure.to_string(),
             };
-            output::warn(&format!("cannot delete {path}, so it and any remaining temporary resources are left behind: {why}"));
+            output::warn(&format!(
+                "cannot delete {path}, so it and any remaining temporary resources are left \
+                 behind: {why}"
+            ));
             return;
         }
     }
@@ -280,71 +289,76 @@ impl Client {
     /// # Errors
     ///
     /// Fails if a node rejects the request, or if no node is available.
-    pub(crate) async fn get(&self, path: &str) -> Result<Value, Failure> {
+    pub(crate) async fn get(&self, path: &str) -> Result<Value, RequestError> {
         let mut last = None;
         for node in self.nodes.iter() {
-            match self.ask_at(node, Method::GET, path, None, Duration::ZERO).await {
-                Ok(answer) if answer.is_the_nodes() => last = answer.good().err(),
-                Ok(answer) => return answer.good(),
+            match self.request_once(node, Method::GET, path, None, Duration::ZERO).await {
+                Ok(response) if response.is_node_failure() => last = response.into_body().err(),
+                Ok(response) => return response.into_body(),
                 Err(failure) => last = Some(failure),
             }
         }
-        let failure = last.unwrap_or_else(|| Failure::Refused("no node was given".to_owned()));
+        let failure =
+            last.unwrap_or_else(|| RequestError::Rejected("no node was given".to_owned()));
         Err(failure)
     }
 }
 
 /// A `Client` that retries each request for a fixed time.
 #[derive(Clone, Debug)]
-pub(crate) struct Patient {
+pub(crate) struct RetryingClient {
     client: Client,
-    pub(crate) patience: Duration,
+    pub(crate) retry_timeout: Duration,
     /// Ensures that the retry notice is printed only once.
-    told: Arc<Once>,
+    retry_notice: Arc<Once>,
 }
 
-impl Patient {
+impl RetryingClient {
     /// Sends a request with retries, like `Client::request`, and returns the response body.
     ///
     /// # Errors
     ///
     /// Fails if a node rejects the request, or if the retries time out.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         method: Method,
         path: &str,
         body: Option<&Value>,
         wait: Duration,
-    ) -> Result<Value, Failure> {
-        self.answer(method, path, body, wait).await?.good()
+    ) -> Result<Value, RequestError> {
+        self.send(method, path, body, wait).await?.into_body()
     }
 
     /// Gets a resource; `None` if it does not exist.
-    pub(crate) async fn find(&self, path: &str) -> Result<Option<Value>, Failure> {
-        let answer = self.answer(Method::GET, path, None, Duration::ZERO).await?;
-        if answer.status == StatusCode::NOT_FOUND { Ok(None) } else { answer.good().map(Some) }
+    pub(crate) async fn find(&self, path: &str) -> Result<Option<Value>, RequestError> {
+        let response = self.send(Method::GET, path, None, Duration::ZERO).await?;
+        if response.status == StatusCode::NOT_FOUND {
+            Ok(None)
+        } else {
+            response.into_body().map(Some)
+        }
     }
 
-    async fn answer(
+    async fn send(
         &self,
         method: Method,
         path: &str,
         body: Option<&Value>,
         wait: Duration,
-    ) -> Result<Answer, Failure> {
-        let soon = self.patience.min(SOON);
-        let asked = self.client.ask(method.clone(), path, body, wait, soon).await;
-        let rest = self.patience - soon;
-        let why = match asked {
-            Ok(answer) if rest.is_zero() || !answer.may_pass() => return Ok(answer),
+    ) -> Result<NodeResponse, RequestError> {
+        let quiet_period = self.retry_timeout.min(RETRY_NOTICE_AFTER);
+        let result = self.client.request(method.clone(), path, body, wait, quiet_period).await;
+        let rest = self.retry_timeout - quiet_period;
+        let why = match result {
+            Ok(response) if rest.is_zero() || !response.is_retryable() => return Ok(response),
             Err(failure) if rest.is_zero() || self.client.found_no_node() => return Err(failure),
-            Ok(answer) => answer.detail(),
+            Ok(response) => response.detail(),
             Err(failure) => failure.to_string(),
         };
-        self.told.call_once(|| {
+        self.retry_notice.call_once(|| {
             output::warn(&format!("{why}; retrying for up to {} s", rest.as_secs()));
         });
-        self.client.ask(method, path, body, wait, rest).await
+        self.client.request(method, path, body, wait, rest).await
     }
 }
 
@@ -358,7 +372,7 @@ fn public_name(url: &str) -> Option<String> {
 }
 
 /// Returns the innermost cause of an error, which is the most specific one.
-fn root_of(error: &reqwest::Error) -> String {
+fn root_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
     }

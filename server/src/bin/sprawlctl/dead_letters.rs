@@ -9,14 +9,14 @@ use sprawl_core::cluster::topic;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
 
-use crate::client::{Client, Patient};
+use crate::client::{Client, RetryingClient};
 use crate::output;
 use crate::output::{Format, plain};
 use crate::reader::Reader;
 use crate::topics::TopicArgument;
 
 /// The time for which a failed request is retried.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most messages that one redrive request takes.
 const REDRIVE_MAX: u64 = 1_000;
 /// The most characters of a payload in the table.
@@ -58,7 +58,7 @@ pub(crate) struct Selection {
 }
 
 /// A dead-letter topic, and which of its messages are selected.
-struct Queue {
+struct DeadLetterQueue {
     topic: TopicName,
     /// Zero until the first dead letter creates the topic.
     partitions: u32,
@@ -73,28 +73,33 @@ pub(crate) async fn dead_letters(
     command: Command,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = &client.patient(PATIENCE);
+    let node = &client.with_retries(RETRY_TIMEOUT);
     match command {
         Command::List { selection, max } => {
-            Queue::find(node, selection).await?.list(node, max, format).await?;
+            DeadLetterQueue::find(node, selection).await?.list(node, max, format).await?;
         }
         Command::Redrive { selection, max } => {
-            Queue::find(node, selection).await?.redrive(node, max, format).await?;
+            DeadLetterQueue::find(node, selection).await?.redrive(node, max, format).await?;
         }
         Command::Purge(selection) => {
-            Queue::find(node, selection).await?.purge(node, format).await?
+            DeadLetterQueue::find(node, selection).await?.purge(node, format).await?
         }
     }
     Ok(true)
 }
 
-impl Queue {
+impl DeadLetterQueue {
     /// Finds the dead-letter topic, given its own name or that of the original topic.
-    async fn find(node: &Patient, Selection { topic, all }: Selection) -> anyhow::Result<Self> {
+    async fn find(
+        node: &RetryingClient,
+        Selection { topic, all }: Selection,
+    ) -> anyhow::Result<Self> {
         let named = topic.name()?;
-        let count = |shown: &Value| shown["partitions"].as_array().map_or(0, Vec::len) as u32;
-        let shown = node.find(&format!("/topics/{named}")).await?;
-        let configured = shown.as_ref().and_then(|one| one["config"]["dead_letter_topic"].as_str());
+        let count =
+            |described: &Value| described["partitions"].as_array().map_or(0, Vec::len) as u32;
+        let described = node.find(&format!("/topics/{named}")).await?;
+        let configured =
+            described.as_ref().and_then(|one| one["config"]["dead_letter_topic"].as_str());
         let target = configured.map(str::parse).transpose()?.or(topic::dead_letters(&named));
         let is_system = named.as_str().split('.').next() == Some(DEAD_LETTERS);
         let target = target.filter(|_| !is_system);
@@ -104,8 +109,9 @@ impl Queue {
             let (topic, partitions) = (target.clone(), count(&found));
             return Ok(Self { topic, partitions, source: Some(named), all });
         }
-        let Some(shown) = shown else { anyhow::bail!("there is no topic '{named}'") };
-        let itself = Self { topic: named.clone(), partitions: count(&shown), source: None, all };
+        let Some(described) = described else { anyhow::bail!("there is no topic '{named}'") };
+        let itself =
+            Self { topic: named.clone(), partitions: count(&described), source: None, all };
         match target {
             Some(topic) if !itself.starts_with_dead_letter(node).await? => {
                 Ok(Self { topic, partitions: 0, source: Some(named), all })
@@ -114,7 +120,7 @@ impl Queue {
         }
     }
 
-    async fn starts_with_dead_letter(&self, node: &Patient) -> anyhow::Result<bool> {
+    async fn starts_with_dead_letter(&self, node: &RetryingClient) -> anyhow::Result<bool> {
         for mut reader in self.readers() {
             if let Some(first) = reader.read(node, 1, Duration::ZERO).await?.first() {
                 return Ok(first["headers"][SOURCE_HEADER].is_string());
@@ -133,7 +139,12 @@ impl Queue {
         self.all || from.is_some_and(is_wanted)
     }
 
-    async fn list(&self, node: &Patient, max: Option<u64>, format: Format) -> anyhow::Result<()> {
+    async fn list(
+        &self,
+        node: &RetryingClient,
+        max: Option<u64>,
+        format: Format,
+    ) -> anyhow::Result<()> {
         let titles = ["TIME", "TOPIC", "ID", "SUBSCRIPTION", "REASON", "ATTEMPTS", "PAYLOAD"];
         let mut rows = vec![titles.map(str::to_owned).to_vec()];
         let mut left = max.unwrap_or(u64::MAX);
@@ -154,7 +165,7 @@ impl Queue {
 
     /// Reads the whole topic; returns the number of messages and a reader at each partition's end.
     /// Fails on a message that is not selected, because a log is only removed from its start.
-    async fn scan(&self, node: &Patient) -> anyhow::Result<(u64, Vec<Reader>)> {
+    async fn scan(&self, node: &RetryingClient) -> anyhow::Result<(u64, Vec<Reader>)> {
         let (mut count, mut readers) = (0, self.readers());
         for reader in &mut readers {
             while !reader.is_done() {
@@ -173,7 +184,7 @@ impl Queue {
 
     async fn redrive(
         &self,
-        node: &Patient,
+        node: &RetryingClient,
         max: Option<u64>,
         format: Format,
     ) -> anyhow::Result<()> {
@@ -183,8 +194,10 @@ impl Queue {
         let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);
         while redriven < wanted && left > 0 {
             let body = json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
-            let response = node.ask(Method::POST, &path, Some(&body), Duration::ZERO).await;
-            let response = response.map_err(|why| anyhow::anyhow!("redrive failed after {redriven} messages: {why}"))?;
+            let response = node.request(Method::POST, &path, Some(&body), Duration::ZERO).await;
+            let response = response.map_err(|why| {
+                anyhow::anyhow!("redrive failed after {redriven} messages: {why}")
+            })?;
             let number = |field: &str| response[field].as_u64().unwrap_or_default();
             (redriven, left) = (redriven + number("redriven"), number("left"));
             if number("redriven") == 0 {
@@ -196,12 +209,12 @@ impl Queue {
         output::result(&json!({"topic": topic, "redriven": redriven, "left": left}), &text, format)
     }
 
-    async fn purge(&self, node: &Patient, format: Format) -> anyhow::Result<()> {
+    async fn purge(&self, node: &RetryingClient, format: Format) -> anyhow::Result<()> {
         let (count, readers) = self.scan(node).await?;
         let topic = self.topic.as_str();
         for Reader { partition, next, .. } in readers {
             let path = format!("/topics/{topic}/messages?partition={partition}&before={next}");
-            node.ask(Method::DELETE, &path, None, Duration::ZERO).await?;
+            node.request(Method::DELETE, &path, None, Duration::ZERO).await?;
         }
         let text = format!("purged {count} from {topic}");
         output::result(&json!({"topic": topic, "purged": count}), &text, format)

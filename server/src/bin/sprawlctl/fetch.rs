@@ -13,7 +13,7 @@ use crate::output::Format;
 use crate::reader::Reader;
 
 /// The time for which a failed request is retried.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `fetch`.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ pub(crate) async fn fetch(
     output: Format,
 ) -> anyhow::Result<bool> {
     let format = arguments.format.unwrap_or(output);
-    let node = client.patient(PATIENCE);
+    let node = client.with_retries(RETRY_TIMEOUT);
     let mut reader = Reader::new(&arguments.topic, arguments.partition, arguments.offset);
     let (mut wait, mut left) = (arguments.wait, arguments.max.unwrap_or(u64::MAX));
     // Ignore messages published after the first read, or the command would never end on a busy

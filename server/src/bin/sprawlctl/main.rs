@@ -2,15 +2,15 @@
 //! HTTP API.
 
 #[cfg(not(madsim))]
-mod administer;
-#[cfg(not(madsim))]
 mod archive;
 #[cfg(not(madsim))]
 mod bench;
 #[cfg(not(madsim))]
+mod cli;
+#[cfg(not(madsim))]
 mod client;
 #[cfg(not(madsim))]
-mod command;
+mod cluster_admin;
 #[cfg(not(madsim))]
 mod dead_letters;
 #[cfg(not(madsim))]
@@ -50,7 +50,7 @@ mod values;
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
-    command::run()
+    cli::run()
 }
 
 /// The simulation build has no real network, so the client cannot run.

@@ -80,7 +80,7 @@ pub(crate) fn result(response: &Value, text: &str, format: Format) -> anyhow::Re
 /// Prints a message: only its payload as text, or all of it as JSON. Exits the process if the
 /// reader has closed the pipe.
 pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
-    let is_read = match (format, message["payload"].as_str(), message["payload_base64"].as_str()) {
+    let is_open = match (format, message["payload"].as_str(), message["payload_base64"].as_str()) {
         (Format::Json, _, _) => write(message.to_string().as_bytes()),
         (Format::Text, Some(text), _) => write(text.as_bytes()),
         (Format::Text, None, Some(encoded)) => {
@@ -88,7 +88,7 @@ pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
         }
         (Format::Text, None, None) => bail!("the node sent a message without a payload"),
     }?;
-    if !is_read {
+    if !is_open {
         std::process::exit(0);
     }
     Ok(())

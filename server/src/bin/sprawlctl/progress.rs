@@ -3,11 +3,11 @@
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// The smallest amount of work that gets a progress bar.
-const LONG_WORK: u64 = 100;
+const VISIBLE_COUNT_MIN: u64 = 100;
 
 /// Creates a bar for `count` items. It is hidden for a small count, or without a terminal.
 pub(crate) fn bar(count: u64) -> ProgressBar {
-    if count < LONG_WORK {
+    if count < VISIBLE_COUNT_MIN {
         return ProgressBar::hidden();
     }
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} {per_sec} {eta} left");

@@ -23,7 +23,7 @@ use crate::output::Format;
 use crate::{output, progress, random, values};
 
 /// The most failures that are printed individually.
-const FAILURES_TOLD_MAX: u64 = 10;
+const FAILURES_PRINTED_MAX: u64 = 10;
 /// The most publishes in flight.
 const PARALLEL_MAX: u64 = 1_000;
 
@@ -116,27 +116,27 @@ pub(crate) async fn publish(
         }
     };
     let mut sent = payloads.map(one).buffer_unordered(usize::try_from(arguments.parallel)?);
-    let (mut all, mut failed) = (0_u64, 0);
+    let (mut total, mut failed) = (0_u64, 0);
     while let Some(result) = sent.next().await {
         match result {
-            Ok(answer) => bar.suspend(|| print(&answer, format))?,
+            Ok(response) => bar.suspend(|| print(&response, format))?,
             Err(error) if client.found_no_node() => {
                 bar.finish_and_clear();
                 return Err(error);
             }
             Err(error) => {
                 failed += 1;
-                if failed <= FAILURES_TOLD_MAX {
+                if failed <= FAILURES_PRINTED_MAX {
                     bar.suspend(|| output::warn(&format!("{error:#}")));
                 }
             }
         }
-        all += 1;
+        total += 1;
         bar.inc(1);
     }
     bar.finish_and_clear();
     if failed > 1 {
-        output::warn(&format!("{failed} of {all} messages were not confirmed as stored"));
+        output::warn(&format!("{failed} of {total} messages were not confirmed as stored"));
     }
     Ok(failed == 0)
 }
@@ -190,7 +190,7 @@ fn payloads(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered
     }
     let input: Box<dyn io::Read + Send> = match (&arguments.payload, &arguments.file) {
         (Some(text), _) => Box::new(io::Cursor::new(text.clone())),
-        (None, Some(file)) => Box::new(open_text(file).with_context(|| describe(file))?),
+        (None, Some(file)) => Box::new(open_text(file).with_context(|| read_error_context(file))?),
         (None, None) => Box::new(io::stdin()),
     };
     // Use a dedicated thread, because a read of standard input cannot be cancelled.
@@ -218,7 +218,7 @@ fn open_text(path: &Path) -> anyhow::Result<File> {
     Ok(file)
 }
 
-fn describe(file: &Path) -> String {
+fn read_error_context(file: &Path) -> String {
     format!("cannot read the file {}", file.display())
 }
 
@@ -227,7 +227,7 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
         return Ok(text.clone().into_bytes());
     }
     if let Some(file) = &arguments.file {
-        return std::fs::read(file).with_context(|| describe(file));
+        return std::fs::read(file).with_context(|| read_error_context(file));
     }
     let mut stdin = io::stdin().lock();
     if stdin.is_terminal() {
@@ -239,30 +239,31 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Publishes one message, with retries for up to `retry_timeout`.
-async fn send(client: &Client, message: &Value, patience: Duration) -> anyhow::Result<Value> {
+async fn send(client: &Client, message: &Value, retry_timeout: Duration) -> anyhow::Result<Value> {
     let id = output::plain(&message["id"]);
-    let asked = client.ask(Method::POST, "/publish", Some(message), Duration::ZERO, patience);
-    let answer = match asked.await {
+    let result =
+        client.request(Method::POST, "/publish", Some(message), Duration::ZERO, retry_timeout);
+    let response = match result.await {
         Err(failure) if client.found_no_node() => return Err(failure.into()),
-        asked => asked.with_context(|| format!("message {id} may not have been stored"))?,
+        result => result.with_context(|| format!("message {id} may not have been stored"))?,
     };
-    if answer.status.is_success() {
-        return Ok(answer.body);
+    if response.status.is_success() {
+        return Ok(response.body);
     }
-    let stored = match answer.body.get("stored").and_then(Value::as_str) {
+    let stored = match response.body.get("stored").and_then(Value::as_str) {
         Some("no") => "was not stored",
         Some(_) | None => "may not have been stored",
     };
-    Err(anyhow::anyhow!("message {id} {stored}: {}", answer.detail()))
+    Err(anyhow::anyhow!("message {id} {stored}: {}", response.detail()))
 }
 
-fn print(answer: &Value, format: Format) -> anyhow::Result<()> {
+fn print(response: &Value, format: Format) -> anyhow::Result<()> {
     match format {
-        Format::Json => output::line(&answer.to_string()),
+        Format::Json => output::line(&response.to_string()),
         Format::Text => {
-            let field = |name: &str| output::plain(&answer[name]);
+            let field = |name: &str| output::plain(&response[name]);
             let (partition, offset) = (field("partition"), field("offset"));
-            let note = if answer["duplicate"] == true { " duplicate" } else { "" };
+            let note = if response["duplicate"] == true { " duplicate" } else { "" };
             output::line(&format!("{} partition {partition} offset {offset}{note}", field("id")))
         }
     }

@@ -3,7 +3,9 @@
 /// Returns `count` random bytes.
 pub(crate) fn bytes(count: usize) -> anyhow::Result<Vec<u8>> {
     let mut bytes = vec![0; count];
-    getrandom::fill(&mut bytes).map_err(|error| anyhow::anyhow!("cannot get random bytes from the operating system: {error}"))?;
+    getrandom::fill(&mut bytes).map_err(|error| {
+        anyhow::anyhow!("cannot get random bytes from the operating system: {error}")
+    })?;
     Ok(bytes)
 }
 
@@ -13,7 +15,7 @@ pub(crate) fn id() -> anyhow::Result<String> {
 }
 
 /// Returns 8 random hex digits that identify one run of a command.
-pub(crate) fn run() -> anyhow::Result<String> {
+pub(crate) fn run_id() -> anyhow::Result<String> {
     hex(4)
 }
 

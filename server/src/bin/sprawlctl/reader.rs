@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde_json::Value;
 use sprawl_core::ids::TopicName;
 
-use crate::client::Patient;
+use crate::client::RetryingClient;
 
 /// The most messages in one page.
 const PAGE_MESSAGES_MAX: u64 = 1_000;
@@ -32,7 +32,7 @@ impl Reader {
 
     /// Creates a reader positioned after the partition's last message.
     pub(crate) async fn at_end(
-        node: &Patient,
+        node: &RetryingClient,
         topic: &TopicName,
         partition: u32,
     ) -> anyhow::Result<Self> {
@@ -50,7 +50,7 @@ impl Reader {
     /// Reads up to `max` messages, and waits up to `wait` for the first.
     pub(crate) async fn read(
         &mut self,
-        node: &Patient,
+        node: &RetryingClient,
         max: u64,
         wait: Duration,
     ) -> anyhow::Result<Vec<Value>> {
@@ -59,13 +59,16 @@ impl Reader {
         let id = self.partition_id.map(|id| format!("&partition_id={id}")).unwrap_or_default();
         let query = format!("partition={partition}&offset={next}&max={max}&wait={millis}ms{id}");
         let path = format!("/topics/{topic}/messages?{query}");
-        let mut page = node.ask(Method::GET, &path, None, wait).await?;
+        let mut page = node.request(Method::GET, &path, None, wait).await?;
         let offsets = page["next_offset"].as_u64().zip(page["end_offset"].as_u64());
         let (next, end) = offsets.context("the node's response has no offsets")?;
         let Value::Array(messages) = page["messages"].take() else {
             anyhow::bail!("the node's response has no messages");
         };
-        anyhow::ensure!(next > self.next || messages.is_empty(), "the node returned messages without advancing the offset");
+        anyhow::ensure!(
+            next > self.next || messages.is_empty(),
+            "the node returned messages without advancing the offset"
+        );
         // A page that does not advance ends a bounded read.
         self.end = if next > self.next { self.end.or(Some(end)) } else { Some(end.min(next)) };
         (self.next, self.partition_id) = (next, page["partition_id"].as_u64());

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 use serde_json::json;
 use sprawl_io::data_dir::{DataDir, IDENTITY_FILE, REFUSED_FILE};
-use sprawl_io::raft::recover::{Remains, recover, survey};
+use sprawl_io::raft::recover::{RecoveryReport, recover, survey};
 use sprawl_io::storage::rocks::RocksOptions;
 
 use crate::output;
@@ -28,27 +28,30 @@ pub(crate) struct Arguments {
 
 /// Prints the consequences of a recovery, and applies it if `--unsafe` is given. Returns whether it
 /// was applied.
-pub(crate) async fn go_on(arguments: Arguments, format: Format) -> anyhow::Result<bool> {
+pub(crate) async fn run(arguments: Arguments, format: Format) -> anyhow::Result<bool> {
     let Arguments { data_dir, keep, is_unsafe } = arguments;
     let at = data_dir.display();
     ensure!(data_dir.join(IDENTITY_FILE).is_file(), "{at} is not a node's data directory");
     if let Ok(why) = std::fs::read_to_string(data_dir.join(REFUSED_FILE)) {
-        bail!("the node in {at} was permanently refused by its cluster and cannot start: {}", why.trim());
+        bail!(
+            "the node in {at} was permanently refused by its cluster and cannot start: {}",
+            why.trim()
+        );
     }
     let disk = DataDir::open(&data_dir, RocksOptions::default())?;
-    let remains = survey(&disk, &keep).await?;
+    let report = survey(&disk, &keep).await?;
     if is_unsafe {
         recover(&disk, &keep).await?;
     }
     match format {
-        Format::Json => output::line(&as_json(&remains, is_unsafe).to_string())?,
-        Format::Text => output::line(&as_text(&remains, &data_dir, is_unsafe))?,
+        Format::Json => output::line(&as_json(&report, is_unsafe).to_string())?,
+        Format::Text => output::line(&as_text(&report, &data_dir, is_unsafe))?,
     }
     Ok(is_unsafe)
 }
 
-fn as_json(remains: &Remains, done: bool) -> serde_json::Value {
-    let Remains { node, cluster, end, lost, kept, topics } = remains;
+fn as_json(report: &RecoveryReport, done: bool) -> serde_json::Value {
+    let RecoveryReport { node, cluster, end, lost, kept, topics } = report;
     let topics: serde_json::Map<String, serde_json::Value> =
         topics.iter().map(|(name, count)| (name.as_str().to_owned(), json!(count))).collect();
     json!({
@@ -57,21 +60,27 @@ fn as_json(remains: &Remains, done: bool) -> serde_json::Value {
     })
 }
 
-fn as_text(remains: &Remains, data: &Path, done: bool) -> String {
-    let Remains { node, cluster, end: (term, index), lost, kept, topics } = remains;
-    let mut lines = vec![
+fn as_text(report: &RecoveryReport, data: &Path, done: bool) -> String {
+    let RecoveryReport { node, cluster, end: (term, index), lost, kept, topics } = report;
+    let mut lines =
+        vec![
         format!("node {node} recovers cluster {cluster} from term {term}, entry {index}"),
-        format!("WARNING: these nodes are decommissioned permanently, and data that only they hold is lost: {}", lost.join(", ")),
-        "WARNING: committed metadata that this node never received is lost. If several nodes survive, recover only the one with the highest term, then the highest entry; otherwise the metadata of the kept nodes diverges from this node's"
+        format!("WARNING: these nodes are decommissioned permanently, and data that only they hold \
+             is lost: {}", lost.join(", ")),
+        "WARNING: committed metadata that this node never received is lost. If several nodes \
+         survive, recover only the one with the highest term, then the highest entry; otherwise \
+         the metadata of the kept nodes diverges from this node's"
             .to_owned(),
-        "WARNING: a lost node that is still running forms a second cluster; make sure that all of them are stopped"
+        "WARNING: a lost node that is still running forms a second cluster; make sure that all \
+         of them are stopped"
             .to_owned(),
     ];
     if topics.is_empty() {
         lines.push("every partition has a replica on a surviving node".to_owned());
     }
     for (topic, count) in topics {
-        lines.push(format!("WARNING: {count} partitions of topic {topic} exist only on lost nodes"));
+        lines
+            .push(format!("WARNING: {count} partitions of topic {topic} exist only on lost nodes"));
     }
     if !kept.is_empty() {
         let kept = kept.join(", ");

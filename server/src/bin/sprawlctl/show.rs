@@ -34,13 +34,13 @@ const NODE_TITLES: [&str; 8] =
 
 /// Shows which nodes hold each partition.
 pub(crate) async fn dht(client: &Client, format: Format) -> anyhow::Result<bool> {
-    let answer = client.get("/dht").await?;
+    let response = client.get("/dht").await?;
     match format {
-        Format::Json => output::line(&answer.to_string())?,
+        Format::Json => output::line(&response.to_string())?,
         Format::Text => {
             let titles = ["KEY", "TOPIC", "PARTITION", "EPOCH", "OWNERS"];
             let mut rows = vec![titles.map(str::to_owned).to_vec()];
-            for (key, parts) in answer["topic_map"].as_object().into_iter().flatten() {
+            for (key, parts) in response["topic_map"].as_object().into_iter().flatten() {
                 for part in parts.as_array().into_iter().flatten() {
                     let fields = ["topic", "partition", "epoch", "owners"];
                     let cells = fields.map(|field| plain(&part[field]));
@@ -66,10 +66,10 @@ async fn list<const N: usize>(
     fields: [&str; N],
     format: Format,
 ) -> anyhow::Result<bool> {
-    let answer = client.get(path).await?;
+    let response = client.get(path).await?;
     match format {
-        Format::Json => output::line(&answer.to_string())?,
-        Format::Text => items(&answer[name], titles, fields)?,
+        Format::Json => output::line(&response.to_string())?,
+        Format::Text => items(&response[name], titles, fields)?,
     }
     Ok(true)
 }
@@ -94,18 +94,18 @@ pub(crate) fn fields<'a>(fields: impl Iterator<Item = (&'a str, &'a Value)>) -> 
 
 /// Shows a node and its cluster.
 pub(crate) async fn status(client: &Client, format: Format) -> anyhow::Result<bool> {
-    let answer = client.get("/status").await?;
+    let response = client.get("/status").await?;
     match format {
-        Format::Json => output::line(&answer.to_string())?,
+        Format::Json => output::line(&response.to_string())?,
         Format::Text => {
             let mut rows = Vec::new();
-            let fields = answer.as_object().into_iter().flatten();
+            let fields = response.as_object().into_iter().flatten();
             for (name, value) in fields.filter(|(name, _)| *name != MEMBERS) {
-                rows.push(vec![name.clone(), field(value)]);
+                rows.push(vec![name.clone(), format_field(value)]);
             }
             output::table(&rows)?;
             output::line("")?;
-            items(&answer[MEMBERS], NODE_TITLES, NODE_FIELDS)?;
+            items(&response[MEMBERS], NODE_TITLES, NODE_FIELDS)?;
         }
     }
     Ok(true)
@@ -115,13 +115,14 @@ pub(crate) async fn status(client: &Client, format: Format) -> anyhow::Result<bo
 const MEMBERS: &str = "cluster_members";
 
 /// Formats a status field. An object becomes `name value` pairs.
-fn field(value: &Value) -> String {
+fn format_field(value: &Value) -> String {
     match value {
         Value::Object(fields) => {
-            let pairs = fields.iter().map(|(name, value)| format!("{name} {}", field(value)));
+            let pairs =
+                fields.iter().map(|(name, value)| format!("{name} {}", format_field(value)));
             pairs.collect::<Vec<_>>().join(", ")
         }
-        Value::Array(items) => items.iter().map(field).collect::<Vec<_>>().join("; "),
+        Value::Array(items) => items.iter().map(format_field).collect::<Vec<_>>().join("; "),
         Value::Number(number) if number.is_f64() => {
             format!("{:.1}", number.as_f64().unwrap_or_default())
         }

@@ -7,16 +7,16 @@ use clap::Args;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::client::{Client, Patient};
+use crate::client::{Client, RetryingClient};
 use crate::output::Format;
 use crate::{output, random};
 
 /// The long-poll wait of one pull.
 const WAIT: Duration = Duration::from_secs(20);
 /// The most messages in one pull.
-const TAKEN_MAX: u64 = 100;
+const PULL_MESSAGES_MAX: u64 = 100;
 /// The time for which a failed request is retried.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `subscribe`.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ pub(crate) async fn subscribe(
     output: Format,
 ) -> anyhow::Result<bool> {
     let format = arguments.format.unwrap_or(output);
-    let node = client.patient(PATIENCE);
+    let node = client.with_retries(RETRY_TIMEOUT);
     tokio::select! {
         biased;
         interrupted = tokio::signal::ctrl_c() => {
@@ -56,28 +56,32 @@ pub(crate) async fn subscribe(
     }
 }
 
-async fn follow(node: &Patient, arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
+async fn follow(
+    node: &RetryingClient,
+    arguments: &Arguments,
+    format: Format,
+) -> anyhow::Result<bool> {
     let id = match &arguments.id {
         Some(id) => id.clone(),
         None => random::id()?,
     };
-    let mut wanted = json!({ "topics": arguments.topics, "id": id, "from": arguments.from });
+    let mut body = json!({ "topics": arguments.topics, "id": id, "from": arguments.from });
     // An existing subscription keeps its filter only if the request repeats it.
     if arguments.id.is_some()
         && let path = format!("/subscriptions/{id}")
         && let Some(existing) = node.find(&path).await?
     {
-        wanted["filter"] = existing["filter"].clone();
+        body["filter"] = existing["filter"].clone();
     }
-    node.ask(Method::POST, "/subscribe", Some(&wanted), Duration::ZERO).await?;
+    node.request(Method::POST, "/subscribe", Some(&body), Duration::ZERO).await?;
     if arguments.id.is_none() {
         eprintln!("sprawlctl: created subscription {id}; resume it later with --id {id}");
     }
     let mut left = arguments.max.unwrap_or(u64::MAX);
     while left > 0 {
-        let max = left.min(TAKEN_MAX);
+        let max = left.min(PULL_MESSAGES_MAX);
         let path = format!("/subscriptions/{id}/messages?max={max}&wait={}s", WAIT.as_secs());
-        let pulled = node.ask(Method::GET, &path, None, WAIT).await?;
+        let pulled = node.request(Method::GET, &path, None, WAIT).await?;
         let Some(messages) = pulled["messages"].as_array() else {
             bail!("the node's response has no messages");
         };
@@ -90,7 +94,8 @@ async fn follow(node: &Patient, arguments: &Arguments, format: Format) -> anyhow
         }
         let tokens: Vec<&Value> = messages.iter().map(|message| &message["ack_token"]).collect();
         let path = format!("/subscriptions/{id}/ack");
-        node.ask(Method::POST, &path, Some(&json!({ "tokens": tokens })), Duration::ZERO).await?;
+        node.request(Method::POST, &path, Some(&json!({ "tokens": tokens })), Duration::ZERO)
+            .await?;
     }
     Ok(true)
 }

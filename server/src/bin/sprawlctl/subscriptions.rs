@@ -12,7 +12,7 @@ use crate::output::Format;
 use crate::{output, show, values};
 
 /// The time for which a failed request is retried.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The subcommands of `subscriptions`.
 #[derive(Debug, Subcommand)]
@@ -94,8 +94,8 @@ pub(crate) async fn subscriptions(
         }
         Command::Delete { id } => (Method::DELETE, id, None, Some("deleted")),
     };
-    let (node, path) = (client.patient(PATIENCE), format!("/subscriptions/{id}"));
-    let response = node.ask(method, &path, body.as_ref(), Duration::ZERO).await?;
+    let (node, path) = (client.with_retries(RETRY_TIMEOUT), format!("/subscriptions/{id}"));
+    let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;
     match (done, format) {
         (Some(done), _) => output::result(&response, &format!("{done} subscription {id}"), format)?,
         (None, Format::Json) => output::line(&response.to_string())?,

@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use reqwest::Method;
 use sprawl_core::ids::TopicName;
 
-use crate::client::{Client, Patient};
+use crate::client::{Client, RetryingClient};
 use crate::output;
 use crate::output::Format;
 use crate::reader::Reader;
@@ -23,7 +23,7 @@ const WAIT: Duration = Duration::from_secs(20);
 /// The wait of one request when partitions take turns.
 const TURN_WAIT: Duration = Duration::from_millis(200);
 /// The time for which a failed request is retried.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `tail`.
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ pub(crate) async fn tail(
     arguments: Arguments,
     output: Format,
 ) -> anyhow::Result<bool> {
-    let node = client.patient(PATIENCE);
+    let node = client.with_retries(RETRY_TIMEOUT);
     tokio::select! {
         biased;
         interrupted = tokio::signal::ctrl_c() => interrupted.context("cannot install a signal handler")?,
@@ -62,7 +62,7 @@ pub(crate) async fn tail(
     Ok(true)
 }
 
-async fn follow(node: &Patient, arguments: Arguments, output: Format) -> anyhow::Result<()> {
+async fn follow(node: &RetryingClient, arguments: Arguments, output: Format) -> anyhow::Result<()> {
     let format = arguments.format.unwrap_or(output);
     let mut idle = open(node, &arguments.topic.name()?, arguments.from).await?;
     let wait = if idle.len() <= REQUESTS_MAX { WAIT } else { TURN_WAIT };
@@ -85,10 +85,15 @@ async fn follow(node: &Patient, arguments: Arguments, output: Format) -> anyhow:
 }
 
 /// Creates a reader for each partition.
-async fn open(node: &Patient, topic: &TopicName, from: Start) -> anyhow::Result<VecDeque<Reader>> {
-    let shown = node.ask(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
+async fn open(
+    node: &RetryingClient,
+    topic: &TopicName,
+    from: Start,
+) -> anyhow::Result<VecDeque<Reader>> {
+    let described =
+        node.request(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
     let mut readers = VecDeque::new();
-    for (number, partition) in (0..).zip(shown["partitions"].as_array().into_iter().flatten()) {
+    for (number, partition) in (0..).zip(described["partitions"].as_array().into_iter().flatten()) {
         let end = partition["end_offset"].as_u64().filter(|_| partition["serving"] == true);
         readers.push_back(match (from, end) {
             (Start::Earliest, _) => Reader::new(topic, number, 0),

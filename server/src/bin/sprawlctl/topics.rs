@@ -8,12 +8,12 @@ use reqwest::Method;
 use serde_json::{Map, Value};
 use sprawl_core::ids::TopicName;
 
-use crate::client::{Client, Patient};
+use crate::client::{Client, RetryingClient};
 use crate::output::Format;
 use crate::{output, show, values};
 
 /// The time for which a failed request is retried.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A topic, named by position or with `--topic` as for `publish`.
 #[derive(Debug, Args)]
@@ -130,7 +130,7 @@ pub(crate) async fn topics(
     command: Option<Command>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = client.patient(PATIENCE);
+    let node = client.with_retries(RETRY_TIMEOUT);
     let (method, topic, suffix, body, done) = match command.unwrap_or(Command::List) {
         Command::List => return show::topics(client, format).await,
         Command::Describe(topic) => return describe(&node, &topic.name()?, format).await,
@@ -138,7 +138,10 @@ pub(crate) async fn topics(
             let topic = topic.name()?;
             // PUT would reset the settings of an existing topic.
             let exists = node.find(&format!("/topics/{topic}")).await?.is_some();
-            anyhow::ensure!(!exists, "topic '{topic}' already exists; change it with `topics update`");
+            anyhow::ensure!(
+                !exists,
+                "topic '{topic}' already exists; change it with `topics update`"
+            );
             let mut fields = settings.fields();
             fields.extend(values::object([("partitions", partitions.map(Value::from))]));
             (Method::PUT, topic, String::new(), Some(Value::Object(fields)), "created")
@@ -156,19 +159,24 @@ pub(crate) async fn topics(
         Command::Delete(topic) => (Method::DELETE, topic.name()?, String::new(), None, "deleted"),
     };
     let path = format!("/topics/{topic}{suffix}");
-    let response = node.ask(method, &path, body.as_ref(), Duration::ZERO).await?;
+    let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;
     output::result(&response, &format!("{done} topic {topic}"), format)?;
     Ok(true)
 }
 
-async fn describe(node: &Patient, topic: &TopicName, format: Format) -> anyhow::Result<bool> {
-    let shown = node.ask(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
+async fn describe(
+    node: &RetryingClient,
+    topic: &TopicName,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let described =
+        node.request(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
     if format == Format::Json {
-        output::line(&shown.to_string())?;
+        output::line(&described.to_string())?;
         return Ok(true);
     }
-    let summary = ["name", "message_count", "subscribers"].map(|name| (name, &shown[name]));
-    let config = shown["config"].as_object().into_iter().flatten();
+    let summary = ["name", "message_count", "subscribers"].map(|name| (name, &described[name]));
+    let config = described["config"].as_object().into_iter().flatten();
     show::fields(summary.into_iter().chain(config.map(|(name, value)| (name.as_str(), value))))?;
     output::line("")?;
     let titles = ["PARTITION", "LEADER", "REPLICAS", "IN SYNC", "START", "END", "BYTES", "DELAYED"];
@@ -182,6 +190,6 @@ async fn describe(node: &Patient, topic: &TopicName, format: Format) -> anyhow::
         "bytes",
         "delayed",
     ];
-    show::items(&shown["partitions"], titles, fields)?;
+    show::items(&described["partitions"], titles, fields)?;
     Ok(true)
 }

@@ -55,7 +55,7 @@ const BODIES: [(&[u8], &str); 12] = [
 const OTHER_BODIES: [&str; 2] = ["/publish/batch", "/topics/{topic}/messages"];
 
 /// Method, path template, query string, body, expected status and expected detail.
-type Field = (&'static str, &'static str, &'static str, &'static str, u16, &'static str);
+type FieldCase = (&'static str, &'static str, &'static str, &'static str, u16, &'static str);
 
 const PUBLISH: [(&str, u16, &str); 43] = [
     (r#"{"payload":"x"}"#, 400, "missing field `topic`"),
@@ -166,7 +166,7 @@ const CONFIGURE: [(&str, u16, &str); 19] = [
 const MESSAGES: &str = "/topics/{topic}/messages";
 const PULL: &str = "/subscriptions/{id}/messages";
 
-const FIELDS: [Field; 43] = [
+const FIELDS: [FieldCase; 43] = [
     ("GET", MESSAGES, "?offset=x", "", 400, "offset: 'x'"),
     ("GET", MESSAGES, "?offset=0&offset=1", "", 400, "offset: the parameter is there twice"),
     ("GET", MESSAGES, "?offset=-1", "", 400, "offset: '-1'"),
@@ -213,7 +213,7 @@ const FIELDS: [Field; 43] = [
 ];
 
 /// Fills a path template with a topic name and a subscription name.
-fn filled(template: &str, topic: &str, subscription: &str) -> String {
+fn fill_template(template: &str, topic: &str, subscription: &str) -> String {
     template.replace("{topic}", topic).replace("{id}", subscription)
 }
 
@@ -228,9 +228,9 @@ impl Rows {
     }
 
     /// Adds the cases that every endpoint must reject.
-    fn of_any(&mut self, operation: (&str, &str)) {
+    fn add_common_cases(&mut self, operation: (&str, &str)) {
         let (method, template) = operation;
-        let path = filled(template, "t", "s");
+        let path = fill_template(template, "t", "s");
         self.add(operation, format!("{path}?colour=red"), b"", (400, "parameter 'colour'"));
         self.add(operation, format!("{path}?%FF=%00"), b"", (400, "parameter"));
         if !template.contains('{') {
@@ -238,23 +238,23 @@ impl Rows {
         }
         let long = "x".repeat(250);
         for (name, status, detail) in NAMES.into_iter().chain([(&*long, 422, "1 to 249")]) {
-            self.add(operation, filled(template, name, name), b"x", (status, detail));
+            self.add(operation, fill_template(template, name, name), b"x", (status, detail));
         }
-        let makes = ["PUT /topics/{topic}", "POST /topics/{topic}/messages"];
-        if !makes.contains(&&*format!("{method} {template}")) && !template.ends_with("/ws") {
+        let creates = ["PUT /topics/{topic}", "POST /topics/{topic}/messages"];
+        if !creates.contains(&&*format!("{method} {template}")) && !template.ends_with("/ws") {
             let body = match (method, template) {
                 ("DELETE", MESSAGES) => "",
                 _ if template.contains("{id}") => r#"{"tokens":["1-0-1"]}"#,
                 _ => "{}",
             };
-            let wanted = (404, "there is no");
-            self.add(operation, filled(template, "none", "none"), body.as_bytes(), wanted);
+            let expected = (404, "there is no");
+            self.add(operation, fill_template(template, "none", "none"), body.as_bytes(), expected);
         }
     }
 
     /// Adds the cases that every endpoint with a body must reject.
-    fn of_body(&mut self, operation: (&str, &str)) {
-        let path = filled(operation.1, "t", "s");
+    fn add_body_cases(&mut self, operation: (&str, &str)) {
+        let path = fill_template(operation.1, "t", "s");
         let large = vec![b' '; BODY_BYTES_MAX + 1];
         self.add(operation, path.clone(), &large, (413, "at most 1048576 bytes"));
         if OTHER_BODIES.contains(&operation.1) {
@@ -278,14 +278,14 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
             .map(|(method, operation)| (method.to_uppercase(), operation))
             .collect();
         for (method, operation) in &operations {
-            rows.of_any((method, template));
+            rows.add_common_cases((method, template));
             if operation.get("requestBody").is_some() {
-                rows.of_body((method, template));
+                rows.add_body_cases((method, template));
             }
         }
         for method in METHODS.into_iter().filter(|method| !operations.contains_key(*method)) {
             let detail = format!("does not take {method}");
-            rows.add((method, template), filled(template, "t", "s"), b"", (405, &detail));
+            rows.add((method, template), fill_template(template, "t", "s"), b"", (405, &detail));
         }
     }
     let tables = [
@@ -299,12 +299,12 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
     ];
     for (method, template, table) in tables {
         for (body, status, detail) in table {
-            let path = filled(template, "t", "s");
+            let path = fill_template(template, "t", "s");
             rows.add((method, template), path, body.as_bytes(), (*status, detail));
         }
     }
     for (method, template, query, body, status, detail) in FIELDS {
-        let path = format!("{}{query}", filled(template, "t", "s"));
+        let path = format!("{}{query}", fill_template(template, "t", "s"));
         rows.add((method, template), path, body.as_bytes(), (status, detail));
     }
     let deep = [br#"{"topic":"t","payload":"#.as_slice(), &[b'['; 100_000]].concat();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{binary, openapi};
 use crate::http::{get, request};
 use crate::process::{Node, free_port};
-use crate::tiering::objects;
+use crate::tiering::create_store_dir;
 
 /// Labels with a fixed set of values, which dashboards select by name.
 const ENUMERATED_LABELS: [&str; 5] = ["direction", "operation", "reason", "state", "what"];
@@ -13,7 +13,7 @@ const ENUMERATED_LABELS: [&str; 5] = ["direction", "operation", "reason", "state
 /// Starts three nodes with an archive and a subscription, so that every metric appears.
 pub(super) fn http_and_metrics() -> BTreeSet<String> {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let archive = objects(folder.path());
+    let archive = create_store_dir(folder.path());
     let ports = [free_port(), free_port(), free_port()];
     let seeds = ports.each_ref().map(|port| format!("127.0.0.1:{port}")).join(",");
     let nodes = ports.map(|port| {
@@ -23,7 +23,7 @@ pub(super) fn http_and_metrics() -> BTreeSet<String> {
         command.args(["--storage-type", "folder", "--archive-folder", &archive]);
         Node::launch(command, folder.path().join(format!("{port}.log")))
     });
-    nodes.iter().for_each(Node::ready);
+    nodes.iter().for_each(Node::wait_until_ready);
     let address = &nodes[0].address;
     let subscribed = request(address, "POST", "/subscribe", r#"{"topics":["orders"]}"#);
     assert_eq!(subscribed.status, 200, "{}", subscribed.json());

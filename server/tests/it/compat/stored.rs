@@ -46,7 +46,7 @@ impl Fixture {
         let ports = self.recording["nodes"].as_object().expect("a map of nodes");
         let launch = |(name, port): (&String, &Value)| self.launch(name, &port.to_string());
         let nodes: Vec<Node> = ports.iter().map(launch).collect();
-        nodes.iter().for_each(Node::ready);
+        nodes.iter().for_each(Node::wait_until_ready);
         let status = get(&nodes[0].address, "/cluster/status");
         assert_eq!(status["cluster_id"], self.recording["cluster_id"]);
         let names = list(&status["nodes"]).iter().map(|node| text(&node["node_id"]));
@@ -59,7 +59,7 @@ impl Fixture {
     /// Starts a node that shares only the archive with the fixture's cluster.
     pub(super) fn start_single_node(&self) -> Node {
         let node = self.launch("single", &self.single_port);
-        node.ready();
+        node.wait_until_ready();
         node
     }
 
@@ -135,12 +135,12 @@ impl Expected {
         let names: Vec<&str> = names.filter(|name| *name != "_events").collect();
         assert_eq!(names, self.topics.keys().collect::<Vec<_>>(), "the topics");
         for (name, topic) in &self.topics {
-            let shown = eventually(&format!("every partition of {name} is served"), || {
-                let shown = get(address, &format!("/topics/{name}"));
-                list(&shown["partitions"]).iter().all(|one| one["serving"] == true).then_some(shown)
+            let view = eventually(&format!("every partition of {name} is served"), || {
+                let view = get(address, &format!("/topics/{name}"));
+                list(&view["partitions"]).iter().all(|one| one["serving"] == true).then_some(view)
             });
-            assert_fields(&format!("config of {name}"), &topic.config, &shown["config"]);
-            let partitions = list(&shown["partitions"]);
+            assert_fields(&format!("config of {name}"), &topic.config, &view["config"]);
+            let partitions = list(&view["partitions"]);
             assert_each(&format!("partitions of {name}"), &topic.partitions, partitions);
             let read = partitions.iter().flat_map(|one| read_partition(address, name, one));
             assert_each(&format!("messages of {name}"), &topic.messages, &read.collect::<Vec<_>>());
@@ -149,13 +149,13 @@ impl Expected {
 
     /// Compares the settings and the pending count of every subscription.
     pub(super) fn check_subscriptions(&self, address: &str) {
-        let shown = eventually("every subscription reports its pending count", || {
-            let shown = get(address, "/subscriptions");
+        let view = eventually("every subscription reports its pending count", || {
+            let view = get(address, "/subscriptions");
             let is_known = |one: &Value| one["pending"].is_u64();
-            list(&shown["subscriptions"]).iter().all(is_known).then_some(shown)
+            list(&view["subscriptions"]).iter().all(is_known).then_some(view)
         });
         let states: Vec<Value> = self.subscriptions.values().map(|one| one.state.clone()).collect();
-        assert_each("subscriptions", &states, list(&shown["subscriptions"]));
+        assert_each("subscriptions", &states, list(&view["subscriptions"]));
     }
 
     /// Checks that each producer's latest sequence number is still a duplicate.
@@ -185,7 +185,11 @@ impl Expected {
             for message in &received {
                 let stored = &self.topics[text(&message["topic"])].messages;
                 let stored = stored.iter().find(|one| position(one) == position(message));
-                assert_fields(&format!("delivery of {id}"), stored.expect("the delivered message is stored"), message);
+                assert_fields(
+                    &format!("delivery of {id}"),
+                    stored.expect("the delivered message is stored"),
+                    message,
+                );
             }
             let tokens: Vec<&Value> = received.iter().map(|one| &one["ack_token"]).collect();
             let body = json!({ "tokens": tokens }).to_string();

@@ -8,27 +8,27 @@ mod short;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use search::{Caught, RUNS_MAX, STRIDE, Search};
+use search::{BugSearch, Caught, RUNS_MAX, STRIDE};
 
-use super::sweep::side_by_side;
-use super::{exit, span};
-use crate::search::zoo::{Measured, Planted, Record, ZOO};
+use super::sweep::run_parallel;
+use super::{exit, parse_duration};
+use crate::search::zoo::{PlantedBug, RecordedStats, SearchStats, ZOO};
 use crate::search::{condition, zoo};
 
 /// Number of searches per bug, each from a different first seed, over which the median is taken.
-const STARTS: u64 = 10;
+const SEARCHES: u64 = 10;
 
 #[derive(Args)]
-pub(super) struct Zoo {
+pub(super) struct ZooArgs {
     /// Search only for these bugs
-    #[arg(long, value_delimiter = ',', value_parser = zoo::named)]
-    bug: Vec<&'static Planted>,
+    #[arg(long, value_delimiter = ',', value_parser = zoo::find_bug)]
+    bug: Vec<&'static PlantedBug>,
     /// Search for each bug from its recorded seed, then start no more searches after this much real
     /// time
-    #[arg(long, value_parser = span)]
+    #[arg(long, value_parser = parse_duration)]
     budget: Option<Duration>,
     /// Run only seeds whose plans meet these conditions, instead of the bug's own conditions
-    #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::named)]
+    #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::parse)]
     with: Vec<String>,
     /// Number of parallel searches [default: one per core]
     #[arg(long)]
@@ -53,7 +53,7 @@ pub(super) struct Zoo {
     at_least: Option<usize>,
 }
 
-impl Zoo {
+impl ZooArgs {
     pub(super) fn run(self) -> u8 {
         let result = match self {
             Self { quick: true, .. } => self.run_quick(),
@@ -67,24 +67,27 @@ impl Zoo {
     }
 
     /// Returns the selected bugs: all of them by default.
-    fn bugs(&self) -> Vec<&'static Planted> {
+    fn bugs(&self) -> Vec<&'static PlantedBug> {
         if self.bug.is_empty() { ZOO.iter().collect() } else { self.bug.clone() }
     }
 
     fn try_run(&self) -> std::io::Result<u8> {
         let bugs = self.bugs();
-        let (mut record, began) = (Record::read()?, Instant::now());
-        let known = |bug: &Planted, _| record.0.get(&bug.id()).map_or(0, |known| known.shown_by);
-        let again = self.seek_all(&bugs, u64::from(self.budget.is_some()), None, known);
-        let left = self.budget.map(|budget| budget.saturating_sub(began.elapsed()));
-        let anew = self.seek_all(&bugs, STARTS, left, |_, start| start * STRIDE);
+        let (mut record, started) = (RecordedStats::read()?, Instant::now());
+        let recorded = |bug: &PlantedBug, _| {
+            record.0.get(&bug.id()).map_or(0, |recorded| recorded.catching_seed)
+        };
+        let from_recorded =
+            self.search_all(&bugs, u64::from(self.budget.is_some()), None, recorded);
+        let left = self.budget.map(|budget| budget.saturating_sub(started.elapsed()));
+        let fresh = self.search_all(&bugs, SEARCHES, left, |_, start| start * STRIDE);
         let mut failed = Vec::new();
-        for ((bug, again), anew) in bugs.iter().zip(again).zip(anew) {
-            let (id, all) = (bug.id(), [&again[..], &anew[..]].concat());
+        for ((bug, from_recorded), fresh) in bugs.iter().zip(from_recorded).zip(fresh) {
+            let (id, all) = (bug.id(), [&from_recorded[..], &fresh[..]].concat());
             let (times, starts) = (all.iter().flatten().count(), all.len());
             print!("{id:<28} {:<26} caught in {times} of {starts} searches", bug.invariant);
             let mut is_worse = false;
-            if let Some(now) = measure(&anew) {
+            if let Some(now) = measure(&fresh) {
                 print!(", median {} seeds ({} runs)", now.seeds, now.runs);
                 if let Some(before) = record.0.insert(id.clone(), now) {
                     print!(", was {}", before.seeds);
@@ -95,10 +98,10 @@ impl Zoo {
             failed.extend((times < starts || is_worse).then_some(id));
         }
         if self.bless {
-            record.0.retain(|id, _| zoo::named(id).is_ok());
-            record.keep()?;
+            record.0.retain(|id, _| zoo::find_bug(id).is_ok());
+            record.write()?;
         }
-        let (good, seconds) = (bugs.len() - failed.len(), began.elapsed().as_secs());
+        let (good, seconds) = (bugs.len() - failed.len(), started.elapsed().as_secs());
         println!("zoo: {good} of {} bugs caught in time, in {seconds} s", bugs.len());
         if failed.is_empty() {
             return Ok(0);
@@ -108,26 +111,26 @@ impl Zoo {
     }
 
     /// Runs `starts` searches per bug, in rounds over all bugs, and returns the results by bug.
-    fn seek_all(
+    fn search_all(
         &self,
-        bugs: &[&Planted],
+        bugs: &[&PlantedBug],
         starts: u64,
         budget: Option<Duration>,
-        from: impl Fn(&Planted, u64) -> u64 + Sync,
+        from: impl Fn(&PlantedBug, u64) -> u64 + Sync,
     ) -> Vec<Vec<Option<Caught>>> {
         let (count, mut found) = (bugs.len() as u64, vec![Vec::new(); bugs.len()]);
-        let seek = |number: u64| {
-            let (bug, began) = (bugs[(number % count) as usize], Instant::now());
+        let search = |number: u64| {
+            let (bug, started) = (bugs[(number % count) as usize], Instant::now());
             let from = from(bug, number / count);
-            let caught = Search { bug, short: false, with: &self.with }.run(from, RUNS_MAX);
+            let caught = BugSearch { bug, short: false, with: &self.with }.run(from, RUNS_MAX);
             let what = match caught {
-                Some(Caught { by, runs, .. }) => format!("caught by seed {by}, run {runs}"),
+                Some(Caught { seed: by, runs, .. }) => format!("caught by seed {by}, run {runs}"),
                 None => format!("not caught within {RUNS_MAX} runs"),
             };
-            println!("{} from seed {from}: {what}, {:.1?}", bug.id(), began.elapsed());
+            println!("{} from seed {from}: {what}, {:.1?}", bug.id(), started.elapsed());
             caught
         };
-        side_by_side(0..starts * count, self.jobs, budget, seek, |number, caught| {
+        run_parallel(0..starts * count, self.jobs, budget, search, |number, caught| {
             found[(number % count) as usize].push(caught);
             true
         });
@@ -136,13 +139,14 @@ impl Zoo {
 }
 
 /// Returns the statistics of a bug's searches, or `None` unless all of them caught it.
-fn measure(found: &[Option<Caught>]) -> Option<Measured> {
+fn measure(found: &[Option<Caught>]) -> Option<SearchStats> {
     let sorted = |of: fn(&Caught) -> u64| {
         let mut all: Vec<u64> = found.iter().flatten().map(of).collect();
         all.sort_unstable();
         all
     };
-    let (seeds, runs, by) = (sorted(|one| one.seeds), sorted(|one| one.runs), sorted(|one| one.by));
-    let (middle, runs_max) = (STARTS as usize / 2, *runs.get(STARTS as usize - 1)?);
-    Some(Measured { seeds: seeds[middle], runs: runs[middle], runs_max, shown_by: by[0] })
+    let (seeds, runs, by) =
+        (sorted(|one| one.seeds), sorted(|one| one.runs), sorted(|one| one.seed));
+    let (middle, runs_max) = (SEARCHES as usize / 2, *runs.get(SEARCHES as usize - 1)?);
+    Some(SearchStats { seeds: seeds[middle], runs: runs[middle], runs_max, catching_seed: by[0] })
 }

@@ -3,11 +3,11 @@
 use std::io;
 use std::time::Instant;
 
-use super::Zoo;
-use super::search::{RUNS_MAX, Search};
+use super::ZooArgs;
+use super::search::{BugSearch, RUNS_MAX};
 use crate::cli::exit;
-use crate::cli::sweep::side_by_side;
-use crate::search::zoo::{Planted, Record, ShortSeeds};
+use crate::cli::sweep::run_parallel;
+use crate::search::zoo::{PlantedBug, RecordedStats, ShortSeeds};
 
 /// Number of retries of a recorded plan that no longer catches its bug.
 const RETRIES: u64 = 4;
@@ -23,29 +23,29 @@ struct Hit {
     as_recorded: bool,
 }
 
-impl Zoo {
+impl ZooArgs {
     pub(super) fn run_quick(&self) -> io::Result<u8> {
-        let (bugs, began) = (self.bugs(), Instant::now());
-        let (mut record, mut short_seeds) = (Record::read()?, ShortSeeds::read()?);
+        let (bugs, started) = (self.bugs(), Instant::now());
+        let (mut record, mut short_seeds) = (RecordedStats::read()?, ShortSeeds::read()?);
         // A retry has no seed that could be recorded.
         let retries = if self.bless { 0 } else { RETRIES };
-        let seek = |number: u64| {
-            let (bug, began) = (bugs[number as usize], Instant::now());
+        let search = |number: u64| {
+            let (bug, started) = (bugs[number as usize], Instant::now());
             let id = bug.id();
-            let full_seed = record.0.get(&id).map_or(0, |measured| measured.shown_by);
+            let full_seed = record.0.get(&id).map_or(0, |measured| measured.catching_seed);
             let hit = catch(bug, short_seeds.0.get(&id).copied(), full_seed, retries);
-            println!("{id:<28} {:<26} {}, {:.1?}", bug.invariant, describe(hit), began.elapsed());
+            println!("{id:<28} {:<26} {}, {:.1?}", bug.invariant, describe(hit), started.elapsed());
             (id, hit)
         };
         let (mut hits, mut missed) = (Vec::new(), Vec::new());
-        side_by_side(0..bugs.len() as u64, self.jobs, None, seek, |_, (id, hit)| {
+        run_parallel(0..bugs.len() as u64, self.jobs, None, search, |_, (id, hit)| {
             match hit {
                 Some(hit) => hits.push((id, hit)),
                 None => missed.push(id),
             }
             true
         });
-        let (caught, seconds) = (hits.len(), began.elapsed().as_secs());
+        let (caught, seconds) = (hits.len(), started.elapsed().as_secs());
         println!("zoo: {caught} of {} bugs caught, in {seconds} s", bugs.len());
         hits.retain(|(_, hit)| !hit.as_recorded);
         if self.bless {
@@ -54,10 +54,10 @@ impl Zoo {
                     short_seeds.0.insert(id, seed);
                 } else {
                     short_seeds.0.remove(&id);
-                    record.0.entry(id).and_modify(|measured| measured.shown_by = seed);
+                    record.0.entry(id).and_modify(|measured| measured.catching_seed = seed);
                 }
             }
-            record.keep()?;
+            record.write()?;
             short_seeds.write()?;
         } else if !hits.is_empty() {
             println!("{} needed a search; `zoo --quick --bless` records the new seeds", hits.len());
@@ -71,8 +71,8 @@ impl Zoo {
 }
 
 /// Tries short plans if one is recorded, then full plans.
-fn catch(bug: &Planted, short_seed: Option<u64>, full_seed: u64, retries: u64) -> Option<Hit> {
-    let search = |short| Search { bug, short, with: &[] };
+fn catch(bug: &PlantedBug, short_seed: Option<u64>, full_seed: u64, retries: u64) -> Option<Hit> {
+    let search = |short| BugSearch { bug, short, with: &[] };
     let short = short_seed.and_then(|seed| catch_from(search(true), seed, retries, SHORT_RUNS_MAX));
     short.or_else(|| {
         let hit = catch_from(search(false), full_seed, retries, RUNS_MAX)?;
@@ -81,7 +81,7 @@ fn catch(bug: &Planted, short_seed: Option<u64>, full_seed: u64, retries: u64) -
 }
 
 /// Tries the recorded seed, then its plan with other timings, then the seeds after it.
-fn catch_from(search: Search<'_>, seed: u64, retries: u64, runs_max: usize) -> Option<Hit> {
+fn catch_from(search: BugSearch<'_>, seed: u64, retries: u64, runs_max: usize) -> Option<Hit> {
     let hit = Hit { seed, short: search.short, as_recorded: false };
     if search.catches(seed) == Some(true) {
         return Some(Hit { as_recorded: true, ..hit });
@@ -89,7 +89,7 @@ fn catch_from(search: Search<'_>, seed: u64, retries: u64, runs_max: usize) -> O
     if search.retry_plan(seed, retries).is_some() {
         return Some(hit);
     }
-    search.run(seed.saturating_add(1), runs_max).map(|caught| Hit { seed: caught.by, ..hit })
+    search.run(seed.saturating_add(1), runs_max).map(|caught| Hit { seed: caught.seed, ..hit })
 }
 
 fn describe(hit: Option<Hit>) -> String {
@@ -102,15 +102,15 @@ fn describe(hit: Option<Hit>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Plan;
-    use crate::search::case::Case;
-    use crate::search::zoo::named;
+    use crate::plan::NodePlan;
+    use crate::search::case::TestCase;
+    use crate::search::zoo::find_bug;
 
     #[test]
     fn stale_seed_falls_back_to_a_search() {
-        let bug = named("checksum-unverified").expect("a planted bug");
+        let bug = find_bug("checksum-unverified").expect("a planted bug");
         let lacks_flip =
-            |seed: &u64| !Case::Node(Plan::short_of_seed(*seed, false)).has("bit-flip");
+            |seed: &u64| !TestCase::Node(NodePlan::short_of_seed(*seed, false)).has("bit-flip");
         let stale = (0..).find(lacks_flip).expect("half of the seeds have no bit flip");
         let hit = catch(bug, Some(stale), 0, RETRIES).expect("a later seed catches it");
         assert!(hit.short && !hit.as_recorded && hit.seed > stale);
@@ -120,9 +120,9 @@ mod tests {
 
     #[test]
     fn bug_is_missed_unless_its_own_invariant_is_violated() {
-        let no_sync = named("no-sync").expect("a planted bug");
-        let mislabelled = Planted { invariant: "OneVotePerTerm", ..*no_sync };
-        let search = |bug| Search { bug, short: true, with: &[] };
+        let no_sync = find_bug("no-sync").expect("a planted bug");
+        let mislabelled = PlantedBug { invariant: "OneVotePerTerm", ..*no_sync };
+        let search = |bug| BugSearch { bug, short: true, with: &[] };
         assert!(catch_from(search(no_sync), 0, 1, 1).is_some());
         assert!(catch_from(search(&mislabelled), 0, 1, 1).is_none());
     }

@@ -3,55 +3,57 @@
 use std::io;
 use std::time::Instant;
 
-use super::Zoo;
-use super::search::Search;
+use super::ZooArgs;
+use super::search::BugSearch;
 use crate::cli::exit;
-use crate::cli::sweep::side_by_side;
-use crate::search::zoo::{ShortSeeds, World};
+use crate::cli::sweep::run_parallel;
+use crate::search::zoo::{SearchWorld, ShortSeeds};
 
 /// Default number of runs per bug.
 const RUNS: usize = 20;
 
-impl Zoo {
+impl ZooArgs {
     pub(super) fn run_short(&self) -> io::Result<u8> {
         let mut bugs = self.bugs();
         // The gossip world has no plans.
-        bugs.retain(|bug| !matches!(bug.world, World::Gossip | World::Churn));
+        bugs.retain(|bug| !matches!(bug.world, SearchWorld::Gossip | SearchWorld::Churn));
         if bugs.is_empty() {
             eprintln!("--short needs a single-node or cluster bug; gossip runs have no plans");
             return Ok(exit::USAGE);
         }
         let (from, runs_max) = (self.from.unwrap_or(0), self.runs.unwrap_or(RUNS));
-        let seek = |number: u64| {
-            let (bug, began) = (bugs[number as usize], Instant::now());
-            let caught = Search { bug, short: true, with: &self.with }.run(from, runs_max);
+        let search = |number: u64| {
+            let (bug, started) = (bugs[number as usize], Instant::now());
+            let caught = BugSearch { bug, short: true, with: &self.with }.run(from, runs_max);
             let result = caught.map_or("not caught".to_owned(), |caught| {
-                format!("caught by seed {}, run {}", caught.by, caught.runs)
+                format!("caught by seed {}, run {}", caught.seed, caught.runs)
             });
-            println!("{:<28} {:<26} {result}, {:.1?}", bug.id(), bug.invariant, began.elapsed());
+            println!("{:<28} {:<26} {result}, {:.1?}", bug.id(), bug.invariant, started.elapsed());
             (bug, caught)
         };
         let mut results = Vec::new();
-        side_by_side(0..bugs.len() as u64, self.jobs, None, seek, |_, result| {
+        run_parallel(0..bugs.len() as u64, self.jobs, None, search, |_, result| {
             results.push(result);
             true
         });
         for (world, is_node) in [("node", true), ("cluster", false)] {
-            let sought =
-                results.iter().filter(|(bug, _)| matches!(bug.world, World::Node) == is_node);
-            let caught = sought.clone().filter(|(_, caught)| caught.is_some()).count();
-            let sought = sought.count();
-            println!("zoo: {caught} of {sought} {world} bugs caught within {runs_max} short runs");
+            let searched =
+                results.iter().filter(|(bug, _)| matches!(bug.world, SearchWorld::Node) == is_node);
+            let caught = searched.clone().filter(|(_, caught)| caught.is_some()).count();
+            let searched = searched.count();
+            println!(
+                "zoo: {caught} of {searched} {world} bugs caught within {runs_max} short runs"
+            );
         }
         let caught: Vec<_> = results
             .iter()
-            .filter_map(|(bug, caught)| Some((bug.id(), caught.as_ref()?.by)))
+            .filter_map(|(bug, caught)| Some((bug.id(), caught.as_ref()?.seed)))
             .collect();
         let (count, required) = (caught.len(), self.at_least.unwrap_or(bugs.len()));
         if self.bless {
             let mut seeds = ShortSeeds::read()?;
             seeds.0.extend(caught);
-            seeds.0.retain(|id, _| crate::search::zoo::named(id).is_ok());
+            seeds.0.retain(|id, _| crate::search::zoo::find_bug(id).is_ok());
             seeds.write()?;
         }
         if count >= required {

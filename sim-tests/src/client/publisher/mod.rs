@@ -1,6 +1,6 @@
 //! The publishing client. It retries with the same message ids until it knows the outcome.
 
-mod letter;
+mod message;
 
 use std::time::Duration;
 
@@ -8,11 +8,13 @@ use bytes::Bytes;
 use serde_json::Value;
 use sprawl_core::ids::Offset;
 
-use self::letter::Letter;
-use super::{Answer, Http, Phase, Shared, back_off};
-use crate::history::{CONFLICTS, Number, Published, REPEATED, SHED, Try};
-use crate::invariants::{Tried, check_served};
-use crate::plan::{Draw, Greedy, Publisher};
+use super::{ClientContext, HttpClient, HttpResult, RunPhase, backoff};
+use crate::history::{
+    AttemptOutcome, CONFLICTS, DUPLICATE_SEQUENCES, ProducerSequence, PublishedMessage, SHED,
+};
+use crate::invariants::{LightRequest, check_served};
+use crate::plan::{GreedyPlan, PublisherPlan, SimRng};
+use message::OutgoingMessage;
 
 /// Maximum node uptime during which a publish is retried. It is well within the dedup window.
 const RETRY_MS_MAX: u64 = 30_000;
@@ -22,83 +24,95 @@ const SHEDDING: [&str; 2] = ["urn:sprawl:problem:over-share", "urn:sprawl:proble
 
 /// The body format of a batch.
 #[derive(Clone, Copy, Debug)]
-enum Form {
+enum BatchFormat {
     Array,
     Lines,
 }
 
 /// A publisher with one connection.
-struct Working {
-    shared: Shared,
-    plan: Publisher,
-    http: Http,
+struct PublisherClient {
+    ctx: ClientContext,
+    plan: PublisherPlan,
+    http: HttpClient,
     /// Time at which a request last got no response. That request may still be queued at the node.
     unanswered_ms: Option<u64>,
 }
 
 /// The result for one message of a publish request.
-struct Told {
-    outcome: Try,
+struct MessageResult {
+    outcome: AttemptOutcome,
     /// Whether the result is final, so that the message is not retried.
-    end: bool,
+    is_final: bool,
     /// Whether the message was shed under load.
     shed: bool,
     /// Minimum delay before a retry.
-    after: Duration,
+    retry_after: Duration,
 }
 
 /// Publishes until the fault phase ends.
-pub(crate) async fn publish(shared: Shared, number: usize, plan: Publisher, mut dice: Draw) {
+pub(crate) async fn publish(
+    ctx: ClientContext,
+    number: usize,
+    plan: PublisherPlan,
+    mut rng: SimRng,
+) {
     tokio::time::sleep(Duration::from_millis(plan.at_ms)).await;
-    let mut client = Working::new(shared.clone(), plan.clone());
+    let mut client = PublisherClient::new(ctx.clone(), plan.clone());
     let mut next = 0u64;
-    let (mut before, mut starts) = (None, shared.starts());
+    let (mut before, mut starts) = (None, ctx.starts());
     loop {
-        let count = if plan.batch_max > 1 { dice.range(1, plan.batch_max) } else { 1 };
-        let pause = dice.range(1, 2 * plan.pause_ms) * count;
+        let count = if plan.batch_max > 1 { rng.range(1, plan.batch_max) } else { 1 };
+        let pause = rng.range(1, 2 * plan.pause_ms) * count;
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        if shared.phase() != Phase::Chaos {
+        if ctx.phase() != RunPhase::Chaos {
             return;
         }
         let name = |message| {
             let producer = format!("producer-{number}");
-            let own = plan.numbered.then_some(Number { producer, number: message });
+            let own = plan.numbered.then_some(ProducerSequence { producer, number: message });
             (format!("p{number}-{message}"), own)
         };
         let names = (next..next + count).map(name);
-        let letters: Vec<Letter> =
-            names.map(|name| Letter::draft(&shared, &plan, name, &mut dice)).collect();
+        let messages: Vec<OutgoingMessage> =
+            names.map(|name| OutgoingMessage::generate(&ctx, &plan, name, &mut rng)).collect();
         next += count;
-        let form = if dice.share(plan.lines_percent) { Form::Lines } else { Form::Array };
-        if dice.share(plan.twice_percent) {
-            let mut other = Working::new(shared.clone(), plan.clone());
-            let letters = letters.clone();
-            let after = Duration::from_micros(dice.log_range(1, 50_000));
+        let format =
+            if rng.chance(plan.lines_percent) { BatchFormat::Lines } else { BatchFormat::Array };
+        if rng.chance(plan.twice_percent) {
+            let mut other = PublisherClient::new(ctx.clone(), plan.clone());
+            let messages = messages.clone();
+            let after = Duration::from_micros(rng.log_range(1, 50_000));
             tokio::spawn(async move {
                 tokio::time::sleep(after).await;
-                other.attempt(&letters, form, Duration::from_millis(other.plan.patience_ms)).await;
+                other
+                    .attempt(&messages, format, Duration::from_millis(other.plan.patience_ms))
+                    .await;
             });
         }
-        let last = letters.last().cloned();
-        client.persist(letters, form, &mut dice).await;
-        if let Some(before) = before.take_if(|_| starts != shared.starts()) {
+        let last = messages.last().cloned();
+        client.publish_with_retry(messages, format, &mut rng).await;
+        if let Some(before) = before.take_if(|_| starts != ctx.starts()) {
             // The node restarted: resend an earlier message, like a client that did not record its
             // acknowledgement.
-            client.attempt(&[before], form, Duration::from_millis(plan.patience_ms)).await;
+            client.attempt(&[before], format, Duration::from_millis(plan.patience_ms)).await;
         }
-        (before, starts) = (last.clone(), shared.starts());
-        if let Some(last) = last.filter(|_| dice.share(plan.again_percent)) {
-            client.again(last, form, &mut dice).await;
+        (before, starts) = (last.clone(), ctx.starts());
+        if let Some(last) = last.filter(|_| rng.chance(plan.again_percent)) {
+            client.resend_with_new_id(last, format, &mut rng).await;
         }
     }
 }
 
 /// Runs the greedy client: publishes periodic bursts on many connections until the fault phase
 /// ends.
-pub(crate) async fn rush(shared: Shared, plan: Greedy, dice: impl Fn(u64) -> Draw) {
+pub(crate) async fn publish_bursts(
+    ctx: ClientContext,
+    plan: GreedyPlan,
+    rng: impl Fn(u64) -> SimRng,
+) {
     let connection = |at| {
-        let client = Working::new(shared.clone(), plan.publisher.clone());
-        tokio::spawn(client.rush(at, plan.clone(), dice(at)))
+        let client = PublisherClient::new(ctx.clone(), plan.publisher.clone());
+        tokio::spawn(client.run_bursts(at, plan.clone(), rng(at)))
     };
     let connections: Vec<_> = (0..plan.connections).map(connection).collect();
     for connection in connections {
@@ -106,144 +120,178 @@ pub(crate) async fn rush(shared: Shared, plan: Greedy, dice: impl Fn(u64) -> Dra
     }
 }
 
-impl Working {
-    fn new(shared: Shared, plan: Publisher) -> Self {
-        Self { shared, plan, http: Http::default(), unanswered_ms: None }
+impl PublisherClient {
+    fn new(ctx: ClientContext, plan: PublisherPlan) -> Self {
+        Self { ctx, plan, http: HttpClient::default(), unanswered_ms: None }
     }
 
-    async fn rush(mut self, number: u64, plan: Greedy, mut dice: Draw) {
+    async fn run_bursts(mut self, number: u64, plan: GreedyPlan, mut rng: SimRng) {
         for time in 1.. {
-            let pause = (time * plan.every_ms).saturating_sub(self.shared.now_ms());
+            let pause = (time * plan.every_ms).saturating_sub(self.ctx.now_ms());
             tokio::time::sleep(Duration::from_millis(pause)).await;
             for message in 0..plan.messages {
-                if self.shared.phase() != Phase::Chaos {
+                if self.ctx.phase() != RunPhase::Chaos {
                     return;
                 }
                 let id = format!("g{number}-{time}-{message}");
-                let letter = Letter::draft(&self.shared, &self.plan, (id, None), &mut dice);
-                self.persist(vec![letter], Form::Array, &mut dice).await;
+                let outgoing =
+                    OutgoingMessage::generate(&self.ctx, &self.plan, (id, None), &mut rng);
+                self.publish_with_retry(vec![outgoing], BatchFormat::Array, &mut rng).await;
             }
         }
     }
 
     /// Resends a message after a delay, with the same sequence number but a new id.
-    async fn again(&mut self, mut letter: Letter, form: Form, dice: &mut Draw) {
-        tokio::time::sleep(Duration::from_millis(dice.log_range(1, 5_000))).await;
-        letter.rename(&self.shared);
-        self.attempt(&[letter], form, Duration::from_millis(self.plan.patience_ms)).await;
+    async fn resend_with_new_id(
+        &mut self,
+        mut outgoing: OutgoingMessage,
+        format: BatchFormat,
+        rng: &mut SimRng,
+    ) {
+        tokio::time::sleep(Duration::from_millis(rng.log_range(1, 5_000))).await;
+        outgoing.rename(&self.ctx);
+        self.attempt(&[outgoing], format, Duration::from_millis(self.plan.patience_ms)).await;
     }
 
     /// Retries until every message is stored or permanently rejected, or `RETRY_MS_MAX` passes.
-    async fn persist(&mut self, mut letters: Vec<Letter>, form: Form, dice: &mut Draw) {
-        let began = self.shared.up_ms();
+    async fn publish_with_retry(
+        &mut self,
+        mut messages: Vec<OutgoingMessage>,
+        format: BatchFormat,
+        rng: &mut SimRng,
+    ) {
+        let started = self.ctx.up_ms();
         for n in 0.. {
             // Sometimes abort the request midway, and then retry.
-            let breaks = dice.share(self.plan.breaks_percent);
-            let patience = if breaks { dice.log_range(1, 50) } else { self.plan.patience_ms };
-            let told = self.attempt(&letters, form, Duration::from_millis(patience)).await;
-            let mut ended = told.iter().map(|told| told.end);
-            letters.retain(|_| ended.next() == Some(false));
-            if letters.is_empty() || self.shared.up_ms() > began + RETRY_MS_MAX {
+            let aborts = rng.chance(self.plan.breaks_percent);
+            let timeout = if aborts { rng.log_range(1, 50) } else { self.plan.patience_ms };
+            let result = self.attempt(&messages, format, Duration::from_millis(timeout)).await;
+            let mut ended = result.iter().map(|result| result.is_final);
+            messages.retain(|_| ended.next() == Some(false));
+            if messages.is_empty() || self.ctx.up_ms() > started + RETRY_MS_MAX {
                 return;
             }
-            let after = told.iter().map(|told| told.after).max().unwrap_or_default();
-            tokio::time::sleep(back_off(n).max(after)).await;
-            if dice.share(self.plan.renames_percent) {
-                letters.iter_mut().for_each(|letter| letter.rename(&self.shared));
+            let after = result.iter().map(|result| result.retry_after).max().unwrap_or_default();
+            tokio::time::sleep(backoff(n).max(after)).await;
+            if rng.chance(self.plan.renames_percent) {
+                messages.iter_mut().for_each(|outgoing| outgoing.rename(&self.ctx));
             }
         }
     }
 
     /// Makes one attempt, and returns the result for each message.
-    async fn attempt(&mut self, letters: &[Letter], form: Form, patience: Duration) -> Vec<Told> {
-        let shared = self.shared.clone();
-        let note = |letter: &Letter, f: &dyn Fn(&mut Published)| {
-            shared.history().published.get_mut(&letter.id).map(f).expect("the message is in the history");
+    async fn attempt(
+        &mut self,
+        messages: &[OutgoingMessage],
+        format: BatchFormat,
+        timeout: Duration,
+    ) -> Vec<MessageResult> {
+        let ctx = self.ctx.clone();
+        let update = |outgoing: &OutgoingMessage, f: &dyn Fn(&mut PublishedMessage)| {
+            ctx.history()
+                .published
+                .get_mut(&outgoing.id)
+                .map(f)
+                .expect("the message is in the history");
         };
-        letters.iter().for_each(|letter| note(letter, &|message| message.open += 1));
-        let (path, headers, body) = request(letters, form);
-        let from_ms = shared.now_ms();
-        let answer = self.http.ask("POST", &path, headers, body, patience).await;
-        let to_ms = shared.now_ms();
+        messages.iter().for_each(|outgoing| update(outgoing, &|message| message.in_flight += 1));
+        let (path, headers, body) = build_request(messages, format);
+        let from_ms = ctx.now_ms();
+        let response = self.http.request("POST", &path, headers, body, timeout).await;
+        let to_ms = ctx.now_ms();
         let numbered = self.plan.numbered;
-        let told: Vec<Told> = (0..letters.len()).map(|at| told(&answer, at, numbered)).collect();
-        for (letter, Told { outcome, .. }) in letters.iter().zip(&told) {
-            shared.trace.client(&(&letter.id, outcome));
-            note(letter, &|message| {
-                message.open -= 1;
-                message.tries.push(outcome.clone());
-                if matches!(outcome, Try::Acknowledged { .. }) {
-                    message.known(to_ms);
+        let result: Vec<MessageResult> =
+            (0..messages.len()).map(|at| parse_result(&response, at, numbered)).collect();
+        for (outgoing, MessageResult { outcome, .. }) in messages.iter().zip(&result) {
+            ctx.trace.log_client(&(&outgoing.id, outcome));
+            update(outgoing, &|message| {
+                message.in_flight -= 1;
+                message.attempts.push(outcome.clone());
+                if matches!(outcome, AttemptOutcome::Acknowledged { .. }) {
+                    message.mark_known(to_ms);
                 }
             });
         }
-        let shed = told.iter().any(|told| told.shed);
-        let tried = Tried { from_ms, to_ms, unanswered_ms: self.unanswered_ms, shed };
+        let shed = result.iter().any(|result| result.shed);
+        let request_info = LightRequest { from_ms, to_ms, unanswered_ms: self.unanswered_ms, shed };
         if self.plan.light {
-            check_served(&letters[0].id, tried, &shared.findings);
+            check_served(&messages[0].id, request_info, &ctx.findings);
         }
-        if matches!(answer, Answer::None) {
+        if matches!(response, HttpResult::NoResponse) {
             self.unanswered_ms = Some(to_ms);
         }
-        letters.iter().zip(&told).for_each(|(letter, told)| told.note(&shared, letter));
-        told
+        messages.iter().zip(&result).for_each(|(outgoing, result)| result.record(&ctx, outgoing));
+        result
     }
 }
 
-impl Told {
+impl MessageResult {
     /// Whether the message had been stored before.
-    fn is_repeat(&self) -> bool {
+    fn is_duplicate(&self) -> bool {
         match self.outcome {
-            Try::Acknowledged { duplicate, .. } => duplicate,
-            Try::Repeats { .. } => true,
-            Try::Refused | Try::Unknown => false,
+            AttemptOutcome::Acknowledged { duplicate, .. } => duplicate,
+            AttemptOutcome::DuplicateSequence { .. } => true,
+            AttemptOutcome::Rejected | AttemptOutcome::Unknown => false,
         }
     }
 
     /// Updates the history's counters and end offsets, and signals an acknowledgement.
-    fn note(&self, shared: &Shared, letter: &Letter) {
-        let mut history = shared.history();
+    fn record(&self, ctx: &ClientContext, outgoing: &OutgoingMessage) {
+        let mut history = ctx.history();
         history.count(SHED, u64::from(self.shed));
         match &self.outcome {
-            Try::Acknowledged { offset, .. } | Try::Repeats { offset, .. } => {
-                shared.acknowledge(self.is_repeat());
-                history.count(REPEATED, u64::from(matches!(self.outcome, Try::Repeats { .. })));
-                let topic = history.published.get(&letter.id).map_or(0, |message| message.topic);
+            AttemptOutcome::Acknowledged { offset, .. }
+            | AttemptOutcome::DuplicateSequence { offset, .. } => {
+                ctx.notify_acknowledged(self.is_duplicate());
+                history.count(
+                    DUPLICATE_SEQUENCES,
+                    u64::from(matches!(self.outcome, AttemptOutcome::DuplicateSequence { .. })),
+                );
+                let topic = history.published.get(&outgoing.id).map_or(0, |message| message.topic);
                 let last = history.ends.entry(topic).or_default();
                 *last = (*last).max(*offset);
             }
-            Try::Refused if self.end => history.count(CONFLICTS, 1),
-            Try::Refused | Try::Unknown => {}
+            AttemptOutcome::Rejected if self.is_final => history.count(CONFLICTS, 1),
+            AttemptOutcome::Rejected | AttemptOutcome::Unknown => {}
         }
     }
 }
 
 /// Returns the path, headers and body of a publish request.
-fn request(letters: &[Letter], form: Form) -> (String, &[(String, String)], Bytes) {
-    let [letter] = letters else {
-        let texts: Vec<String> = letters.iter().map(|letter| letter.json.to_string()).collect();
-        let body = match form {
-            Form::Array => format!("[{}]", texts.join(",")),
-            Form::Lines => texts.join("\n"),
+fn build_request(
+    messages: &[OutgoingMessage],
+    format: BatchFormat,
+) -> (String, &[(String, String)], Bytes) {
+    let [outgoing] = messages else {
+        let texts: Vec<String> =
+            messages.iter().map(|outgoing| outgoing.json.to_string()).collect();
+        let body = match format {
+            BatchFormat::Array => format!("[{}]", texts.join(",")),
+            BatchFormat::Lines => texts.join("\n"),
         };
         return ("/publish/batch".to_owned(), &[], body.into());
     };
-    match &letter.raw {
+    match &outgoing.raw {
         Some(raw) => (raw.path.clone(), &raw.headers, raw.body.clone()),
-        None => ("/publish".to_owned(), &[], letter.json.to_string().into()),
+        None => ("/publish".to_owned(), &[], outgoing.json.to_string().into()),
     }
 }
 
 /// Parses the result for the message at index `at` of a request. Anything unclear is `Unknown`. A
 /// duplicate sequence number may be stored under another id.
-fn told(answer: &Answer, at: usize, numbered: bool) -> Told {
-    let unknown = Told { outcome: Try::Unknown, end: false, shed: false, after: Duration::ZERO };
-    let Answer::Came(_, whole) = answer else {
+fn parse_result(response: &HttpResult, at: usize, numbered: bool) -> MessageResult {
+    let unknown = MessageResult {
+        outcome: AttemptOutcome::Unknown,
+        is_final: false,
+        shed: false,
+        retry_after: Duration::ZERO,
+    };
+    let HttpResult::Response(_, response_body) = response else {
         return unknown;
     };
-    let body = match whole {
+    let body = match response_body {
         Value::Array(items) => items.get(at).unwrap_or(&Value::Null),
-        whole => whole,
+        response_body => response_body,
     };
     let number = |field: &str| body.get(field).and_then(Value::as_u64);
     match body.get("stored").and_then(Value::as_str) {
@@ -252,10 +300,10 @@ fn told(answer: &Answer, at: usize, numbered: bool) -> Told {
                 let duplicate = body.get("duplicate").and_then(Value::as_bool).unwrap_or(false);
                 let (partition, offset) = (partition as u32, Offset(offset));
                 let outcome = match duplicate && numbered {
-                    true => Try::Repeats { partition, offset },
-                    false => Try::Acknowledged { partition, offset, duplicate },
+                    true => AttemptOutcome::DuplicateSequence { partition, offset },
+                    false => AttemptOutcome::Acknowledged { partition, offset, duplicate },
                 };
-                Told { outcome, end: true, ..unknown }
+                MessageResult { outcome, is_final: true, ..unknown }
             }
             _ => unknown,
         },
@@ -266,9 +314,14 @@ fn told(answer: &Answer, at: usize, numbered: bool) -> Told {
             // The expected offset does not match and never will, or retention would remove the
             // message before it is due.
             let end = matches!(number("status"), Some(409 | 422));
-            Told { outcome: Try::Refused, end, shed, after: Duration::from_secs(after) }
+            MessageResult {
+                outcome: AttemptOutcome::Rejected,
+                is_final: end,
+                shed,
+                retry_after: Duration::from_secs(after),
+            }
         }
         // On 409 the producer has moved past this sequence number, so the outcome stays unknown.
-        _ => Told { end: number("status") == Some(409), ..unknown },
+        _ => MessageResult { is_final: number("status") == Some(409), ..unknown },
     }
 }

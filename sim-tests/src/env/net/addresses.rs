@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::Net;
+use super::SimNetwork;
 
 /// The machines that have changed their address.
 #[derive(Default)]
@@ -22,7 +22,7 @@ impl Addresses {
     }
 }
 
-impl Net {
+impl SimNetwork {
     /// Gives a machine another address.
     pub(crate) fn assign(&self, machine: IpAddr, address: IpAddr) {
         let addresses = &mut self.lock().addresses;

@@ -17,7 +17,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Initial retransmission timeout while connecting.
 const OPEN_RETRY: Duration = Duration::from_secs(1);
 /// Time without progress after which a connection fails.
-pub(super) const GIVE_UP: Duration = Duration::from_secs(60);
+pub(super) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A segment sent from one end to the other.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub(super) enum Segment {
     Established,
     Data(Bytes),
     /// A window update: the receiver of this segment may write this many more bytes.
-    Read(usize),
+    WindowUpdate(usize),
     /// Ends the stream (FIN).
     Finish,
 }
@@ -43,43 +43,43 @@ pub(super) struct Stall {
 }
 
 /// One end of a connection.
-pub(super) struct End {
-    pub(super) at: SocketAddr,
+pub(super) struct ConnectionEnd {
+    pub(super) address: SocketAddr,
     /// Segments sent but not yet delivered, in order, with their arrival times.
-    pub(super) under_way: VecDeque<(Instant, Segment)>,
+    pub(super) in_flight: VecDeque<(Instant, Segment)>,
     pub(super) stall: Option<Stall>,
     /// Bytes written that the other end has not reported as read.
     pub(super) unread: usize,
     pub(super) received: VecDeque<Bytes>,
     /// Bytes read but not yet reported to the other end. A window update is sent at half the
     /// window.
-    pub(super) untold: usize,
+    pub(super) unreported: usize,
     pub(super) open: bool,
     /// Whether this end has sent `Finish`.
-    pub(super) finished: bool,
+    pub(super) finish_sent: bool,
     /// Whether this end has received `Finish`.
-    pub(super) ended: bool,
-    pub(super) broken: Option<ErrorKind>,
+    pub(super) finish_received: bool,
+    pub(super) error: Option<ErrorKind>,
     /// Whether the process has dropped this end.
-    pub(super) gone: bool,
+    pub(super) dropped: bool,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
 }
 
-impl End {
-    pub(super) fn new(at: SocketAddr) -> Self {
+impl ConnectionEnd {
+    pub(super) fn new(address: SocketAddr) -> Self {
         Self {
-            at,
-            under_way: VecDeque::new(),
+            address,
+            in_flight: VecDeque::new(),
             stall: None,
             unread: 0,
             received: VecDeque::new(),
-            untold: 0,
+            unreported: 0,
             open: false,
-            finished: false,
-            ended: false,
-            broken: None,
-            gone: false,
+            finish_sent: false,
+            finish_received: false,
+            error: None,
+            dropped: false,
             reader: None,
             writer: None,
         }
@@ -92,8 +92,8 @@ impl End {
 
     /// Fails this end: it stops sending and receiving.
     pub(super) fn fail(&mut self, kind: ErrorKind) {
-        self.broken = self.broken.or(Some(kind));
-        self.under_way.clear();
+        self.error = self.error.or(Some(kind));
+        self.in_flight.clear();
         self.stall = None;
         self.wake();
     }
@@ -101,18 +101,18 @@ impl End {
     /// Records a failed delivery. Returns the time of the next retransmission, or `None` if the
     /// connection has timed out.
     pub(super) fn stall(&mut self, now: Instant) -> Option<Instant> {
-        let opening = matches!(self.under_way.front(), Some((_, Segment::Open)));
+        let opening = matches!(self.in_flight.front(), Some((_, Segment::Open)));
         let first = if opening { OPEN_RETRY } else { RETRY_MIN };
         let stall = match self.stall {
             None => Stall { since: now, retry: first },
             Some(Stall { since, retry }) => Stall { since, retry: (retry * 2).min(RETRY_MAX) },
         };
         self.stall = Some(stall);
-        (now.duration_since(stall.since) < GIVE_UP).then(|| now + stall.retry)
+        (now.duration_since(stall.since) < CONNECTION_TIMEOUT).then(|| now + stall.retry)
     }
 }
 
 /// Returns the delay that a lost packet adds on a connection.
-pub(super) fn lost() -> Duration {
+pub(super) fn retransmit_delay() -> Duration {
     RETRY_MIN
 }

@@ -12,9 +12,9 @@
 //! sender.
 
 mod addresses;
-mod agenda;
+mod event_queue;
 mod flow;
-mod knobs;
+mod link;
 mod sockets;
 mod state;
 #[cfg(test)]
@@ -24,26 +24,26 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
+pub(crate) use link::LinkConfig;
 #[cfg(test)]
-pub(crate) use knobs::Counts;
-pub(crate) use knobs::Knobs;
+pub(crate) use link::NetworkCounts;
 pub(crate) use sockets::SimSockets;
-use state::State;
+use state::NetworkState;
 
-use crate::plan::Draw;
+use crate::plan::SimRng;
 
 /// A handle to the network of a world. Clones share the same network.
 #[derive(Clone)]
-pub(crate) struct Net {
-    state: Arc<Mutex<State>>,
+pub(crate) struct SimNetwork {
+    state: Arc<Mutex<NetworkState>>,
 }
 
-impl Net {
+impl SimNetwork {
     /// Creates a network in which every link has the settings `config`. Must be called by the world
     /// itself, because the delivery task runs on the calling madsim node.
-    pub(crate) fn new(knobs: Knobs, dice: Draw) -> Self {
-        let net = Self { state: Arc::new(Mutex::new(State::new(knobs, dice))) };
-        tokio::spawn(net.clone().carry());
+    pub(crate) fn new(config: LinkConfig, rng: SimRng) -> Self {
+        let net = Self { state: Arc::new(Mutex::new(NetworkState::new(config, rng))) };
+        tokio::spawn(net.clone().run());
         net
     }
 
@@ -57,19 +57,19 @@ impl Net {
     }
 
     /// Changes the settings of the link from one machine to another.
-    pub(crate) fn set(&self, from: IpAddr, to: IpAddr, change: impl FnOnce(&mut Knobs)) {
-        change(self.lock().knobs_mut((from, to)));
+    pub(crate) fn set(&self, from: IpAddr, to: IpAddr, change: impl FnOnce(&mut LinkConfig)) {
+        change(self.lock().link_mut((from, to)));
     }
 
     /// Cuts the link from one machine to another until it is healed. The reverse link is
     /// unaffected.
     pub(crate) fn cut(&self, from: IpAddr, to: IpAddr) {
-        self.set(from, to, |knobs| knobs.cut = true);
+        self.set(from, to, |config| config.cut = true);
     }
 
     /// Cuts all links between two groups of machines, in both directions.
     #[cfg(test)]
-    pub(crate) fn part(&self, some: &[IpAddr], others: &[IpAddr]) {
+    pub(crate) fn partition(&self, some: &[IpAddr], others: &[IpAddr]) {
         for &one in some {
             for &other in others {
                 self.cut(one, other);
@@ -91,18 +91,18 @@ impl Net {
 
     /// Returns the traffic counters.
     #[cfg(test)]
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> NetworkCounts {
         self.lock().counts
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, NetworkState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the task that processes network events when they are due.
-    fn carry(self) -> impl Future<Output = ()> {
+    fn run(self) -> impl Future<Output = ()> {
         std::future::poll_fn(move |context| {
-            self.lock().pass(context.waker());
+            self.lock().process_due(context.waker());
             Poll::Pending
         })
     }

@@ -10,9 +10,9 @@ use bytes::{Buf, Bytes};
 use sprawl_io::peer::{Halves, Sockets};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::Net;
+use super::SimNetwork;
 use super::flow::{Segment, WINDOW_BYTES};
-use super::state::{Host, Place, Side, State};
+use super::state::{EndId, Host, NetworkState, Side};
 
 /// Maximum size of a data segment.
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
@@ -21,53 +21,53 @@ const SEGMENT_BYTES_MAX: usize = 64 << 10;
 /// is dropped.
 #[derive(Clone)]
 pub(crate) struct SimSockets {
-    bound: Arc<Bound>,
+    bound: Arc<Binding>,
 }
 
-struct Bound {
-    net: Net,
-    at: SocketAddr,
+struct Binding {
+    net: SimNetwork,
+    address: SocketAddr,
     serial: u64,
 }
 
-impl Drop for Bound {
+impl Drop for Binding {
     fn drop(&mut self) {
         let mut state = self.net.lock();
-        if state.hosts.get(&self.at).is_some_and(|host| host.serial == self.serial)
-            && let Some(host) = state.hosts.remove(&self.at)
+        if state.hosts.get(&self.address).is_some_and(|host| host.serial == self.serial)
+            && let Some(host) = state.hosts.remove(&self.address)
         {
             // Close the connections that were never accepted.
-            host.connected.iter().for_each(|&number| state.let_go((number, Side::Listener)));
+            host.connected.iter().for_each(|&number| state.close((number, Side::Listener)));
         }
     }
 }
 
 impl SimSockets {
-    pub(super) fn bind(net: &Net, at: SocketAddr) -> io::Result<Self> {
+    pub(super) fn bind(net: &SimNetwork, address: SocketAddr) -> io::Result<Self> {
         let mut state = net.lock();
-        if state.hosts.contains_key(&at) {
+        if state.hosts.contains_key(&address) {
             return Err(ErrorKind::AddrInUse.into());
         }
-        state.power(at.ip());
-        let serial = state.number();
+        state.power_on(address.ip());
+        let serial = state.next_serial();
         let (datagrams, connected) = Default::default();
         let host = Host { serial, datagrams, connected, receiver: None, acceptor: None };
-        state.hosts.insert(at, host);
+        state.hosts.insert(address, host);
         drop(state);
-        Ok(Self { bound: Arc::new(Bound { net: net.clone(), at, serial }) })
+        Ok(Self { bound: Arc::new(Binding { net: net.clone(), address, serial }) })
     }
 
     /// Calls `f` on this process's sockets. Returns `None` if the process no longer owns the
     /// address.
-    fn host<T>(&self, look: impl FnOnce(&mut Host) -> Option<T>) -> Option<T> {
+    fn with_host<T>(&self, f: impl FnOnce(&mut Host) -> Option<T>) -> Option<T> {
         let mut state = self.bound.net.lock();
-        let host = state.hosts.get_mut(&self.bound.at);
-        host.filter(|host| host.serial == self.bound.serial).and_then(look)
+        let host = state.hosts.get_mut(&self.bound.address);
+        host.filter(|host| host.serial == self.bound.serial).and_then(f)
     }
 
-    fn halves(&self, place: Place) -> Halves<Self> {
-        let half = Arc::new(Half { net: self.bound.net.clone(), place });
-        (Reader(half.clone()), Writer(half))
+    fn halves(&self, end_id: EndId) -> Halves<Self> {
+        let handle = Arc::new(EndHandle { net: self.bound.net.clone(), end_id });
+        (Reader(handle.clone()), Writer(handle))
     }
 }
 
@@ -76,18 +76,18 @@ impl Sockets for SimSockets {
     type Writer = Writer;
 
     fn local(&self) -> SocketAddr {
-        self.bound.at
+        self.bound.address
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<Halves<Self>> {
-        let number = self.bound.net.lock().connect(self.bound.at, to);
-        let place = (number, Side::Dialer);
+        let number = self.bound.net.lock().connect(self.bound.address, to);
+        let end_id = (number, Side::Dialer);
         // Create the halves now, so that the connection is released if the caller stops waiting.
-        let halves = self.halves(place);
+        let halves = self.halves(end_id);
         std::future::poll_fn(|context| {
             let mut state = self.bound.net.lock();
-            let end = state.end(place).expect("this task holds the connection");
-            match end.broken {
+            let end = state.end(end_id).expect("this task holds the connection");
+            match end.error {
                 Some(kind) => Poll::Ready(Err(io::Error::from(kind))),
                 None if end.open => Poll::Ready(Ok(())),
                 None => {
@@ -102,7 +102,7 @@ impl Sockets for SimSockets {
 
     async fn accept(&self) -> io::Result<(SocketAddr, Halves<Self>)> {
         let number = std::future::poll_fn(|context| {
-            let found = self.host(|host| {
+            let found = self.with_host(|host| {
                 host.acceptor = Some(context.waker().clone());
                 host.connected.pop_front()
             });
@@ -111,18 +111,19 @@ impl Sockets for SimSockets {
         let number = number.await;
         let halves = self.halves((number, Side::Listener));
         let mut state = self.bound.net.lock();
-        let dialer = state.end((number, Side::Dialer)).expect("the accepted end keeps the connection alive");
-        Ok((dialer.at, halves))
+        let dialer =
+            state.end((number, Side::Dialer)).expect("the accepted end keeps the connection alive");
+        Ok((dialer.address, halves))
     }
 
     fn send_datagram(&self, to: SocketAddr, message: &[u8]) -> io::Result<()> {
-        self.bound.net.lock().send_datagram(self.bound.at, to, message);
+        self.bound.net.lock().send_datagram(self.bound.address, to, message);
         Ok(())
     }
 
     async fn receive_datagram(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         let (from, body) = std::future::poll_fn(|context| {
-            let found = self.host(|host| {
+            let found = self.with_host(|host| {
                 host.receiver = Some(context.waker().clone());
                 host.datagrams.pop_front()
             });
@@ -136,34 +137,34 @@ impl Sockets for SimSockets {
 }
 
 /// The connection end shared by a reader and a writer. It is closed when both are dropped.
-struct Half {
-    net: Net,
-    place: Place,
+struct EndHandle {
+    net: SimNetwork,
+    end_id: EndId,
 }
 
-impl Half {
+impl EndHandle {
     /// Calls `act` for this end, or returns the error if the connection has failed.
     fn with<T>(
         &self,
-        act: impl FnOnce(&mut State, Place) -> Poll<io::Result<T>>,
+        act: impl FnOnce(&mut NetworkState, EndId) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let mut state = self.net.lock();
-        let end = state.end(self.place).expect("this handle keeps the connection alive");
-        match end.broken {
+        let end = state.end(self.end_id).expect("this handle keeps the connection alive");
+        match end.error {
             Some(kind) => Poll::Ready(Err(kind.into())),
-            None => act(&mut state, self.place),
+            None => act(&mut state, self.end_id),
         }
     }
 }
 
-impl Drop for Half {
+impl Drop for EndHandle {
     fn drop(&mut self) {
-        self.net.lock().let_go(self.place);
+        self.net.lock().close(self.end_id);
     }
 }
 
 /// Reads from a simulated connection.
-pub(crate) struct Reader(Arc<Half>);
+pub(crate) struct Reader(Arc<EndHandle>);
 
 impl AsyncRead for Reader {
     fn poll_read(
@@ -171,8 +172,8 @@ impl AsyncRead for Reader {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.0.with(|state, place| {
-            let Some(end) = state.end(place) else { return Poll::Pending };
+        self.0.with(|state, end_id| {
+            let Some(end) = state.end(end_id) else { return Poll::Pending };
             let mut count = 0;
             while buffer.remaining() > 0
                 && let Some(first) = end.received.front_mut()
@@ -186,12 +187,12 @@ impl AsyncRead for Reader {
                 }
             }
             if count > 0 {
-                end.untold += count;
-                if end.untold >= WINDOW_BYTES / 2 {
-                    let told = std::mem::take(&mut end.untold);
-                    state.send(place, Segment::Read(told));
+                end.unreported += count;
+                if end.unreported >= WINDOW_BYTES / 2 {
+                    let unreported = std::mem::take(&mut end.unreported);
+                    state.send(end_id, Segment::WindowUpdate(unreported));
                 }
-            } else if !end.ended {
+            } else if !end.finish_received {
                 end.reader = Some(context.waker().clone());
                 return Poll::Pending;
             }
@@ -201,7 +202,7 @@ impl AsyncRead for Reader {
 }
 
 /// Writes to a simulated connection.
-pub(crate) struct Writer(Arc<Half>);
+pub(crate) struct Writer(Arc<EndHandle>);
 
 impl AsyncWrite for Writer {
     fn poll_write(
@@ -209,8 +210,8 @@ impl AsyncWrite for Writer {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.0.with(|state, place| {
-            let Some(end) = state.end(place) else { return Poll::Pending };
+        self.0.with(|state, end_id| {
+            let Some(end) = state.end(end_id) else { return Poll::Pending };
             let room = WINDOW_BYTES.saturating_sub(end.unread);
             let length = bytes.len().min(room).min(SEGMENT_BYTES_MAX);
             if length == 0 && !bytes.is_empty() {
@@ -218,7 +219,7 @@ impl AsyncWrite for Writer {
                 return Poll::Pending;
             }
             end.unread += length;
-            state.send(place, Segment::Data(Bytes::copy_from_slice(&bytes[..length])));
+            state.send(end_id, Segment::Data(Bytes::copy_from_slice(&bytes[..length])));
             Poll::Ready(Ok(length))
         })
     }
@@ -228,10 +229,11 @@ impl AsyncWrite for Writer {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.with(|state, place| {
-            let finished = state.end(place).map(|end| std::mem::replace(&mut end.finished, true));
+        self.0.with(|state, end_id| {
+            let finished =
+                state.end(end_id).map(|end| std::mem::replace(&mut end.finish_sent, true));
             if finished == Some(false) {
-                state.send(place, Segment::Finish);
+                state.send(end_id, Segment::Finish);
             }
             Poll::Ready(Ok(()))
         })

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::addresses::Addresses;
-use super::agenda::Agenda;
-use super::flow::{End, Segment, lost};
-use super::knobs::{Counts, Knobs};
-use crate::plan::Draw;
+use super::event_queue::EventQueue;
+use super::flow::{ConnectionEnd, Segment, retransmit_delay};
+use super::link::{LinkConfig, NetworkCounts};
+use crate::plan::SimRng;
 
 /// Maximum number of datagrams queued at a socket.
 const DATAGRAMS_MAX: usize = 4_096;
@@ -40,13 +40,13 @@ impl Side {
 }
 
 /// Identifies a connection end by connection number and side.
-pub(super) type Place = (usize, Side);
+pub(super) type EndId = (usize, Side);
 
 /// The dialer's and the listener's end of a connection.
-pub(super) struct Flow([End; 2]);
+pub(super) struct Connection([ConnectionEnd; 2]);
 
-impl Flow {
-    pub(super) fn end(&mut self, side: Side) -> &mut End {
+impl Connection {
+    pub(super) fn end(&mut self, side: Side) -> &mut ConnectionEnd {
         &mut self.0[side as usize]
     }
 }
@@ -68,91 +68,91 @@ enum Event {
         body: Bytes,
     },
     /// Segments sent by an end are due.
-    Arrive(Place),
+    Arrive(EndId),
     /// A stalled end retransmits.
-    Retry(Place),
+    Retry(EndId),
     /// An end learns that the other end is closed.
-    Reset(Place, ErrorKind),
+    Reset(EndId, ErrorKind),
 }
 
-pub(super) struct State {
-    pub(super) counts: Counts,
+pub(super) struct NetworkState {
+    pub(super) counts: NetworkCounts,
     pub(super) addresses: Addresses,
-    dice: Draw,
-    usual: Knobs,
-    links: BTreeMap<(IpAddr, IpAddr), Knobs>,
+    rng: SimRng,
+    default_link: LinkConfig,
+    links: BTreeMap<(IpAddr, IpAddr), LinkConfig>,
     pub(super) hosts: BTreeMap<SocketAddr, Host>,
     /// Time until which each bandwidth-limited link is busy.
-    busy: BTreeMap<(IpAddr, IpAddr), Instant>,
+    busy_until: BTreeMap<(IpAddr, IpAddr), Instant>,
     /// Machines without power.
-    dark: BTreeSet<IpAddr>,
+    powered_off: BTreeSet<IpAddr>,
     /// All connections by number, with `None` for those that have been freed.
-    flows: Vec<Option<Box<Flow>>>,
-    agenda: Agenda<Event>,
+    connections: Vec<Option<Box<Connection>>>,
+    events: EventQueue<Event>,
     /// The last serial number given to a process.
-    last: u64,
+    last_serial: u64,
 }
 
-impl State {
-    pub(super) fn new(usual: Knobs, dice: Draw) -> Self {
+impl NetworkState {
+    pub(super) fn new(default_link: LinkConfig, rng: SimRng) -> Self {
         Self {
-            counts: Counts::default(),
+            counts: NetworkCounts::default(),
             addresses: Addresses::default(),
-            dice,
-            usual,
+            rng,
+            default_link,
             links: BTreeMap::new(),
-            busy: BTreeMap::new(),
+            busy_until: BTreeMap::new(),
             hosts: BTreeMap::new(),
-            dark: BTreeSet::new(),
-            flows: Vec::new(),
-            agenda: Agenda::new(),
-            last: 0,
+            powered_off: BTreeSet::new(),
+            connections: Vec::new(),
+            events: EventQueue::new(),
+            last_serial: 0,
         }
     }
 
-    pub(super) fn number(&mut self) -> u64 {
-        self.last += 1;
-        self.last
+    pub(super) fn next_serial(&mut self) -> u64 {
+        self.last_serial += 1;
+        self.last_serial
     }
 
-    pub(super) fn knobs_mut(&mut self, link: (IpAddr, IpAddr)) -> &mut Knobs {
-        self.links.entry(link).or_insert(self.usual)
+    pub(super) fn link_mut(&mut self, link: (IpAddr, IpAddr)) -> &mut LinkConfig {
+        self.links.entry(link).or_insert(self.default_link)
     }
 
-    fn knobs(&self, from: SocketAddr, to: SocketAddr) -> Knobs {
+    fn link(&self, from: SocketAddr, to: SocketAddr) -> LinkConfig {
         let link = (self.addresses.owner(from.ip()), self.addresses.owner(to.ip()));
-        self.links.get(&link).copied().unwrap_or(self.usual)
+        self.links.get(&link).copied().unwrap_or(self.default_link)
     }
 
     /// Restores all links to their initial settings, and caps the extra latency so that no node is
     /// suspected. Releases the segments queued on bandwidth-limited links.
     pub(super) fn heal(&mut self) {
         self.links.clear();
-        self.usual.tail_us_max = self.usual.tail_us_max.min(HEALED_TAIL_US_MAX);
-        if std::mem::take(&mut self.busy).is_empty() {
+        self.default_link.tail_us_max = self.default_link.tail_us_max.min(HEALED_TAIL_US_MAX);
+        if std::mem::take(&mut self.busy_until).is_empty() {
             return;
         }
         let soon = Instant::now() + QUEUE_MAX;
         let mut late = Vec::new();
-        for (number, flow) in self.flows.iter_mut().enumerate() {
-            let Some(flow) = flow else { continue };
+        for (number, connection) in self.connections.iter_mut().enumerate() {
+            let Some(connection) = connection else { continue };
             for side in [Side::Dialer, Side::Listener] {
-                let under_way = &mut flow.end(side).under_way;
-                if under_way.back().is_some_and(|(due, _)| *due > soon) {
-                    under_way.iter_mut().for_each(|(due, _)| *due = soon.min(*due));
+                let in_flight = &mut connection.end(side).in_flight;
+                if in_flight.back().is_some_and(|(due, _)| *due > soon) {
+                    in_flight.iter_mut().for_each(|(due, _)| *due = soon.min(*due));
                     late.push((number, side));
                 }
             }
         }
-        late.into_iter().for_each(|place| self.agenda.add(soon, Event::Arrive(place)));
+        late.into_iter().for_each(|end_id| self.events.add(soon, Event::Arrive(end_id)));
     }
 
     /// Returns the queueing and transmission delay of `bytes` on a link, or `None` if they would
     /// queue for longer than `wait_max` and are dropped.
-    fn crossing(
+    fn transmission_delay(
         &mut self,
         (from, to): (SocketAddr, SocketAddr),
-        Knobs { bytes_per_ms, .. }: Knobs,
+        LinkConfig { bytes_per_ms, .. }: LinkConfig,
         bytes: usize,
         wait_max: Duration,
     ) -> Option<Duration> {
@@ -160,7 +160,7 @@ impl State {
             return Some(Duration::ZERO);
         }
         let now = Instant::now();
-        let free = self.busy.entry((from.ip(), to.ip())).or_insert(now);
+        let free = self.busy_until.entry((from.ip(), to.ip())).or_insert(now);
         let begins = now.max(*free);
         (begins - now <= wait_max).then(|| {
             *free = begins + Duration::from_micros(1_000 * bytes as u64 / bytes_per_ms);
@@ -168,35 +168,35 @@ impl State {
         })
     }
 
-    pub(super) fn power(&mut self, machine: IpAddr) {
-        self.dark.remove(&machine);
+    pub(super) fn power_on(&mut self, machine: IpAddr) {
+        self.powered_off.remove(&machine);
     }
 
     pub(super) fn lose_power(&mut self, machine: IpAddr) {
-        self.dark.insert(machine);
+        self.powered_off.insert(machine);
         self.hosts.retain(|at, _| at.ip() != machine);
-        for flow in self.flows.iter_mut().flatten() {
-            for end in flow.0.iter_mut().filter(|end| end.at.ip() == machine) {
+        for connection in self.connections.iter_mut().flatten() {
+            for end in connection.0.iter_mut().filter(|end| end.address.ip() == machine) {
                 // Segments that have left the machine still arrive. Pending retransmissions do not.
                 if end.stall.take().is_some() {
-                    end.under_way.clear();
+                    end.in_flight.clear();
                 }
-                (end.gone, end.finished) = (true, true);
+                (end.dropped, end.finish_sent) = (true, true);
             }
         }
-        (0..self.flows.len()).for_each(|number| self.forget(number));
+        (0..self.connections.len()).for_each(|number| self.free_if_closed(number));
     }
 
     /// Processes all due events, and arranges for `task` to be woken for the next one.
-    pub(super) fn pass(&mut self, task: &Waker) {
+    pub(super) fn process_due(&mut self, task: &Waker) {
         let now = Instant::now();
-        while let Some(event) = self.agenda.take(now, task) {
+        while let Some(event) = self.events.pop_due(now, task) {
             match event {
-                Event::Datagram { from, to, body } => self.datagram_arrives(from, to, body),
-                Event::Arrive(place) => self.arrive(place, now, false),
-                Event::Retry(place) => self.arrive(place, now, true),
-                Event::Reset(place, kind) => {
-                    if let Some(end) = self.end(place) {
+                Event::Datagram { from, to, body } => self.deliver_datagram(from, to, body),
+                Event::Arrive(end_id) => self.deliver_due(end_id, now, false),
+                Event::Retry(end_id) => self.deliver_due(end_id, now, true),
+                Event::Reset(end_id, kind) => {
+                    if let Some(end) = self.end(end_id) {
                         end.fail(kind);
                     }
                 }
@@ -206,24 +206,24 @@ impl State {
 
     pub(super) fn send_datagram(&mut self, from: SocketAddr, to: SocketAddr, body: &[u8]) {
         self.counts.datagrams += 1;
-        let knobs = self.knobs(from, to);
-        let crossing = self.crossing((from, to), knobs, body.len(), QUEUE_MAX);
-        let crossing = crossing.filter(|_| !knobs.cut && !knobs.loses(&mut self.dice));
-        let Some(crossing) = crossing else {
+        let link = self.link(from, to);
+        let transmission = self.transmission_delay((from, to), link, body.len(), QUEUE_MAX);
+        let transmission = transmission.filter(|_| !link.cut && !link.sample_loss(&mut self.rng));
+        let Some(transmission) = transmission else {
             self.counts.lost += 1;
             return;
         };
-        let twice = knobs.doubles(&mut self.dice);
-        self.counts.doubled += u64::from(twice);
-        for _ in 0..=u8::from(twice) {
-            let due = Instant::now() + crossing + knobs.delay(&mut self.dice);
+        let duplicate = link.sample_duplicate(&mut self.rng);
+        self.counts.duplicated += u64::from(duplicate);
+        for _ in 0..=u8::from(duplicate) {
+            let due = Instant::now() + transmission + link.delay(&mut self.rng);
             let body = Bytes::copy_from_slice(body);
-            self.agenda.add(due, Event::Datagram { from, to, body });
+            self.events.add(due, Event::Datagram { from, to, body });
         }
     }
 
-    fn datagram_arrives(&mut self, from: SocketAddr, to: SocketAddr, body: Bytes) {
-        let cut = self.knobs(from, to).cut;
+    fn deliver_datagram(&mut self, from: SocketAddr, to: SocketAddr, body: Bytes) {
+        let cut = self.link(from, to).cut;
         let host = self.hosts.get_mut(&to).filter(|_| !cut);
         match host.filter(|host| host.datagrams.len() < DATAGRAMS_MAX) {
             None => self.counts.lost += 1,
@@ -234,104 +234,107 @@ impl State {
         }
     }
 
-    pub(super) fn end(&mut self, (flow, side): Place) -> Option<&mut End> {
-        self.flows[flow].as_mut().map(|flow| flow.end(side))
+    pub(super) fn end(&mut self, (connection, side): EndId) -> Option<&mut ConnectionEnd> {
+        self.connections[connection].as_mut().map(|connection| connection.end(side))
     }
 
     /// Starts a handshake, and returns the connection number.
     pub(super) fn connect(&mut self, from: SocketAddr, to: SocketAddr) -> usize {
         self.counts.connections += 1;
-        let number = self.flows.len();
-        self.flows.push(Some(Box::new(Flow([End::new(from), End::new(to)]))));
+        let number = self.connections.len();
+        self.connections
+            .push(Some(Box::new(Connection([ConnectionEnd::new(from), ConnectionEnd::new(to)]))));
         self.send((number, Side::Dialer), Segment::Open);
         number
     }
 
     /// Sends a segment, to arrive after all earlier segments of the same end.
-    pub(super) fn send(&mut self, place: Place, segment: Segment) {
-        let Some(flow) = &mut self.flows[place.0] else { return };
-        let (from, to) = (flow.end(place.1).at, flow.end(place.1.other()).at);
-        let knobs = self.knobs(from, to);
+    pub(super) fn send(&mut self, end_id: EndId, segment: Segment) {
+        let Some(connection) = &mut self.connections[end_id.0] else { return };
+        let (from, to) =
+            (connection.end(end_id.1).address, connection.end(end_id.1.other()).address);
+        let link = self.link(from, to);
         let bytes = if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
-        let crossing = self.crossing((from, to), knobs, bytes, Duration::MAX).unwrap_or_default();
-        let mut due = Instant::now() + crossing + knobs.delay(&mut self.dice);
-        if knobs.loses(&mut self.dice) {
-            due += lost();
+        let transmission =
+            self.transmission_delay((from, to), link, bytes, Duration::MAX).unwrap_or_default();
+        let mut due = Instant::now() + transmission + link.delay(&mut self.rng);
+        if link.sample_loss(&mut self.rng) {
+            due += retransmit_delay();
         }
-        let Some(end) = self.end(place) else { return };
-        if end.broken.is_some() {
+        let Some(end) = self.end(end_id) else { return };
+        if end.error.is_some() {
             return;
         }
-        let due = end.under_way.back().map_or(due, |(before, _)| due.max(*before));
-        end.under_way.push_back((due, segment));
+        let due = end.in_flight.back().map_or(due, |(before, _)| due.max(*before));
+        end.in_flight.push_back((due, segment));
         if end.stall.is_none() {
-            self.agenda.add(due, Event::Arrive(place));
+            self.events.add(due, Event::Arrive(end_id));
         }
     }
 
     /// Delivers an end's due segments, or stalls it if the link is cut or the peer has no power.
-    fn arrive(&mut self, place: Place, now: Instant, retry: bool) {
-        let (number, side) = place;
-        let Some(flow) = &mut self.flows[number] else { return };
-        let (from, to) = (flow.end(side).at, flow.end(side.other()).at);
-        let end = flow.end(side);
-        if end.under_way.is_empty() || end.stall.is_some() != retry {
+    fn deliver_due(&mut self, end_id: EndId, now: Instant, retry: bool) {
+        let (number, side) = end_id;
+        let Some(connection) = &mut self.connections[number] else { return };
+        let (from, to) = (connection.end(side).address, connection.end(side.other()).address);
+        let end = connection.end(side);
+        if end.in_flight.is_empty() || end.stall.is_some() != retry {
             return;
         }
-        if self.dark.contains(&to.ip()) || self.knobs(from, to).cut {
-            return self.stall(place, now);
+        if self.powered_off.contains(&to.ip()) || self.link(from, to).cut {
+            return self.stall(end_id, now);
         }
-        let Some(end) = self.end(place) else { return };
+        let Some(end) = self.end(end_id) else { return };
         end.stall = None;
         loop {
-            let Some(end) = self.end(place) else { return };
-            match end.under_way.front().map(|(due, _)| *due) {
+            let Some(end) = self.end(end_id) else { return };
+            match end.in_flight.front().map(|(due, _)| *due) {
                 Some(due) if due <= now => {
-                    let first = end.under_way.pop_front();
-                    first.into_iter().for_each(|(_, segment)| self.take(place, segment));
+                    let first = end.in_flight.pop_front();
+                    first.into_iter().for_each(|(_, segment)| self.on_segment(end_id, segment));
                 }
-                Some(due) if retry => return self.agenda.add(due, Event::Arrive(place)),
+                Some(due) if retry => return self.events.add(due, Event::Arrive(end_id)),
                 Some(_) | None => return,
             }
         }
     }
 
-    fn stall(&mut self, place: Place, now: Instant) {
-        let Some(end) = self.end(place) else { return };
+    fn stall(&mut self, end_id: EndId, now: Instant) {
+        let Some(end) = self.end(end_id) else { return };
         match end.stall(now) {
-            Some(again) => self.agenda.add(again, Event::Retry(place)),
+            Some(retry_at) => self.events.add(retry_at, Event::Retry(end_id)),
             None => {
                 end.fail(ErrorKind::TimedOut);
-                self.counts.given_up += 1;
-                self.forget(place.0);
+                self.counts.timed_out += 1;
+                self.free_if_closed(end_id.0);
             }
         }
     }
 
     /// Handles a segment from `sender` at the other end.
-    fn take(&mut self, sender: Place, segment: Segment) {
-        let place = (sender.0, sender.1.other());
-        let Some(at) = self.end(place).map(|end| end.at) else { return };
+    fn on_segment(&mut self, sender: EndId, segment: Segment) {
+        let end_id = (sender.0, sender.1.other());
+        let Some(at) = self.end(end_id).map(|end| end.address) else { return };
         let listens = matches!(segment, Segment::Open) && self.hosts.contains_key(&at);
-        let Some(end) = self.end(place) else { return };
+        let Some(end) = self.end(end_id) else { return };
         match segment {
-            Segment::Open if listens => self.send(place, Segment::Opened),
+            Segment::Open if listens => self.send(end_id, Segment::Opened),
             Segment::Open => self.reset(sender, ErrorKind::ConnectionRefused),
             // A dropped end ignores window updates and `Finish`, without a reset.
-            Segment::Read(_) | Segment::Finish if end.gone => {}
-            Segment::Opened | Segment::Established | Segment::Data(_) if end.gone => {
+            Segment::WindowUpdate(_) | Segment::Finish if end.dropped => {}
+            Segment::Opened | Segment::Established | Segment::Data(_) if end.dropped => {
                 self.reset(sender, ErrorKind::ConnectionReset);
             }
             Segment::Opened => {
                 end.open = true;
                 end.wake();
-                self.send(place, Segment::Established);
+                self.send(end_id, Segment::Established);
             }
             Segment::Established => {
                 end.open = true;
                 match self.hosts.get_mut(&at) {
                     Some(host) => {
-                        host.connected.push_back(place.0);
+                        host.connected.push_back(end_id.0);
                         host.acceptor.take().into_iter().for_each(Waker::wake);
                     }
                     None => self.reset(sender, ErrorKind::ConnectionReset),
@@ -343,41 +346,41 @@ impl State {
                 end.wake();
                 self.counts.bytes += count;
             }
-            Segment::Read(count) => {
+            Segment::WindowUpdate(count) => {
                 end.unread -= count;
                 end.wake();
             }
             Segment::Finish => {
-                end.ended = true;
+                end.finish_received = true;
                 end.wake();
             }
         }
     }
 
     /// Sends a reset to an end, unless the link is cut.
-    fn reset(&mut self, to: Place, kind: ErrorKind) {
-        let Some(flow) = &mut self.flows[to.0] else { return };
-        let (from, at) = (flow.end(to.1.other()).at, flow.end(to.1).at);
-        let knobs = self.knobs(from, at);
-        if !knobs.cut {
-            let due = Instant::now() + knobs.delay(&mut self.dice);
-            self.agenda.add(due, Event::Reset(to, kind));
+    fn reset(&mut self, to: EndId, kind: ErrorKind) {
+        let Some(connection) = &mut self.connections[to.0] else { return };
+        let (from, at) = (connection.end(to.1.other()).address, connection.end(to.1).address);
+        let link = self.link(from, at);
+        if !link.cut {
+            let due = Instant::now() + link.delay(&mut self.rng);
+            self.events.add(due, Event::Reset(to, kind));
         }
     }
 
     /// Closes an end that its process has dropped.
-    pub(super) fn let_go(&mut self, place: Place) {
-        let Some(end) = self.end(place) else { return };
-        let finished = std::mem::replace(&mut end.finished, true);
-        end.gone = true;
+    pub(super) fn close(&mut self, end_id: EndId) {
+        let Some(end) = self.end(end_id) else { return };
+        let finished = std::mem::replace(&mut end.finish_sent, true);
+        end.dropped = true;
         if !finished {
-            self.send(place, Segment::Finish);
+            self.send(end_id, Segment::Finish);
         }
-        self.forget(place.0);
+        self.free_if_closed(end_id.0);
     }
 
     /// Frees a connection once both ends are dropped.
-    fn forget(&mut self, number: usize) {
-        self.flows[number].take_if(|flow| flow.0.iter().all(|end| end.gone));
+    fn free_if_closed(&mut self, number: usize) {
+        self.connections[number].take_if(|connection| connection.0.iter().all(|end| end.dropped));
     }
 }

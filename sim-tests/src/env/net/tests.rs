@@ -9,12 +9,12 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId};
 use sprawl_io::peer::{
     CallError, Inbound, Lane, Network, NotDelivered, Options, Peers, Sockets, Unknown,
 };
-use sprawl_io::testing::network::{Bench, check};
+use sprawl_io::testing::network::{Harness, check};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::env::net::*;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn run<T>(seed: u64, test: impl Future<Output = T>) -> T {
     madsim::runtime::Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(test)
@@ -28,11 +28,11 @@ fn address(number: u8) -> SocketAddr {
     (machine(number), 7946).into()
 }
 
-fn net(seed: u64) -> Net {
-    Net::new(Knobs::calm((500, 5_000)), Draw::new(seed, 0))
+fn net(seed: u64) -> SimNetwork {
+    SimNetwork::new(LinkConfig::reliable((500, 5_000)), SimRng::new(seed, 0))
 }
 
-fn node(net: &Net, number: u8, boot: u64) -> (Peers<SimSockets>, Inbound) {
+fn node(net: &SimNetwork, number: u8, boot: u64) -> (Peers<SimSockets>, Inbound) {
     let sockets = net.bind(address(number)).expect("the address is free");
     let entropy = [number + 64 * boot as u8; 32];
     let node = (DiskId(number.into()), Boot(boot));
@@ -52,7 +52,7 @@ fn echo(inbound: &mut Inbound, lane: Lane) {
 }
 
 /// Starts two nodes, of which the second echoes requests.
-fn pair(net: &Net) -> (Peers<SimSockets>, Peers<SimSockets>) {
+fn pair(net: &SimNetwork) -> (Peers<SimSockets>, Peers<SimSockets>) {
     let ((one, _), (other, mut inbound)) = (node(net, 1, 1), node(net, 2, 1));
     echo(&mut inbound, Lane::Control);
     tokio::spawn(async move {
@@ -63,24 +63,24 @@ fn pair(net: &Net) -> (Peers<SimSockets>, Peers<SimSockets>) {
     (one, other)
 }
 
-async fn ask(from: &Peers<SimSockets>, wait: Duration) -> Result<Bytes, CallError> {
+async fn call(from: &Peers<SimSockets>, wait: Duration) -> Result<Bytes, CallError> {
     from.call(address(2), Lane::Control, Bytes::from_static(b"x"), wait).await
 }
 
 /// Returns the time until a call succeeds.
-async fn healed(from: &Peers<SimSockets>) -> Duration {
-    let began = Instant::now();
-    let calls = async { while ask(from, Duration::from_secs(1)).await.is_err() {} };
-    timeout(SOON, calls).await.expect("a call succeeds after healing");
-    began.elapsed()
+async fn time_to_recover(from: &Peers<SimSockets>) -> Duration {
+    let started = Instant::now();
+    let calls = async { while call(from, Duration::from_secs(1)).await.is_err() {} };
+    timeout(TIMEOUT, calls).await.expect("a call succeeds after healing");
+    started.elapsed()
 }
 
-struct SimBench {
-    net: Net,
+struct SimHarness {
+    net: SimNetwork,
     last: u8,
 }
 
-impl Bench for SimBench {
+impl Harness for SimHarness {
     type Sockets = SimSockets;
 
     async fn fresh(&mut self) -> SimSockets {
@@ -100,85 +100,88 @@ impl Bench for SimBench {
 }
 
 #[test]
-fn the_simulated_network_keeps_the_contract() {
+fn simulated_network_passes_conformance_suite() {
     for seed in 0..3 {
-        run(seed, async { check(&mut SimBench { net: net(seed), last: 0 }).await });
+        run(seed, async { check(&mut SimHarness { net: net(seed), last: 0 }).await });
     }
 }
 
 #[test]
-fn a_killed_machine_is_silent() {
+fn machine_without_power_is_silent() {
     run(1, async {
         let net = net(1);
         let (one, other) = pair(&net);
-        assert!(ask(&one, SOON).await.is_ok());
-        let began = Instant::now();
+        assert!(call(&one, TIMEOUT).await.is_ok());
+        let started = Instant::now();
         net.lose_power(machine(2));
         other.close();
-        assert_eq!(ask(&one, SOON).await, Err(Unknown::Broken.into()));
-        let took = began.elapsed();
+        assert_eq!(call(&one, TIMEOUT).await, Err(Unknown::Broken.into()));
+        let took = started.elapsed();
         let silence = Duration::from_millis(2_900)..Duration::from_millis(4_100);
         assert!(silence.contains(&took), "the failure is detected by a timeout, but took {took:?}");
         assert_eq!(one.counters().silent.get(), 1);
-        let began = Instant::now();
-        let unreachable = ask(&one, SOON).await;
+        let started = Instant::now();
+        let unreachable = call(&one, TIMEOUT).await;
         let lost =
             matches!(&unreachable, Err(CallError::NotDelivered(NotDelivered::Unreachable(_))));
         assert!(lost, "{unreachable:?}");
-        assert!(began.elapsed() >= Duration::from_secs(2), "connecting also times out");
+        assert!(started.elapsed() >= Duration::from_secs(2), "connecting also times out");
         drop(other);
         let (_two, mut inbound) = node(&net, 2, 2);
         echo(&mut inbound, Lane::Control);
-        assert!(healed(&one).await < Duration::from_secs(4));
+        assert!(time_to_recover(&one).await < Duration::from_secs(4));
     });
 }
 
 #[test]
-fn a_process_that_ends_closes_its_connections() {
+fn exiting_process_closes_its_connections() {
     run(2, async {
         let net = net(2);
         let (one, other) = pair(&net);
-        assert!(ask(&one, SOON).await.is_ok());
-        let began = Instant::now();
+        assert!(call(&one, TIMEOUT).await.is_ok());
+        let started = Instant::now();
         other.close();
         drop(other);
         sleep(Duration::from_millis(100)).await;
-        let refused = ask(&one, SOON).await;
+        let refused = call(&one, TIMEOUT).await;
         assert!(matches!(refused, Err(CallError::NotDelivered(_))), "{refused:?}");
-        assert!(began.elapsed() < Duration::from_secs(1), "a call to a dead process fails fast");
+        assert!(started.elapsed() < Duration::from_secs(1), "a call to a dead process fails fast");
     });
 }
 
 #[test]
-fn what_a_process_leaves_behind_does_not_stop_the_others() {
+fn unaccepted_connection_of_dead_process_does_not_block_the_network() {
     run(4, async {
         let net = net(4);
         let sockets = net.bind(address(3)).expect("the address is free");
         let dialer = net.bind(address(4)).expect("the address is free");
         let halves = dialer.connect(address(3)).await.expect("the listener is bound");
-        sleep(SOON).await;
+        sleep(TIMEOUT).await;
         // The connection is idle, and has not been accepted.
         drop(sockets);
         let (one, _other) = pair(&net);
-        assert!(healed(&one).await < Duration::from_secs(4));
+        assert!(time_to_recover(&one).await < Duration::from_secs(4));
         drop(halves);
     });
 }
 
 #[test]
-fn what_gets_there_and_what_comes_back_are_two_links() {
+fn link_directions_are_cut_independently() {
     for (from, to) in [(1, 2), (2, 1)] {
         run(3, async {
             let net = net(3);
             let (one, other) = pair(&net);
-            assert!(ask(&one, SOON).await.is_ok());
+            assert!(call(&one, TIMEOUT).await.is_ok());
             net.cut(machine(from), machine(to));
-            let began = Instant::now();
-            let cut = ask(&one, SOON).await;
+            let started = Instant::now();
+            let cut = call(&one, TIMEOUT).await;
             assert_eq!(cut, Err(Unknown::Broken.into()), "{from} to {to}");
-            let took = began.elapsed();
-            assert!(took > Duration::from_secs(2), "the cut is detected only by a timeout, but took {took:?}");
-            let cut = ask(&one, SOON).await;
+            let took = started.elapsed();
+            assert!(
+                took > Duration::from_secs(2),
+                "the cut is detected only by a timeout, but took {took:?}"
+            );
+            let cut = call(&one, TIMEOUT).await;
             assert!(matches!(cut, Err(CallError::NotDelivered(_))), "{cut:?}");
             // Datagrams still pass in the other direction.
             let before = net.counts().lost;
@@ -188,47 +191,47 @@ fn what_gets_there_and_what_comes_back_are_two_links() {
             sleep(Duration::from_millis(50)).await;
             assert_eq!(net.counts().lost - before, 1, "one direction is open");
             net.heal();
-            assert!(healed(&one).await < Duration::from_secs(4));
+            assert!(time_to_recover(&one).await < Duration::from_secs(4));
         });
     }
 }
 
 #[test]
-fn over_a_narrow_link_one_waits_for_another_until_it_heals() {
+fn bandwidth_limit_queues_data_until_healed() {
     run(5, async {
         let net = net(5);
         let (one, _other) = pair(&net);
         let large = || Bytes::from(vec![0; 50_000]);
-        let send = || one.call(address(2), Lane::Control, large(), SOON);
+        let send = || one.call(address(2), Lane::Control, large(), TIMEOUT);
         assert!(send().await.is_ok());
-        net.set(machine(1), machine(2), |knobs| knobs.bytes_per_ms = 100);
-        let began = Instant::now();
+        net.set(machine(1), machine(2), |link| link.bytes_per_ms = 100);
+        let started = Instant::now();
         assert!(send().await.is_ok());
         let half = Duration::from_millis(500);
-        assert!((half..2 * half).contains(&began.elapsed()), "{:?}", began.elapsed());
-        let began = Instant::now();
+        assert!((half..2 * half).contains(&started.elapsed()), "{:?}", started.elapsed());
+        let started = Instant::now();
         let (first, second) = tokio::join!(send(), async {
             sleep(half / 5).await;
             net.heal();
             send().await
         });
         assert!(first.is_ok() && second.is_ok());
-        assert!(began.elapsed() < half, "healing releases queued data");
+        assert!(started.elapsed() < half, "healing releases queued data");
     });
 }
 
 #[test]
-fn a_short_cut_breaks_nothing() {
+fn connection_survives_a_short_cut() {
     run(4, async {
         let net = net(4);
         let (one, _other) = pair(&net);
-        assert!(ask(&one, SOON).await.is_ok());
-        net.part(&[machine(1)], &[machine(2)]);
+        assert!(call(&one, TIMEOUT).await.is_ok());
+        net.partition(&[machine(1)], &[machine(2)]);
         let healing = async {
             sleep(Duration::from_millis(900)).await;
             net.heal();
         };
-        let (answer, ()) = tokio::join!(ask(&one, SOON), healing);
+        let (answer, ()) = tokio::join!(call(&one, TIMEOUT), healing);
         assert!(answer.is_ok(), "data in flight is retransmitted: {answer:?}");
         assert_eq!(one.counters().outbound.get(), 1);
         assert_eq!(net.counts().connections, 1);
@@ -236,7 +239,7 @@ fn a_short_cut_breaks_nothing() {
 }
 
 /// Sends 2,000 numbered datagrams, and returns the numbers in order of arrival.
-fn arrivals(seed: u64, change: impl Fn(&mut Knobs)) -> Vec<u32> {
+fn arrivals(seed: u64, change: impl Fn(&mut LinkConfig)) -> Vec<u32> {
     run(seed, async {
         let net = net(seed);
         let sockets = [1, 2].map(|number| net.bind(address(number)).expect("the address is free"));
@@ -250,48 +253,54 @@ fn arrivals(seed: u64, change: impl Fn(&mut Knobs)) -> Vec<u32> {
         let mut buffer = [0; 4];
         let all = async {
             loop {
-                let (length, from) = sockets[1].receive_datagram(&mut buffer).await.expect("receiving does not fail");
+                let (length, from) = sockets[1]
+                    .receive_datagram(&mut buffer)
+                    .await
+                    .expect("receiving does not fail");
                 assert_eq!((length, from), (4, address(1)));
                 arrived.push(u32::from_le_bytes(buffer));
             }
         };
-        assert!(timeout(Duration::from_secs(3), all).await.is_err(), "receiving ends only by the timeout");
+        assert!(
+            timeout(Duration::from_secs(3), all).await.is_err(),
+            "receiving ends only by the timeout"
+        );
         arrived
     })
 }
 
 #[test]
-fn datagrams_are_lost_doubled_and_reordered_as_told() {
-    let steady = |knobs: &mut Knobs| knobs.latency_us = (700, 700);
+fn datagrams_are_lost_duplicated_and_reordered_as_configured() {
+    let steady = |link: &mut LinkConfig| link.latency_us = (700, 700);
     assert_eq!(arrivals(5, steady), (0..2_000).collect::<Vec<_>>());
-    let lossy = arrivals(5, |knobs| {
-        steady(knobs);
-        knobs.loss_permille = 100;
+    let lossy = arrivals(5, |link| {
+        steady(link);
+        link.loss_permille = 100;
     });
     assert!((1_700..1_900).contains(&lossy.len()), "{} of 2000", lossy.len());
     assert!(lossy.is_sorted());
-    let doubled = arrivals(5, |knobs| {
-        steady(knobs);
-        knobs.duplicate_permille = 100;
+    let duplicated = arrivals(5, |link| {
+        steady(link);
+        link.duplicate_permille = 100;
     });
-    assert!((2_100..2_300).contains(&doubled.len()), "{} of 2000", doubled.len());
+    assert!((2_100..2_300).contains(&duplicated.len()), "{} of 2000", duplicated.len());
     let reordered = arrivals(5, |_| {});
     assert_eq!(reordered.len(), 2_000);
     assert!(!reordered.is_sorted(), "latency is sampled per datagram");
-    let tail = arrivals(5, |knobs| {
-        steady(knobs);
-        (knobs.tail_permille, knobs.tail_us_max) = (20, 500_000);
+    let tail = arrivals(5, |link| {
+        steady(link);
+        (link.tail_permille, link.tail_us_max) = (20, 500_000);
     });
     let late = tail.iter().zip(0..).filter(|(found, expected)| *found < expected).count();
     assert!((10..2_000).contains(&late) && !tail.is_sorted(), "{late} datagrams arrived late");
-    assert!(arrivals(5, |knobs| knobs.cut = true).is_empty());
+    assert!(arrivals(5, |link| link.cut = true).is_empty());
 }
 
 #[test]
-fn the_same_seed_gives_the_same_order() {
-    let bad = |knobs: &mut Knobs| {
-        (knobs.loss_permille, knobs.duplicate_permille) = (50, 50);
-        (knobs.tail_permille, knobs.tail_us_max) = (50, 100_000);
+fn same_seed_gives_same_arrival_order() {
+    let bad = |link: &mut LinkConfig| {
+        (link.loss_permille, link.duplicate_permille) = (50, 50);
+        (link.tail_permille, link.tail_us_max) = (50, 100_000);
     };
     assert_eq!(arrivals(6, bad), arrivals(6, bad));
     assert_ne!(arrivals(6, bad), arrivals(7, bad));
@@ -299,15 +308,15 @@ fn the_same_seed_gives_the_same_order() {
 
 /// Packet loss delays a connection, but neither reorders nor loses its bytes.
 #[test]
-fn connections_are_whole_over_a_bad_link() {
+fn connection_delivers_everything_in_order_over_a_lossy_link() {
     run(8, async {
         let net = net(8);
         let (one, _) = node(&net, 1, 1);
         let (_two, mut inbound) = node(&net, 2, 1);
         for (from, to) in [(1, 2), (2, 1)] {
-            net.set(machine(from), machine(to), |knobs| {
-                (knobs.loss_permille, knobs.tail_permille) = (100, 50);
-                knobs.tail_us_max = 300_000;
+            net.set(machine(from), machine(to), |link| {
+                (link.loss_permille, link.tail_permille) = (100, 50);
+                link.tail_us_max = 300_000;
             });
         }
         let mut lane = inbound.lane(Lane::Data);
@@ -316,7 +325,10 @@ fn connections_are_whole_over_a_bad_link() {
             one.tell(address(2), Lane::Data, body(number));
         }
         for number in 0..500 {
-            let incoming = timeout(SOON, lane.recv()).await.expect("the message arrives in time").expect("the lane is open");
+            let incoming = timeout(TIMEOUT, lane.recv())
+                .await
+                .expect("the message arrives in time")
+                .expect("the lane is open");
             assert!(incoming.body == body(number), "message {number}");
         }
     });

@@ -5,10 +5,10 @@
 use sprawl_core::zoo::Bug;
 use sprawl_core::zoo::Bug::*;
 
-use super::{Needs, Planted, World};
+use super::{PlantedBug, RequiredConditions, SearchWorld};
 
 /// All planted bugs.
-pub(crate) const ZOO: &[Planted] = &[
+pub(crate) const ZOO: &[PlantedBug] = &[
     node(NoSync, "P4", "AckMeansDurable", &[]),
     node(ChecksumUnverified, "P7", "NoCorruptByteServed", &["bit-flip"]),
     node(PlaceNotSealed, "P7", "NoPhantom", &["misdirected-write"]),
@@ -173,22 +173,47 @@ pub(crate) const ZOO: &[Planted] = &[
     ),
 ];
 
-const fn node(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
-    Planted { bug, rule, invariant, needs, world: World::Node }
+const fn node(
+    bug: Bug,
+    rule: &'static str,
+    invariant: &'static str,
+    needs: RequiredConditions,
+) -> PlantedBug {
+    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Node }
 }
 
-const fn cluster(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
-    Planted { bug, rule, invariant, needs, world: World::Cluster }
+const fn cluster(
+    bug: Bug,
+    rule: &'static str,
+    invariant: &'static str,
+    needs: RequiredConditions,
+) -> PlantedBug {
+    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Cluster }
 }
 
-const fn gossip(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
-    Planted { bug, rule, invariant, needs, world: World::Gossip }
+const fn gossip(
+    bug: Bug,
+    rule: &'static str,
+    invariant: &'static str,
+    needs: RequiredConditions,
+) -> PlantedBug {
+    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Gossip }
 }
 
-const fn churn(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
-    Planted { bug, rule, invariant, needs, world: World::Churn }
+const fn churn(
+    bug: Bug,
+    rule: &'static str,
+    invariant: &'static str,
+    needs: RequiredConditions,
+) -> PlantedBug {
+    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Churn }
 }
 
-const fn twice(bug: Bug, rule: &'static str, invariant: &'static str, needs: Needs) -> Planted {
-    Planted { bug, rule, invariant, needs, world: World::Twice }
+const fn twice(
+    bug: Bug,
+    rule: &'static str,
+    invariant: &'static str,
+    needs: RequiredConditions,
+) -> PlantedBug {
+    PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Twice }
 }

@@ -8,26 +8,26 @@ mod short_seeds;
 use sprawl_core::zoo::Bug;
 
 pub(crate) use bugs::ZOO;
-pub(crate) use record::{Measured, Record};
+pub(crate) use record::{RecordedStats, SearchStats};
 pub(crate) use short_seeds::ShortSeeds;
 
 /// Names of plan conditions (see the `condition` module).
-type Needs = &'static [&'static str];
+type RequiredConditions = &'static [&'static str];
 
 /// A planted bug, with the invariant that must catch it and the world in which to search.
-pub(crate) struct Planted {
+pub(crate) struct PlantedBug {
     pub(crate) bug: Bug,
     /// The protocol rule in `docs/design/` that the bug breaks.
     pub(crate) rule: &'static str,
     pub(crate) invariant: &'static str,
-    pub(crate) world: World,
+    pub(crate) world: SearchWorld,
     /// Seeds whose plans lack one of these conditions are skipped, and count as misses.
-    pub(crate) needs: Needs,
+    pub(crate) needs: RequiredConditions,
 }
 
 /// The world in which to search for a bug.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum World {
+pub(crate) enum SearchWorld {
     /// A single node with its clients.
     Node,
     /// A cluster.
@@ -40,7 +40,7 @@ pub(crate) enum World {
     Twice,
 }
 
-impl Planted {
+impl PlantedBug {
     /// Returns the bug's command-line name: `no-sync` for [`Bug::NoSync`].
     pub(crate) fn id(&self) -> String {
         let mut id = String::new();
@@ -55,9 +55,9 @@ impl Planted {
 }
 
 /// Finds a planted bug by its command-line name. The error lists the valid names.
-pub(crate) fn named(id: &str) -> Result<&'static Planted, String> {
+pub(crate) fn find_bug(id: &str) -> Result<&'static PlantedBug, String> {
     ZOO.iter().find(|planted| planted.id() == id).ok_or_else(|| {
-        let all: Vec<_> = ZOO.iter().map(Planted::id).collect();
+        let all: Vec<_> = ZOO.iter().map(PlantedBug::id).collect();
         format!("unknown planted bug; valid names are: {}", all.join(", "))
     })
 }
@@ -67,11 +67,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bugs_and_what_they_need_are_found_by_their_names() {
-        assert_eq!(named("no-sync").map(|planted| planted.bug), Ok(Bug::NoSync));
-        assert!(named("NoSync").is_err());
+    fn bug_and_condition_names_resolve() {
+        assert_eq!(find_bug("no-sync").map(|planted| planted.bug), Ok(Bug::NoSync));
+        assert!(find_bug("NoSync").is_err());
         for need in ZOO.iter().flat_map(|planted| planted.needs) {
-            assert_eq!(crate::search::condition::named(need).as_deref(), Ok(*need));
+            assert_eq!(crate::search::condition::parse(need).as_deref(), Ok(*need));
         }
     }
 }

@@ -6,37 +6,38 @@ use std::io;
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/zoo.txt");
 const HEAD: &str = "# bug, median seeds, median runs, most runs, a seed that shows it\n";
 /// Factor by which the median number of seeds may exceed the recorded one.
-const WORSE_MAX: u64 = 3;
+const REGRESSION_FACTOR_MAX: u64 = 3;
 
 /// The statistics of all searches for one bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Measured {
+pub(crate) struct SearchStats {
     /// Median number of seeds until the bug was caught, including skipped seeds.
     pub(crate) seeds: u64,
     /// Median and maximum number of seeds that were actually run.
     pub(crate) runs: u64,
     pub(crate) runs_max: u64,
-    pub(crate) shown_by: u64,
+    pub(crate) catching_seed: u64,
 }
 
-impl Measured {
+impl SearchStats {
     /// Whether the bug now takes too many seeds to catch, compared with `before`.
     pub(crate) fn is_worse_than(&self, before: &Self) -> bool {
-        self.seeds > WORSE_MAX * before.seeds
+        self.seeds > REGRESSION_FACTOR_MAX * before.seeds
     }
 }
 
 /// The recorded statistics, by bug name.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Record(pub(crate) BTreeMap<String, Measured>);
+pub(crate) struct RecordedStats(pub(crate) BTreeMap<String, SearchStats>);
 
-impl Record {
+impl RecordedStats {
     pub(crate) fn read() -> io::Result<Self> {
-        let wrong = || io::Error::other(format!("{FILE}: each line must be a name and four numbers"));
-        Self::parse(&std::fs::read_to_string(FILE)?).ok_or_else(wrong)
+        let malformed =
+            || io::Error::other(format!("{FILE}: each line must be a name and four numbers"));
+        Self::parse(&std::fs::read_to_string(FILE)?).ok_or_else(malformed)
     }
 
-    pub(crate) fn keep(&self) -> io::Result<()> {
+    pub(crate) fn write(&self) -> io::Result<()> {
         std::fs::write(FILE, self.text())
     }
 
@@ -44,15 +45,18 @@ impl Record {
         let row = |line: &str| {
             let (id, rest) = line.split_once(' ')?;
             let numbers: Option<Vec<u64>> = rest.split(' ').map(|word| word.parse().ok()).collect();
-            let [seeds, runs, runs_max, shown_by] = numbers?.try_into().ok()?;
-            Some((id.to_owned(), Measured { seeds, runs, runs_max, shown_by }))
+            let [seeds, runs, runs_max, catching_seed] = numbers?.try_into().ok()?;
+            Some((id.to_owned(), SearchStats { seeds, runs, runs_max, catching_seed }))
         };
         text.lines().filter(|line| !line.starts_with('#')).map(row).collect::<Option<_>>().map(Self)
     }
 
     fn text(&self) -> String {
         self.0.iter().fold(HEAD.to_owned(), |text, (id, one)| {
-            format!("{text}{id} {} {} {} {}\n", one.seeds, one.runs, one.runs_max, one.shown_by)
+            format!(
+                "{text}{id} {} {} {} {}\n",
+                one.seeds, one.runs, one.runs_max, one.catching_seed
+            )
         })
     }
 }
@@ -61,18 +65,18 @@ impl Record {
 mod tests {
     use super::*;
 
-    const KNOWN: Measured = Measured { seeds: 4, runs: 2, runs_max: 9, shown_by: 17 };
+    const KNOWN: SearchStats = SearchStats { seeds: 4, runs: 2, runs_max: 9, catching_seed: 17 };
 
     #[test]
-    fn a_record_survives_its_text() {
-        let record = Record([("no-sync".to_owned(), KNOWN)].into());
-        assert_eq!(Record::parse(&record.text()), Some(record));
-        assert_eq!(Record::parse("no-sync 4 2 9"), None);
+    fn stats_round_trip_and_malformed_lines_are_rejected() {
+        let record = RecordedStats([("no-sync".to_owned(), KNOWN)].into());
+        assert_eq!(RecordedStats::parse(&record.text()), Some(record));
+        assert_eq!(RecordedStats::parse("no-sync 4 2 9"), None);
     }
 
     #[test]
-    fn more_than_three_times_as_many_seeds_are_too_many() {
-        let worse = [12, 13].map(|seeds| Measured { seeds, ..KNOWN }.is_worse_than(&KNOWN));
+    fn more_than_three_times_the_seeds_is_a_regression() {
+        let worse = [12, 13].map(|seeds| SearchStats { seeds, ..KNOWN }.is_worse_than(&KNOWN));
         assert_eq!(worse, [false, true]);
     }
 }

@@ -12,8 +12,8 @@ pub(crate) struct ShortSeeds(pub(crate) BTreeMap<String, u64>);
 
 impl ShortSeeds {
     pub(crate) fn read() -> io::Result<Self> {
-        let wrong = || io::Error::other(format!("{FILE}: each line must be a name and a seed"));
-        Self::parse(&std::fs::read_to_string(FILE)?).ok_or_else(wrong)
+        let malformed = || io::Error::other(format!("{FILE}: each line must be a name and a seed"));
+        Self::parse(&std::fs::read_to_string(FILE)?).ok_or_else(malformed)
     }
 
     pub(crate) fn write(&self) -> io::Result<()> {

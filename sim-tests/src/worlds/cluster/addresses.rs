@@ -4,19 +4,19 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::event::Event;
-use super::machine::{Machine, Standing, ip, ip_in};
+use super::machine::{Machine, MachineState, ip, ip_in};
 use super::world::World;
 
 impl World {
     /// Restarts the machines that an address change names. With `swap` each takes the address of
     /// the next one. The old addresses drop packets if `silent`, and otherwise refuse connections.
-    pub(super) fn readdress(&self, what: &Event) -> Option<()> {
-        let (moved, swap, silent, down_ms) = match *what {
+    pub(super) fn readdress(&self, event: &Event) -> Option<()> {
+        let (moved, swap, silent, down_ms) = match *event {
             Event::Readdress { node, silent, down_ms } => {
                 (vec![self.pick(node)?], false, silent, down_ms)
             }
             Event::ReaddressAll { swap, silent, down_ms } => {
-                (self.crowd.up(), swap, silent, down_ms)
+                (self.endpoints.up(), swap, silent, down_ms)
             }
             _ => return None,
         };
@@ -30,14 +30,14 @@ impl World {
             let first = ip(machine.number);
             let address = if swap && moved.len() > 1 { next } else { self.unused_address(machine) };
             self.net.assign(first, address);
-            self.watch.world(&format!("machine {} moves to {address}", machine.number));
+            self.observer.log_world(&format!("machine {} moves to {address}", machine.number));
         }
         Some(())
     }
 
     /// Whether a machine has moved and the metadata still has its old address.
     pub(super) fn is_address_change_pending(&self) -> bool {
-        let view = self.watch.newest();
+        let view = self.observer.newest_view();
         self.machines.iter().any(|machine| {
             let (name, address) = (machine.name(), machine.address());
             view.nodes.values().any(|node| node.name == name && node.address.ip() != address)
@@ -47,7 +47,9 @@ impl World {
     /// Returns an address that no machine has had. Its last two bytes identify the machine.
     fn unused_address(&self, machine: &Machine) -> IpAddr {
         let mut candidates = (2..=u8::MAX).map(|subnet| ip_in(subnet, machine.number));
-        candidates.find(|address| !self.net.was_assigned(*address)).expect("a plan has fewer address changes than subnets")
+        candidates
+            .find(|address| !self.net.was_assigned(*address))
+            .expect("a plan has fewer address changes than subnets")
     }
 }
 
@@ -56,6 +58,6 @@ impl World {
 fn needs_its_seeds(machine: &Machine) -> bool {
     match machine.handle() {
         Some(node) => node.waits().is_some(),
-        None => machine.standing() == Standing::Up,
+        None => machine.state() == MachineState::Up,
     }
 }

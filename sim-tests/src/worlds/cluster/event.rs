@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::coverage::Phase;
-use crate::env::disk::Harm;
-use crate::plan::{Class, Draw};
+use crate::env::disk::Corruption;
+use crate::plan::{FaultClass, SimRng};
 
 /// A fault or a membership change. A `node` field is a random number, taken modulo the number of
 /// running machines.
@@ -25,7 +25,7 @@ pub(crate) enum Event {
     PowerAnswered { draw: u64, down_ms: u64 },
     /// A machine loses power between a given kind of Raft write and its sync, after skipping a
     /// number of such writes.
-    PowerAt { node: u64, point: Point, passes: u64, down_ms: u64 },
+    PowerAt { node: u64, point: RaftWriteKind, passes: u64, down_ms: u64 },
     /// The machine that enters a given protocol phase loses power, after skipping a number of
     /// occurrences.
     PowerIn { phase: Phase, passes: u64, down_ms: u64 },
@@ -99,7 +99,7 @@ pub(crate) enum Event {
 /// A kind of disk write by the metadata Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Point {
+pub(crate) enum RaftWriteKind {
     /// A vote.
     Vote,
     /// A log entry.
@@ -161,7 +161,7 @@ impl Event {
     }
 
     /// Returns the size of the jump in milliseconds, if this is a clock jump.
-    pub(super) fn jump(&self) -> Option<i64> {
+    pub(super) fn clock_jump_ms(&self) -> Option<i64> {
         match self {
             Event::ClockJump { by_ms, .. } => Some(*by_ms),
             _ => None,
@@ -170,188 +170,231 @@ impl Event {
 
     /// Returns the kind of corruption and the random number that selects its target, if this fault
     /// corrupts partition data.
-    pub(super) fn harm(&self) -> Option<(Harm, u64)> {
+    pub(super) fn corruption(&self) -> Option<(Corruption, u64)> {
         match *self {
-            Event::Flip { pick, .. } => Some((Harm::Bit, pick)),
-            Event::LostWrite { pick, .. } => Some((Harm::Lost, pick)),
-            Event::Misdirect { pick, .. } => Some((Harm::Misdirected, pick)),
-            Event::BadSector { pick, .. } => Some((Harm::Sector, pick)),
+            Event::Flip { pick, .. } => Some((Corruption::Bit, pick)),
+            Event::LostWrite { pick, .. } => Some((Corruption::Lost, pick)),
+            Event::Misdirect { pick, .. } => Some((Corruption::Misdirected, pick)),
+            Event::BadSector { pick, .. } => Some((Corruption::Sector, pick)),
             _ => None,
         }
     }
 }
 
-fn any(dice: &mut Draw) -> u64 {
-    dice.range(0, 1 << 32)
+fn selector(rng: &mut SimRng) -> u64 {
+    rng.range(0, 1 << 32)
 }
 
-pub(crate) const CLASSES: [Class<Event>; 40] = [
-    Class {
-        most: 10,
-        draw: |dice| Event::Crash { node: any(dice), down_ms: dice.log_range(10, 8_000) },
+pub(crate) const CLASSES: [FaultClass<Event>; 40] = [
+    FaultClass {
+        count_max: 10,
+        sample: |dice| Event::Crash { node: selector(dice), down_ms: dice.log_range(10, 8_000) },
     },
-    Class {
-        most: 8,
-        draw: |dice| Event::PowerFailure { node: any(dice), down_ms: dice.log_range(50, 8_000) },
+    FaultClass {
+        count_max: 8,
+        sample: |dice| Event::PowerFailure {
+            node: selector(dice),
+            down_ms: dice.log_range(50, 8_000),
+        },
     },
-    Class {
-        most: 4,
-        draw: |dice| Event::PowerSome { draw: any(dice), down_ms: dice.log_range(50, 6_000) },
+    FaultClass {
+        count_max: 4,
+        sample: |dice| Event::PowerSome {
+            draw: selector(dice),
+            down_ms: dice.log_range(50, 6_000),
+        },
     },
-    Class { most: 2, draw: |dice| Event::PowerAll { down_ms: dice.log_range(50, 5_000) } },
-    Class {
-        most: 6,
-        draw: |dice| Event::Pause { node: any(dice), for_ms: dice.log_range(20, 15_000) },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::PowerAll { down_ms: dice.log_range(50, 5_000) },
     },
-    Class {
-        most: 3,
-        draw: |dice| Event::Wipe { node: any(dice), down_ms: dice.log_range(50, 8_000) },
+    FaultClass {
+        count_max: 6,
+        sample: |dice| Event::Pause { node: selector(dice), for_ms: dice.log_range(20, 15_000) },
     },
-    Class { most: 1, draw: |dice| Event::WipeFirst { for_ms: dice.log_range(1_000, 15_000) } },
-    Class { most: 6, draw: jump },
-    Class {
-        most: 3,
-        draw: |dice| Event::Halves { draw: any(dice), for_ms: dice.log_range(200, 15_000) },
+    FaultClass {
+        count_max: 3,
+        sample: |dice| Event::Wipe { node: selector(dice), down_ms: dice.log_range(50, 8_000) },
     },
-    Class {
-        most: 4,
-        draw: |dice| Event::Isolate { node: any(dice), for_ms: dice.log_range(200, 15_000) },
+    FaultClass {
+        count_max: 1,
+        sample: |dice| Event::WipeFirst { for_ms: dice.log_range(1_000, 15_000) },
     },
-    Class { most: 4, draw: one_way },
-    Class {
-        most: 3,
-        draw: |dice| Event::Ragged { draw: any(dice), for_ms: dice.log_range(200, 15_000) },
+    FaultClass { count_max: 6, sample: clock_jump },
+    FaultClass {
+        count_max: 3,
+        sample: |dice| Event::Halves { draw: selector(dice), for_ms: dice.log_range(200, 15_000) },
     },
-    Class { most: 2, draw: flap },
-    Class {
-        most: 2,
-        draw: |dice| Event::Lossy {
+    FaultClass {
+        count_max: 4,
+        sample: |dice| Event::Isolate { node: selector(dice), for_ms: dice.log_range(200, 15_000) },
+    },
+    FaultClass { count_max: 4, sample: one_way },
+    FaultClass {
+        count_max: 3,
+        sample: |dice| Event::Ragged { draw: selector(dice), for_ms: dice.log_range(200, 15_000) },
+    },
+    FaultClass { count_max: 2, sample: flap },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::Lossy {
             permille: dice.range(50, 400),
             for_ms: dice.log_range(500, 15_000),
         },
     },
-    Class { most: 3, draw: |_| Event::Join },
-    Class { most: 2, draw: |dice| Event::Leave { node: any(dice), at_once: true } },
-    Class { most: 8, draw: power_at },
-    Class { most: 3, draw: spoil },
-    Class {
-        most: 3,
-        draw: |dice| Event::RollBack { node: any(dice), down_ms: dice.log_range(50, 5_000) },
+    FaultClass { count_max: 3, sample: |_| Event::Join },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::Leave { node: selector(dice), at_once: true },
     },
-    Class {
-        most: 6,
-        draw: |dice| Event::Stop { node: any(dice), down_ms: dice.log_range(10, 8_000) },
+    FaultClass { count_max: 8, sample: power_at },
+    FaultClass { count_max: 3, sample: corrupt_metadata },
+    FaultClass {
+        count_max: 3,
+        sample: |dice| Event::RollBack { node: selector(dice), down_ms: dice.log_range(50, 5_000) },
     },
-    Class { most: 2, draw: |dice| Event::Leave { node: any(dice), at_once: false } },
-    Class { most: 8, draw: flip },
-    Class { most: 3, draw: power_answered },
-    Class {
-        most: 1,
-        draw: |dice| Event::PowerAgain {
+    FaultClass {
+        count_max: 6,
+        sample: |dice| Event::Stop { node: selector(dice), down_ms: dice.log_range(10, 8_000) },
+    },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::Leave { node: selector(dice), at_once: false },
+    },
+    FaultClass { count_max: 8, sample: flip },
+    FaultClass { count_max: 3, sample: power_answered },
+    FaultClass {
+        count_max: 1,
+        sample: |dice| Event::PowerAgain {
             times: dice.range(2, 6),
             each_ms: dice.log_range(100, 4_000),
         },
     },
-    Class { most: 3, draw: power_meanwhile },
-    Class {
-        most: 1,
-        draw: |dice| Event::AllAtOnce { draw: any(dice), for_ms: dice.log_range(500, 15_000) },
+    FaultClass { count_max: 3, sample: power_meanwhile },
+    FaultClass {
+        count_max: 1,
+        sample: |dice| Event::AllAtOnce {
+            draw: selector(dice),
+            for_ms: dice.log_range(500, 15_000),
+        },
     },
-    Class { most: 3, draw: |dice| Event::SyncError { node: any(dice) } },
-    Class {
-        most: 2,
-        draw: |dice| Event::NoSpace { node: any(dice), for_ms: dice.log_range(100, 10_000) },
+    FaultClass { count_max: 3, sample: |dice| Event::SyncError { node: selector(dice) } },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::NoSpace { node: selector(dice), for_ms: dice.log_range(100, 10_000) },
     },
-    Class { most: 2, draw: |dice| Event::Grey { node: any(dice), times: dice.range(1, 8) } },
-    Class {
-        most: 4,
-        draw: |dice| Event::CutLeader { pick: any(dice), for_ms: dice.log_range(200, 15_000) },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::Grey { node: selector(dice), times: dice.range(1, 8) },
     },
-    Class { most: 5, draw: |dice| Event::LostWrite { node: any(dice), pick: any(dice) } },
-    Class { most: 5, draw: |dice| Event::BadSector { node: any(dice), pick: any(dice) } },
-    Class {
-        most: 2,
-        draw: |dice| Event::FileGone { node: any(dice), down_ms: dice.log_range(50, 5_000) },
+    FaultClass {
+        count_max: 4,
+        sample: |dice| Event::CutLeader {
+            pick: selector(dice),
+            for_ms: dice.log_range(200, 15_000),
+        },
     },
-    Class {
-        most: 2,
-        draw: |dice| Event::Narrow {
+    FaultClass {
+        count_max: 5,
+        sample: |dice| Event::LostWrite { node: selector(dice), pick: selector(dice) },
+    },
+    FaultClass {
+        count_max: 5,
+        sample: |dice| Event::BadSector { node: selector(dice), pick: selector(dice) },
+    },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::FileGone { node: selector(dice), down_ms: dice.log_range(50, 5_000) },
+    },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::Narrow {
             bytes_per_ms: dice.log_range(100, 5_000),
             for_ms: dice.log_range(500, 15_000),
         },
     },
-    Class {
-        most: 2,
-        draw: |dice| Event::Ring { draw: any(dice), for_ms: dice.log_range(500, 15_000) },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::Ring { draw: selector(dice), for_ms: dice.log_range(500, 15_000) },
     },
-    Class {
-        most: 2,
-        draw: |dice| Event::Swizzle { draw: any(dice), for_ms: dice.log_range(500, 15_000) },
+    FaultClass {
+        count_max: 2,
+        sample: |dice| Event::Swizzle { draw: selector(dice), for_ms: dice.log_range(500, 15_000) },
     },
-    Class { most: 5, draw: |dice| Event::Misdirect { node: any(dice), pick: any(dice) } },
-    Class { most: 8, draw: power_in },
-    Class { most: 3, draw: readdress },
-    Class { most: 2, draw: readdress_all },
+    FaultClass {
+        count_max: 5,
+        sample: |dice| Event::Misdirect { node: selector(dice), pick: selector(dice) },
+    },
+    FaultClass { count_max: 8, sample: power_in },
+    FaultClass { count_max: 3, sample: readdress },
+    FaultClass { count_max: 2, sample: readdress_all },
 ];
 
 /// Returns the names of all fault classes.
 pub(crate) fn classes() -> Vec<&'static str> {
-    let drawn = |(at, class): (u64, Class<Event>)| (class.draw)(&mut Draw::new(1, at)).class();
+    let drawn =
+        |(at, class): (u64, FaultClass<Event>)| (class.sample)(&mut SimRng::new(1, at)).class();
     (0..).zip(CLASSES).map(drawn).collect()
 }
 
-fn spoil(dice: &mut Draw) -> Event {
-    let (node, draw) = (any(dice), dice.range(0, u64::MAX - 1));
-    Event::Spoil { node, draw, down_ms: dice.log_range(50, 5_000) }
+fn corrupt_metadata(rng: &mut SimRng) -> Event {
+    let (node, draw) = (selector(rng), rng.range(0, u64::MAX - 1));
+    Event::Spoil { node, draw, down_ms: rng.log_range(50, 5_000) }
 }
 
-fn flip(dice: &mut Draw) -> Event {
-    let (node, pick) = (any(dice), dice.range(0, u64::MAX - 1));
+fn flip(rng: &mut SimRng) -> Event {
+    let (node, pick) = (selector(rng), rng.range(0, u64::MAX - 1));
     Event::Flip { node, pick }
 }
 
-fn power_answered(dice: &mut Draw) -> Event {
-    let draw = if dice.percent(50) { u64::MAX } else { any(dice) };
-    Event::PowerAnswered { draw, down_ms: dice.log_range(50, 5_000) }
+fn power_answered(rng: &mut SimRng) -> Event {
+    let draw = if rng.percent(50) { u64::MAX } else { selector(rng) };
+    Event::PowerAnswered { draw, down_ms: rng.log_range(50, 5_000) }
 }
 
-fn power_meanwhile(dice: &mut Draw) -> Event {
-    let (draw, node) = (any(dice), any(dice));
-    Event::PowerMeanwhile { draw, node, for_ms: dice.log_range(500, 10_000) }
+fn power_meanwhile(rng: &mut SimRng) -> Event {
+    let (draw, node) = (selector(rng), selector(rng));
+    Event::PowerMeanwhile { draw, node, for_ms: rng.log_range(500, 10_000) }
 }
 
-fn power_at(dice: &mut Draw) -> Event {
-    let (node, passes) = (any(dice), dice.log_range(1, 8) - 1);
-    let point = dice.pick(&[Point::Vote, Point::Entry, Point::Cut, Point::Purge, Point::Snapshot]);
-    Event::PowerAt { node, point, passes, down_ms: dice.log_range(50, 5_000) }
+fn power_at(rng: &mut SimRng) -> Event {
+    let (node, passes) = (selector(rng), rng.log_range(1, 8) - 1);
+    let point = rng.pick(&[
+        RaftWriteKind::Vote,
+        RaftWriteKind::Entry,
+        RaftWriteKind::Cut,
+        RaftWriteKind::Purge,
+        RaftWriteKind::Snapshot,
+    ]);
+    Event::PowerAt { node, point, passes, down_ms: rng.log_range(50, 5_000) }
 }
 
-fn power_in(dice: &mut Draw) -> Event {
-    let (phase, passes) = (dice.pick(Phase::OF_A_CLUSTER), dice.log_range(1, 8) - 1);
-    Event::PowerIn { phase, passes, down_ms: dice.log_range(50, 5_000) }
+fn power_in(rng: &mut SimRng) -> Event {
+    let (phase, passes) = (rng.pick(Phase::CLUSTER), rng.log_range(1, 8) - 1);
+    Event::PowerIn { phase, passes, down_ms: rng.log_range(50, 5_000) }
 }
 
-fn readdress(rng: &mut Draw) -> Event {
-    let (node, silent) = (any(rng), rng.percent(50));
+fn readdress(rng: &mut SimRng) -> Event {
+    let (node, silent) = (selector(rng), rng.percent(50));
     Event::Readdress { node, silent, down_ms: rng.log_range(50, 5_000) }
 }
 
-fn readdress_all(rng: &mut Draw) -> Event {
+fn readdress_all(rng: &mut SimRng) -> Event {
     let (swap, silent) = (rng.percent(30), rng.percent(50));
     Event::ReaddressAll { swap, silent, down_ms: rng.log_range(50, 5_000) }
 }
 
-fn jump(dice: &mut Draw) -> Event {
-    let far = dice.log_range(10, 3_600_000) as i64;
-    Event::ClockJump { node: any(dice), by_ms: if dice.percent(50) { far } else { -far } }
+fn clock_jump(rng: &mut SimRng) -> Event {
+    let far = rng.log_range(10, 3_600_000) as i64;
+    Event::ClockJump { node: selector(rng), by_ms: if rng.percent(50) { far } else { -far } }
 }
 
-fn one_way(dice: &mut Draw) -> Event {
-    let (node, deaf) = (any(dice), dice.percent(50));
-    Event::OneWay { node, deaf, for_ms: dice.log_range(200, 15_000) }
+fn one_way(rng: &mut SimRng) -> Event {
+    let (node, deaf) = (selector(rng), rng.percent(50));
+    Event::OneWay { node, deaf, for_ms: rng.log_range(200, 15_000) }
 }
 
-fn flap(dice: &mut Draw) -> Event {
-    let (node, times) = (any(dice), dice.range(3, 12));
-    Event::Flap { node, times, each_ms: dice.log_range(50, 1_500) }
+fn flap(rng: &mut SimRng) -> Event {
+    let (node, times) = (selector(rng), rng.range(3, 12));
+    Event::Flap { node, times, each_ms: rng.log_range(50, 1_500) }
 }

@@ -10,30 +10,30 @@ use sprawl_core::ids::DiskId;
 use super::event::Event;
 use super::machine::{Machine, ip};
 use super::world::World;
-use crate::env::net::{Knobs, Net};
-use crate::plan::Draw;
+use crate::env::net::{LinkConfig, SimNetwork};
+use crate::plan::SimRng;
 
 impl World {
     /// Injects a network fault. Returns `None` for other events, and if the fault has no target.
-    pub(super) fn links_go_wrong(&mut self, what: &Event) -> Option<()> {
+    pub(super) fn inject_link_fault(&mut self, event: &Event) -> Option<()> {
         let ms = Duration::from_millis;
-        match *what {
+        match *event {
             Event::CutLeader { pick, for_ms } => self.cut_leader(pick, ms(for_ms))?,
             Event::Halves { draw, for_ms } => {
-                let some: Vec<IpAddr> = self.some(draw).iter().map(|m| ip(m.number)).collect();
-                self.part(&some, ms(for_ms), (true, true));
+                let some: Vec<IpAddr> = self.subset(draw).iter().map(|m| ip(m.number)).collect();
+                self.isolate(&some, ms(for_ms), (true, true));
             }
             Event::Isolate { node, for_ms } => {
                 let one = ip(self.pick(node)?.number);
-                self.part(&[one], ms(for_ms), (true, true));
+                self.isolate(&[one], ms(for_ms), (true, true));
             }
             Event::OneWay { node, deaf, for_ms } => {
                 let one = ip(self.pick(node)?.number);
-                self.part(&[one], ms(for_ms), (deaf, !deaf));
+                self.isolate(&[one], ms(for_ms), (deaf, !deaf));
             }
             Event::Ragged { draw, for_ms } => self.ragged(draw, ms(for_ms)),
             Event::Ring { draw, for_ms } => {
-                let links = across_a_ring(&self.running(), draw);
+                let links = ring_cuts(&self.running(), draw);
                 (!links.is_empty()).then(|| self.cut(links, ms(for_ms)))?;
             }
             Event::Swizzle { draw, for_ms } => self.swizzle(draw, ms(for_ms))?,
@@ -43,12 +43,12 @@ impl World {
             }
             Event::Lossy { permille, for_ms } => {
                 let usual = self.plan.link.loss_permille;
-                let set = |knobs: &mut Knobs, to| knobs.loss_permille = to;
-                self.on_every_link(set, (permille, usual), ms(for_ms));
+                let set = |knobs: &mut LinkConfig, to| knobs.loss_permille = to;
+                self.degrade_all_links(set, (permille, usual), ms(for_ms));
             }
             Event::Narrow { bytes_per_ms, for_ms } => {
-                let set = |knobs: &mut Knobs, to| knobs.bytes_per_ms = to;
-                self.on_every_link(set, (bytes_per_ms, 0), ms(for_ms));
+                let set = |knobs: &mut LinkConfig, to| knobs.bytes_per_ms = to;
+                self.degrade_all_links(set, (bytes_per_ms, 0), ms(for_ms));
             }
             _ => return None,
         }
@@ -56,14 +56,14 @@ impl World {
     }
 
     /// Cuts the links between a partition's leader and its followers, and no others.
-    fn cut_leader(&mut self, pick: u64, span: Duration) -> Option<()> {
-        let view = self.watch.newest();
+    fn cut_leader(&mut self, pick: u64, duration: Duration) -> Option<()> {
+        let view = self.observer.newest_view();
         let at = (pick as usize).checked_rem(view.partitions.len())?;
         let partition = view.partitions.values().nth(at)?;
         let leader = partition.led_by()?;
         let on = |disk: DiskId| {
             let is_its = |machine: &&Machine| {
-                let member = self.watch.member(machine.number);
+                let member = self.observer.raft_id(machine.number);
                 member.is_some_and(|member| view.disk_of(member) == Some(disk))
             };
             self.machines.iter().find(is_its).map(|machine| ip(machine.number))
@@ -73,11 +73,16 @@ impl World {
         let links =
             others.filter_map(|disk| on(*disk)).flat_map(|other| [(one, other), (other, one)]);
         let links: Vec<_> = links.collect();
-        (!links.is_empty()).then(|| self.cut(links, span))
+        (!links.is_empty()).then(|| self.cut(links, duration))
     }
 
     /// Drops traffic to a group of machines, from it, or both, for a while.
-    pub(super) fn part(&mut self, some: &[IpAddr], span: Duration, (to, from): (bool, bool)) {
+    pub(super) fn isolate(
+        &mut self,
+        some: &[IpAddr],
+        duration: Duration,
+        (to, from): (bool, bool),
+    ) {
         let mut links = Vec::new();
         for other in self.machines.iter().map(|machine| ip(machine.number)) {
             if !some.contains(&other) {
@@ -87,10 +92,10 @@ impl World {
                 }
             }
         }
-        self.cut(links, span);
+        self.cut(links, duration);
     }
 
-    fn ragged(&mut self, draw: u64, span: Duration) {
+    fn ragged(&mut self, draw: u64, duration: Duration) {
         let mut links = Vec::new();
         for from in 0..self.machines.len() {
             for to in 0..self.machines.len() {
@@ -100,22 +105,22 @@ impl World {
                 }
             }
         }
-        self.cut(links, span);
+        self.cut(links, duration);
     }
 
     /// Cuts the links of some machines one by one during the first half of the duration, and
     /// restores them during the second: FoundationDB's swizzle-clogging.
-    fn swizzle(&mut self, draw: u64, span: Duration) -> Option<()> {
-        let (some, all) = (self.some(draw), self.running());
+    fn swizzle(&mut self, draw: u64, duration: Duration) -> Option<()> {
+        let (some, all) = (self.subset(draw), self.running());
         let pairs = some.iter().flat_map(|one| all.iter().map(|other| (ip(one.number), *other)));
         let pairs = pairs.filter(|(one, other)| one != other);
         let pairs: BTreeSet<_> =
             pairs.map(|(one, other)| (one.min(other), one.max(other))).collect();
-        let (net, each) = (self.net.clone(), span.checked_div(2 * pairs.len() as u32)?);
-        let mut dice = Draw::new(draw, 0);
+        let (net, each) = (self.net.clone(), duration.checked_div(2 * pairs.len() as u32)?);
+        let mut rng = SimRng::new(draw, 0);
         self.until_healed(async move {
             for cut in [true, false] {
-                for (one, other) in dice.shuffled(pairs.iter().copied()) {
+                for (one, other) in rng.shuffled(pairs.iter().copied()) {
                     net.set(one, other, |knobs| knobs.cut = cut);
                     net.set(other, one, |knobs| knobs.cut = cut);
                     tokio::time::sleep(each).await;
@@ -127,14 +132,14 @@ impl World {
 
     /// Returns the addresses of the running machines.
     fn running(&self) -> Vec<IpAddr> {
-        self.crowd.up().iter().map(|machine| ip(machine.number)).collect()
+        self.endpoints.up().iter().map(|machine| ip(machine.number)).collect()
     }
 
-    fn cut(&mut self, links: Vec<(IpAddr, IpAddr)>, span: Duration) {
+    fn cut(&mut self, links: Vec<(IpAddr, IpAddr)>, duration: Duration) {
         let net = self.net.clone();
         links.iter().for_each(|&(from, to)| net.cut(from, to));
         self.until_healed(async move {
-            tokio::time::sleep(span).await;
+            tokio::time::sleep(duration).await;
             links.iter().for_each(|&(from, to)| net.set(from, to, |knobs| knobs.cut = false));
         });
     }
@@ -154,30 +159,30 @@ impl World {
     }
 
     /// Degrades one setting of every link for a while, then restores it.
-    fn on_every_link(
+    fn degrade_all_links(
         &mut self,
-        set: fn(&mut Knobs, u64),
+        set: fn(&mut LinkConfig, u64),
         (worse, usual): (u64, u64),
-        span: Duration,
+        duration: Duration,
     ) {
         let (net, count) = (self.net.clone(), self.machines.len());
         every_link(&net, count, |knobs| set(knobs, worse));
         self.until_healed(async move {
-            tokio::time::sleep(span).await;
+            tokio::time::sleep(duration).await;
             every_link(&net, count, |knobs| set(knobs, usual));
         });
     }
 
     /// Turns off loss, duplication and tail latency on every link, including those of the next
     /// machine to be added.
-    pub(super) fn calm_links(&self) {
+    pub(super) fn make_links_reliable(&self) {
         every_link(&self.net, self.machines.len() + 1, |knobs| {
             (knobs.tail_permille, knobs.loss_permille, knobs.duplicate_permille) = (0, 0, 0);
         });
     }
 }
 
-fn every_link(net: &Net, count: usize, change: impl Fn(&mut Knobs)) {
+fn every_link(net: &SimNetwork, count: usize, change: impl Fn(&mut LinkConfig)) {
     for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
         net.set(ip(from), ip(to), &change);
     }
@@ -185,8 +190,8 @@ fn every_link(net: &Net, count: usize, change: impl Fn(&mut Knobs)) {
 
 /// Returns the links to cut so that each machine reaches just enough neighbours in a ring for a
 /// majority: Jepsen's majorities-ring. Empty for three machines or fewer.
-fn across_a_ring(all: &[IpAddr], draw: u64) -> Vec<(IpAddr, IpAddr)> {
-    let (ring, count) = (Draw::new(draw, 0).shuffled(all.iter().copied()), all.len());
+fn ring_cuts(all: &[IpAddr], draw: u64) -> Vec<(IpAddr, IpAddr)> {
+    let (ring, count) = (SimRng::new(draw, 0).shuffled(all.iter().copied()), all.len());
     let reach = (count / 2).div_ceil(2);
     let beyond = |from| (reach + 1..count - reach).map(move |step| (from, (from + step) % count));
     (0..count).flat_map(beyond).map(|(from, to)| (ring[from], ring[to])).collect()
@@ -197,10 +202,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_a_ring_each_reaches_a_majority_of_its_own() {
+    fn ring_gives_each_machine_a_different_majority() {
         for count in 4..=15 {
             let all: Vec<IpAddr> = (0..count).map(ip).collect();
-            let cut = across_a_ring(&all, 7);
+            let cut = ring_cuts(&all, 7);
             let reached = |from: &IpAddr| -> Vec<_> {
                 all.iter().filter(|to| !cut.contains(&(*from, **to))).collect()
             };
@@ -209,6 +214,6 @@ mod tests {
             assert!(majorities.iter().all(|some| some.len() * 2 > count), "{count} machines");
             assert!(cut.iter().all(|&(from, to)| cut.contains(&(to, from))));
         }
-        assert_eq!(across_a_ring(&[0, 1, 2].map(ip), 7), []);
+        assert_eq!(ring_cuts(&[0, 1, 2].map(ip), 7), []);
     }
 }

@@ -12,22 +12,22 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::log::Replica;
 use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId};
-use sprawl_io::call::Ended;
+use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::{IDENTITY_FILE, Name};
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::start::{Cluster, Options, start};
 
+use super::observer::{ClusterObserver, NodeTrace};
 use super::plan::ClusterPlan;
-use super::trap::Trap;
-use super::watch::{NodeTrace, Watch};
-use crate::env::clock::{SimClock, WallError};
-use crate::env::disk::{Moment, Platters, SimDisk};
-use crate::env::net::Net;
-use crate::env::object_store::Bucket;
-use crate::event_log::Stand;
-use crate::invariants::{Exit, Verdict};
-use crate::plan::{DUE_KEPT, Draw};
-use crate::trace::Witnesses;
+use super::sync_trigger::SyncTrigger;
+use crate::env::clock::{SimClock, WallClockOffset};
+use crate::env::disk::{DurableState, SimDisk, WriteStage};
+use crate::env::net::SimNetwork;
+use crate::env::object_store::SimObjectStore;
+use crate::event_log::MachineStatus;
+use crate::invariants::{DiskDefect, ProcessExit};
+use crate::plan::{RETENTION_AFTER_DUE, SimRng};
+use crate::trace::SharedObserver;
 
 /// The peer port.
 const PORT: u16 = 7_946;
@@ -38,20 +38,20 @@ const HTTP_PORT: u16 = 9_070;
 
 /// Base RNG streams. Each machine adds its number.
 #[repr(u64)]
-enum Purpose {
+enum RngStream {
     Machine = 20_000,
     Drift = 21_000,
 }
 
 /// The state of a machine, which decides whether a fault may target it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum MachineState {
     /// Not started yet.
     New,
     /// Running, as far as the simulator knows.
     Up,
     /// Down or paused because of a fault.
-    Struck,
+    Faulted,
     /// Removed from the cluster.
     Gone,
 }
@@ -73,95 +73,95 @@ pub(super) struct Machine {
     /// The number in its node's name. Differs from `number` if the disk was cloned.
     name: usize,
     plan: Arc<ClusterPlan>,
-    pub(super) net: Net,
-    bucket: Option<Bucket>,
-    pub(super) watch: Watch,
+    pub(super) net: SimNetwork,
+    object_store: Option<SimObjectStore>,
+    pub(super) observer: ClusterObserver,
     began: tokio::time::Instant,
     /// The trigger that cuts its power before a sync.
-    pub(super) trap: Trap,
-    wall_error: WallError,
+    pub(super) sync_trigger: SyncTrigger,
+    wall_error: WallClockOffset,
     /// Whether it has no seeds and bootstraps its own cluster.
-    founds: bool,
+    bootstraps: bool,
     inner: Arc<Mutex<Inner>>,
 }
 
 struct Inner {
-    standing: Standing,
+    state: MachineState,
     id: Option<madsim::task::NodeId>,
     disk: SimDisk,
     /// The contents of the disk when the latest process started.
-    before: Platters,
+    disk_at_boot: DurableState,
     /// Whether it was the only voter at that boot. A rollback would then rewrite the cluster's
     /// history, like rolling back most disks of a larger cluster.
-    was_alone: bool,
-    dice: Draw,
+    was_sole_voter: bool,
+    rng: SimRng,
     handle: Option<NodeHandle>,
     exit: Option<String>,
     /// Set if the node must refuse to run from this disk.
-    condemned: Option<Verdict>,
+    disk_defect: Option<DiskDefect>,
     /// Whether the node was asked to decommission.
-    leaves: bool,
+    decommissioning: bool,
     /// Whether the process was asked to shut down, and no new one has started.
-    ends: bool,
+    shutting_down: bool,
     /// Whether the running process, and the next one to start, use an older version.
     old: (bool, bool),
     /// Number of starts, kills, exits, pauses and resumes.
-    touched: u64,
+    disruptions: u64,
 }
 
 impl Machine {
     pub(super) fn new(
         number: usize,
         plan: &Arc<ClusterPlan>,
-        (net, bucket, watch): (&Net, &Option<Bucket>, &Watch),
+        (net, object_store, observer): (&SimNetwork, &Option<SimObjectStore>, &ClusterObserver),
         began: tokio::time::Instant,
     ) -> Self {
-        let mut dice = Draw::new(plan.seed, Purpose::Machine as u64 + number as u64);
-        let trap = Trap::default();
-        let disk = empty(plan, &mut dice, (watch.of(number), trap.clone()));
+        let mut rng = SimRng::new(plan.seed, RngStream::Machine as u64 + number as u64);
+        let sync_trigger = SyncTrigger::default();
+        let disk = empty_disk(plan, &mut rng, (observer.for_machine(number), sync_trigger.clone()));
         let inner = Inner {
-            standing: Standing::New,
+            state: MachineState::New,
             id: None,
             disk,
-            before: Platters::default(),
-            was_alone: false,
-            dice,
+            disk_at_boot: DurableState::default(),
+            was_sole_voter: false,
+            rng,
             handle: None,
             exit: None,
-            condemned: None,
-            leaves: false,
-            ends: false,
+            disk_defect: None,
+            decommissioning: false,
+            shutting_down: false,
             old: (false, plan.upgrades_ms.len() > number),
-            touched: 0,
+            disruptions: 0,
         };
         Self {
             number,
             name: number,
             plan: plan.clone(),
             net: net.clone(),
-            bucket: bucket.clone(),
-            watch: watch.clone(),
+            object_store: object_store.clone(),
+            observer: observer.clone(),
             began,
-            trap,
+            sync_trigger,
             wall_error: Arc::new(AtomicI64::new(0)),
-            founds: false,
+            bootstraps: false,
             inner: Arc::new(Mutex::new(inner)),
         }
     }
 
     /// Makes the machine bootstrap its own cluster instead of contacting seeds.
-    pub(super) fn founds(self) -> Self {
-        Self { founds: true, ..self }
+    pub(super) fn bootstrapping(self) -> Self {
+        Self { bootstraps: true, ..self }
     }
 
     /// Returns a new machine with a clone of this machine's disk, taken while it runs.
-    pub(super) fn copied(&self, number: usize) -> Self {
-        let around = (&self.net, &self.bucket, &self.watch);
-        let mut copy = Self::new(number, &self.plan, around, self.began);
+    pub(super) fn with_cloned_disk(&self, number: usize) -> Self {
+        let env = (&self.net, &self.object_store, &self.observer);
+        let mut copy = Self::new(number, &self.plan, env, self.began);
         copy.name = self.name;
         let image = self.lock().disk.image();
         copy.lock().disk.restore(image);
-        self.watch.haunts(number);
+        self.observer.ignore(number);
         copy
     }
 
@@ -169,12 +169,12 @@ impl Machine {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn standing(&self) -> Standing {
-        self.lock().standing
+    pub(super) fn state(&self) -> MachineState {
+        self.lock().state
     }
 
-    pub(super) fn stands(&self, standing: Standing) {
-        self.lock().standing = standing;
+    pub(super) fn set_state(&self, state: MachineState) {
+        self.lock().state = state;
     }
 
     /// Returns the running node, if any.
@@ -188,8 +188,8 @@ impl Machine {
     }
 
     /// Returns the replica that a restart would recover, if the start of its log has been trimmed.
-    pub(super) fn cut_partition(&self, partition: PartitionId) -> Option<Arc<Replica>> {
-        self.lock().disk.cut_partition(partition)
+    pub(super) fn trimmed_replica(&self, partition: PartitionId) -> Option<Arc<Replica>> {
+        self.lock().disk.trimmed_replica(partition)
     }
 
     /// Returns the disk, for direct inspection and fault injection.
@@ -208,12 +208,12 @@ impl Machine {
     }
 
     /// Returns the number of snapshots installed on the disk.
-    pub(super) fn installed(&self) -> u64 {
-        self.lock().disk.installed()
+    pub(super) fn snapshots_installed(&self) -> u64 {
+        self.lock().disk.snapshots_installed()
     }
 
-    pub(super) fn touched(&self) -> u64 {
-        self.lock().touched
+    pub(super) fn disruptions(&self) -> u64 {
+        self.lock().disruptions
     }
 
     pub(super) fn id(&self) -> Option<madsim::task::NodeId> {
@@ -221,23 +221,23 @@ impl Machine {
     }
 
     /// Returns why the process exited on its own, if it did. Cleared by the next kill or start.
-    pub(super) fn exit(&self) -> Option<Exit> {
+    pub(super) fn exit(&self) -> Option<ProcessExit> {
         let inner = self.lock();
-        let (reason, leaves, is_old) = (inner.exit.clone()?, inner.leaves, inner.old.0);
-        Some(Exit { machine: self.number, reason, leaves, is_old })
+        let (reason, leaves, is_old) = (inner.exit.clone()?, inner.decommissioning, inner.old.0);
+        Some(ProcessExit { machine: self.number, reason, decommissioning: leaves, is_old })
     }
 
     /// Starts or restarts the process.
     pub(super) fn start(&self) {
-        self.watch.process(self.number, Stand::Starts, "starts");
+        self.observer.log_process(self.number, MachineStatus::Starting, "starts");
         let id = {
             let mut inner = self.lock();
-            inner.standing = Standing::Up;
-            (inner.exit, inner.ends) = (None, false);
+            inner.state = MachineState::Up;
+            (inner.exit, inner.shutting_down) = (None, false);
             inner.old.0 = inner.old.1;
-            inner.touched += 1;
-            inner.before = inner.disk.image();
-            inner.was_alone = self.watch.is_alone(self.number);
+            inner.disruptions += 1;
+            inner.disk_at_boot = inner.disk.image();
+            inner.was_sole_voter = self.observer.is_sole_voter(self.number);
             inner.id
         };
         if let Some(id) = id {
@@ -248,7 +248,7 @@ impl Machine {
             .create_node()
             .name(format!("node-{}", self.number))
             .ip(ip(self.number))
-            .init(move || process.clone().live())
+            .init(move || process.clone().run_process())
             .build();
         self.lock().id = Some(node.id());
     }
@@ -258,36 +258,39 @@ impl Machine {
         if power {
             self.net.lose_power(self.address());
         }
-        let (stand, what) =
-            if power { (Stand::Dark, "loses power") } else { (Stand::Ended, "is killed") };
-        self.watch.process(self.number, stand, what);
+        let (stand, what) = if power {
+            (MachineStatus::PoweredOff, "loses power")
+        } else {
+            (MachineStatus::Stopped, "is killed")
+        };
+        self.observer.log_process(self.number, stand, what);
         let (id, disk) = {
             let mut inner = self.lock();
             (inner.handle, inner.exit) = (None, None);
-            inner.touched += 1;
+            inner.disruptions += 1;
             (inner.id, inner.disk.clone())
         };
         if let Some(id) = id {
             Handle::current().kill(id);
         }
-        disk.abandon(power);
+        disk.crash(power);
     }
 
     /// Kills the process, and starts it again after `down`.
     pub(super) fn restart(&self, power: bool, down: Duration) {
-        self.stands(Standing::Struck);
+        self.set_state(MachineState::Faulted);
         self.kill(power);
         self.start_after(down);
     }
 
     /// Shuts the process down, and starts it again `down` after it has exited.
     pub(super) fn stop(&self, down: Duration) {
-        self.stands(Standing::Struck);
+        self.set_state(MachineState::Faulted);
         let machine = self.clone();
         tokio::spawn(async move {
-            machine.end().await;
+            machine.shut_down().await;
             // Healing may have restarted it already.
-            if machine.standing() == Standing::Struck {
+            if machine.state() == MachineState::Faulted {
                 machine.kill(false);
                 machine.start_after(down);
             }
@@ -295,9 +298,13 @@ impl Machine {
     }
 
     /// Requests a controlled shutdown, and waits for it to finish.
-    pub(super) async fn end(&self) {
-        self.watch.process(self.number, Stand::Ends, "begins a controlled shutdown");
-        self.lock().ends = true;
+    pub(super) async fn shut_down(&self) {
+        self.observer.log_process(
+            self.number,
+            MachineStatus::ShuttingDown,
+            "begins a controlled shutdown",
+        );
+        self.lock().shutting_down = true;
         if let Some(node) = self.handle() {
             node.shutdown().await;
         }
@@ -308,7 +315,7 @@ impl Machine {
         tokio::spawn(async move {
             tokio::time::sleep(down).await;
             // Healing may have started it.
-            if machine.standing() == Standing::Struck {
+            if machine.state() == MachineState::Faulted {
                 machine.start();
             }
         });
@@ -317,38 +324,38 @@ impl Machine {
     /// Replaces the disk by an empty one. The process must be dead.
     pub(super) fn wipe(&self) {
         let mut inner = self.lock();
-        let mut dice = inner.dice.clone();
-        let witnesses = (self.watch.of(self.number), self.trap.clone());
-        inner.disk = empty(&self.plan, &mut dice, witnesses);
-        (inner.dice, inner.condemned) = (dice, None);
+        let mut rng = inner.rng.clone();
+        let observers = (self.observer.for_machine(self.number), self.sync_trigger.clone());
+        inner.disk = empty_disk(&self.plan, &mut rng, observers);
+        (inner.rng, inner.disk_defect) = (rng, None);
         drop(inner);
-        self.watch.wiped(self.number);
+        self.observer.on_wipe(self.number);
     }
 
     /// Flips a bit of the metadata on the disk, and returns which item was hit. The process must be
     /// dead, and the next one must detect the corruption.
-    pub(super) fn spoil(&self, draw: u64) -> Option<String> {
+    pub(super) fn corrupt_metadata(&self, draw: u64) -> Option<String> {
         let mut inner = self.lock();
-        let what = inner.disk.spoil(draw)?;
-        inner.condemned = Some(Verdict::DAMAGED);
+        let what = inner.disk.corrupt_metadata(draw)?;
+        inner.disk_defect = Some(DiskDefect::CORRUPT_METADATA);
         Some(what)
     }
 
     /// Deletes the identity file. The process must be dead, and the next one must detect the loss.
-    pub(super) fn forgets_itself(&self) {
+    pub(super) fn delete_identity(&self) {
         let mut inner = self.lock();
         inner.disk.remove_file(IDENTITY_FILE);
-        inner.condemned = Some(Verdict::NAMELESS);
+        inner.disk_defect = Some(DiskDefect::NO_IDENTITY);
     }
 
     /// Returns the current disk and boot if the cluster would detect a rollback: this boot is
     /// registered, there was an earlier one, and the node was not the only voter then.
-    pub(super) fn can_be_rolled_back(&self) -> Option<(DiskId, Boot)> {
+    pub(super) fn rollback_candidate(&self) -> Option<(DiskId, Boot)> {
         let inner = self.lock();
         let node = inner.handle.as_ref()?;
         let identity = node.identity();
         let registered = node.view().has_registered(identity.disk, identity.boot);
-        let can = registered && !inner.before.are_new() && !inner.was_alone;
+        let can = registered && !inner.disk_at_boot.is_new() && !inner.was_sole_voter;
         can.then_some((identity.disk, identity.boot))
     }
 
@@ -356,23 +363,23 @@ impl Machine {
     /// cluster must reject the next one.
     pub(super) fn roll_back(&self) {
         let mut inner = self.lock();
-        inner.disk.restore(inner.before.clone());
-        inner.condemned = Some(Verdict::OUTDATED);
+        inner.disk.restore(inner.disk_at_boot.clone());
+        inner.disk_defect = Some(DiskDefect::ROLLED_BACK);
         drop(inner);
-        self.watch.haunts(self.number);
+        self.observer.ignore(self.number);
     }
 
     /// Whether the disk was rolled back and the cluster has not rejected it yet.
-    pub(super) fn is_outdated(&self) -> bool {
-        self.condemned() == Some(Verdict::OUTDATED)
+    pub(super) fn is_rolled_back(&self) -> bool {
+        self.disk_defect() == Some(DiskDefect::ROLLED_BACK)
     }
 
-    pub(super) fn is_told_to_leave(&self) {
-        self.lock().leaves = true;
+    pub(super) fn mark_decommissioning(&self) {
+        self.lock().decommissioning = true;
     }
 
     /// Makes every later process run the current version.
-    pub(super) fn upgrades(&self) {
+    pub(super) fn upgrade(&self) {
         self.lock().old.1 = false;
     }
 
@@ -381,24 +388,24 @@ impl Machine {
         self.lock().old.0
     }
 
-    pub(super) fn leaves(&self) -> bool {
-        self.lock().leaves
+    pub(super) fn is_decommissioning(&self) -> bool {
+        self.lock().decommissioning
     }
 
     /// Whether the node is shutting down or being decommissioned, and so asks to leave its ISRs.
-    pub(super) fn says_farewell(&self) -> bool {
+    pub(super) fn is_stopping(&self) -> bool {
         let inner = self.lock();
-        inner.leaves || inner.ends
+        inner.decommissioning || inner.shutting_down
     }
 
     /// Returns the reason why no node may run from the disk, if any.
-    pub(super) fn condemned(&self) -> Option<Verdict> {
-        self.lock().condemned
+    pub(super) fn disk_defect(&self) -> Option<DiskDefect> {
+        self.lock().disk_defect
     }
 
     pub(super) fn pause(&self, on: bool) {
-        self.lock().touched += 1;
-        self.watch.stands_still(self.number, on);
+        self.lock().disruptions += 1;
+        self.observer.log_pause(self.number, on);
         match self.id() {
             Some(id) if on => Handle::current().pause(id),
             Some(id) => Handle::current().resume(id),
@@ -406,7 +413,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn jump(&self, by_ms: i64) {
+    pub(super) fn jump_clock(&self, by_ms: i64) {
         self.wall_error.fetch_add(by_ms, Ordering::Relaxed);
     }
 
@@ -419,8 +426,8 @@ impl Machine {
     /// Returns how fast the machine's clocks run, in parts per million.
     fn drift(&self) -> i64 {
         let most = self.plan.drift_ppm;
-        let mut dice = Draw::new(self.plan.seed, Purpose::Drift as u64 + self.number as u64);
-        dice.range(0, 2 * most) as i64 - most as i64
+        let mut rng = SimRng::new(self.plan.seed, RngStream::Drift as u64 + self.number as u64);
+        rng.range(0, 2 * most) as i64 - most as i64
     }
 
     /// The current addresses of the initial machines, and of every machine that has moved.
@@ -429,22 +436,22 @@ impl Machine {
         initial.chain(self.net.changed_addresses()).map(|seed| (seed, PORT).into()).collect()
     }
 
-    async fn live(self) {
+    async fn run_process(self) {
         let reason = self.serve().await;
-        self.watch.process(self.number, Stand::Ended, &reason);
+        self.observer.log_process(self.number, MachineStatus::Stopped, &reason);
         {
             let mut inner = self.lock();
             (inner.handle, inner.exit) = (None, Some(reason));
-            inner.touched += 1;
+            inner.disruptions += 1;
         }
         // The world kills the remaining tasks of the process.
         std::future::pending::<()>().await;
     }
 
     async fn serve(&self) -> String {
-        let clock = SimClock::start(self.began, self.wall_error.clone()).drifting(self.drift());
+        let clock = SimClock::start(self.began, self.wall_error.clone()).with_drift(self.drift());
         let address: SocketAddr = (self.address(), PORT).into();
-        let seeds = if self.founds { BTreeSet::new() } else { self.seeds() };
+        let seeds = if self.bootstraps { BTreeSet::new() } else { self.seeds() };
         let alone = Cluster::alone(address, (address.ip(), HTTP_PORT).into());
         // Each earlier level is the starting point of some upgrades.
         let old_level = 1 + (self.plan.seed % u64::from(FEATURE_LEVEL - 1)) as u32;
@@ -459,7 +466,7 @@ impl Machine {
         let name = Name::Given(self.name());
         let (disk, entropy) = {
             let mut inner = self.lock();
-            let entropy = inner.dice.bytes(32).try_into().expect("32 bytes were sampled");
+            let entropy = inner.rng.bytes(32).try_into().expect("32 bytes were sampled");
             (inner.disk.clone(), entropy)
         };
         let plan = &self.plan;
@@ -469,34 +476,39 @@ impl Machine {
             newest_first_bytes: plan.newest_first_bytes,
             older_bytes: plan.older_bytes,
             older_rate: NonZeroU64::new(plan.older_rate),
-            due_kept: DUE_KEPT,
+            due_kept: RETENTION_AFTER_DUE,
             ..ShardOptions::default()
         };
-        let archive = self.bucket.as_ref().map(Bucket::archive);
+        let archive = self.object_store.as_ref().map(SimObjectStore::archive);
         let options = Options { name, shards: 1, cluster, budget, archive, entropy };
-        let sockets = self.net.bind(address).expect("the previous process has released the address");
-        let trace: Witnesses = Arc::new(self.watch.of(self.number));
+        let sockets =
+            self.net.bind(address).expect("the previous process has released the address");
+        let trace: SharedObserver = Arc::new(self.observer.for_machine(self.number));
         let node = match start(disk, clock, trace, sockets, options).await {
             Ok(node) => node,
             Err(error) => return format!("it does not start: {error}"),
         };
         self.lock().handle = Some(node.clone());
         match node.ended().await {
-            Ended::Shutdown => "shut down".to_owned(),
-            Ended::DiskFailed(reason) => format!("the disk failed: {reason}"),
-            Ended::Halted(reason) => format!("halted: {reason}"),
+            ExitReason::Shutdown => "shut down".to_owned(),
+            ExitReason::DiskFailed(reason) => format!("the disk failed: {reason}"),
+            ExitReason::Halted(reason) => format!("halted: {reason}"),
         }
     }
 }
 
-fn empty(plan: &ClusterPlan, dice: &mut Draw, (watch, trap): (NodeTrace, Trap)) -> SimDisk {
-    let own = Draw::new(plan.seed, dice.range(1 << 20, 1 << 40));
-    let disk = SimDisk::new(plan.disk.clone(), own, watch.findings()).one_of_many();
-    disk.witnessed(move |moment, step| match moment {
-        Moment::Written => {
-            watch.written(step);
-            trap.written(watch.machine, step);
+fn empty_disk(
+    plan: &ClusterPlan,
+    rng: &mut SimRng,
+    (observer, sync_trigger): (NodeTrace, SyncTrigger),
+) -> SimDisk {
+    let own = SimRng::new(plan.seed, rng.range(1 << 20, 1 << 40));
+    let disk = SimDisk::new(plan.disk.clone(), own, observer.findings()).replicated();
+    disk.with_observer(move |moment, step| match moment {
+        WriteStage::Written => {
+            observer.on_write(step);
+            sync_trigger.on_write(observer.machine, step);
         }
-        Moment::Synced => watch.synced(step),
+        WriteStage::Synced => observer.on_sync(step),
     })
 }

@@ -4,22 +4,22 @@
 //! The behaviour of a node on its own is tested in the single-node world.
 
 mod addresses;
-mod ambush;
-mod clients;
-mod crowd;
+mod endpoints;
 mod event;
 mod faults;
-mod judgement;
+mod final_checks;
 mod links;
 mod machine;
-mod mail;
+mod mass_failure;
+mod messaging;
+mod metadata_clients;
+mod observer;
+mod phase_trigger;
 mod plan;
 mod replicas;
 mod short;
 mod subscribers;
-mod third;
-mod trap;
-mod watch;
+mod sync_trigger;
 mod workload;
 mod world;
 
@@ -33,16 +33,16 @@ use sprawl_core::testing::raft_model::RaftCounts;
 #[cfg(zoo)]
 pub(crate) use event::CLASSES;
 pub(crate) use event::classes;
-use mail::Counts;
+pub(crate) use mass_failure::{MassFailurePlan, MassFailureStats, Scenario, Survivors};
+use messaging::SubscriberCounts;
+use observer::ClusterObserver;
 pub(crate) use plan::{CHAOS_MS, ClusterPlan};
-pub(crate) use third::{Class, Scenario, Third, ThirdPlan};
-use watch::Watch;
 use world::World;
 
-use crate::coverage::Reached;
-use crate::event_log::Chronicle;
+use crate::coverage::CoverageCounts;
+use crate::event_log::EventLog;
 use crate::invariants::Findings;
-use crate::trace::Watch as Seen;
+use crate::trace::RunOptions as Seen;
 
 /// The result and statistics of a cluster run.
 #[derive(Clone, Debug, Default)]
@@ -61,23 +61,23 @@ pub(crate) struct Outcome {
     /// Messages acknowledged before the faults were healed.
     pub(crate) stored_before_healing: u64,
     /// Metadata changes that were acknowledged, and those with an unknown outcome.
-    pub(crate) agreed: u64,
-    pub(crate) unknown: u64,
+    pub(crate) changes_committed: u64,
+    pub(crate) changes_unknown: u64,
     /// Messages acknowledged, read back, and lost together with all their replicas.
-    pub(crate) mail: (u64, u64, u64),
+    pub(crate) messages: (u64, u64, u64),
     /// Messages read while the workload was running.
     pub(crate) observed: u64,
     /// Partitions restored from the object store after the loss of all nodes.
     pub(crate) restored: u64,
     /// Snapshots installed on replicas, and acknowledged messages removed by retention.
-    pub(crate) installed: u64,
+    pub(crate) snapshots_installed: u64,
     pub(crate) removed: u64,
     /// Messages acknowledged before they were synced, and lost when all their replicas crashed.
-    pub(crate) forgotten: u64,
+    pub(crate) lost_unsynced: u64,
     /// How often each message feature was exercised.
     pub(crate) features: Vec<(&'static str, u64)>,
     /// Delivery statistics of all subscriptions.
-    pub(crate) subscribers: Counts,
+    pub(crate) subscribers: SubscriberCounts,
     /// Replicas and leaderships moved between live nodes, and replicas that joined an ISR while
     /// still backfilling.
     pub(crate) moved: (u64, u64, u64),
@@ -91,34 +91,34 @@ pub(crate) struct Outcome {
     pub(crate) has_faults: bool,
     /// Faults injected, by class, and the number rejected by the fault budget.
     pub(crate) faults: BTreeMap<&'static str, u64>,
-    pub(crate) forbidden: u64,
+    pub(crate) faults_rejected: u64,
     /// The protocol phases that the faults coincided with.
-    pub(crate) reached: Reached,
+    pub(crate) reached: CoverageCounts,
     /// Whether a node had not registered its new address when the faults healed.
     pub(crate) healed_while_moving: bool,
     /// Time from healing until the metadata Raft group had a leader, and until all nodes converged.
-    pub(crate) led_after: Duration,
-    pub(crate) settled_after: Duration,
+    pub(crate) leader_after: Duration,
+    pub(crate) converged_after: Duration,
     /// Time from healing until every topic accepted a message.
     pub(crate) writable_after: Duration,
     /// Time until a new metadata leader was elected after the leader of a healthy cluster was
     /// killed.
-    pub(crate) led_again_after: Option<Duration>,
+    pub(crate) reelected_after: Option<Duration>,
 }
 
 impl Outcome {
     /// Whether the run proves nothing. A passing run must read back at least one message per topic.
     pub(crate) fn is_vacuous(&self) -> bool {
-        self.violations.is_empty() && self.mail.1 < mail::TOPICS
+        self.violations.is_empty() && self.messages.1 < messaging::TOPICS
     }
 }
 
 /// Runs a world on its own madsim node, and kills that node afterwards. Otherwise a pending task
 /// and the runtime would keep each other alive, and neither would be freed.
-async fn contained<T: Send + 'static>(world: impl Future<Output = T> + Send + 'static) -> T {
-    let place = Handle::current().create_node().name("world").build();
-    let outcome = place.spawn(world).await.expect("the world's task is not cancelled");
-    Handle::current().kill(place.id());
+async fn run_on_own_node<T: Send + 'static>(world: impl Future<Output = T> + Send + 'static) -> T {
+    let node = Handle::current().create_node().name("world").build();
+    let outcome = node.spawn(world).await.expect("the world's task is not cancelled");
+    Handle::current().kill(node.id());
     // Killed tasks are dropped only when the scheduler next runs them.
     tokio::time::sleep(Duration::from_millis(1)).await;
     outcome
@@ -128,43 +128,44 @@ async fn contained<T: Send + 'static>(world: impl Future<Output = T> + Send + 's
 pub(crate) fn run(plan: &ClusterPlan, watch: Seen) -> Outcome {
     let (plan, until) = (plan.clone(), watch.until);
     simulate(plan.seed, watch, |findings, watch| async move {
-        (World::live(plan, findings, watch, until).await, ())
+        (World::run(plan, findings, watch, until).await, ())
     })
     .0
 }
 
 /// Runs a mass-failure plan on this thread, including the final checks.
-pub(crate) fn run_third(plan: &ThirdPlan, watch: Seen) -> (Outcome, Third) {
+pub(crate) fn run_mass_failure(plan: &MassFailurePlan, watch: Seen) -> (Outcome, MassFailureStats) {
     let (plan, seed) = (plan.clone(), plan.cluster.seed);
-    let live = |findings, watch| third::live_through(plan, findings, watch);
-    simulate(seed, watch, live)
+    let run_world = |findings, watch| mass_failure::run(plan, findings, watch);
+    simulate(seed, watch, run_world)
 }
 
 /// Runs a world from a seed. A panic is reported as `NoPanic`, with default statistics.
 fn simulate<T, F>(
     seed: u64,
-    Seen { log, story, ticks, until, .. }: Seen,
-    live: impl FnOnce(Findings, Watch) -> F,
+    Seen { log, timeline, hashes: ticks, until, .. }: Seen,
+    run_world: impl FnOnce(Findings, ClusterObserver) -> F,
 ) -> (Outcome, T)
 where
     T: Default + Send + 'static,
     F: Future<Output = (Outcome, T)> + Send + 'static,
 {
-    let findings = Findings::telling(story.clone());
-    let watch = Watch::new(findings.clone(), Chronicle::new(log, until, ticks), story);
+    let findings = Findings::with_timeline(timeline.clone());
+    let watch = ClusterObserver::new(findings.clone(), EventLog::new(log, until, ticks), timeline);
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     let ran = catch_unwind(AssertUnwindSafe(|| {
-        runtime.block_on(contained(live(findings.clone(), watch.clone())))
+        runtime.block_on(run_on_own_node(run_world(findings.clone(), watch.clone())))
     }));
     let (mut outcome, seen) = ran.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
+        let text =
+            text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
         findings.violated("NoPanic", text.to_owned());
         Default::default()
     });
     (outcome.chain, outcome.events) = watch.chain();
     (outcome.raft, outcome.compared) = watch.counts();
-    outcome.reached = watch.reached();
+    outcome.reached = watch.coverage();
     outcome.violations = findings.violations();
     (outcome, seen)
 }
@@ -174,21 +175,24 @@ mod tests {
     use super::event::Event;
     use super::plan::ClusterFault;
     use super::*;
-    use crate::worlds::apart;
+    use crate::worlds::on_new_thread;
 
     /// If the wiped node was the metadata leader, its seeds forward its first registration to its
     /// previous, dead identity.
     #[test]
-    fn a_node_with_a_new_disk_is_back_soon_though_it_led() {
+    fn wiped_metadata_leader_rejoins_quickly() {
         let outcomes = [0, 1, 2].map(|node| {
             let calm = ClusterPlan::of_seed(1, Some(3), true);
             let mut plan = calm.healed_after(Duration::from_secs(10));
             let what = Event::Wipe { node, down_ms: 10 };
             plan.faults.push(ClusterFault { at_ms: 9_990, what });
-            apart(|| run(&plan, Seen::none()))
+            on_new_thread(|| run(&plan, Seen::quiet()))
         });
-        assert!(outcomes.iter().any(|outcome| !outcome.led_after.is_zero()), "one of the wiped nodes was the leader");
-        for Outcome { violations, settled_after, .. } in outcomes {
+        assert!(
+            outcomes.iter().any(|outcome| !outcome.leader_after.is_zero()),
+            "one of the wiped nodes was the leader"
+        );
+        for Outcome { violations, converged_after: settled_after, .. } in outcomes {
             assert_eq!(violations, BTreeMap::new());
             assert!(settled_after < Duration::from_secs(4), "rejoined after {settled_after:?}");
         }

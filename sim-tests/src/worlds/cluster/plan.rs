@@ -6,18 +6,18 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::event::{CLASSES, Event};
-use super::mail::TOPICS;
+use super::messaging::TOPICS;
 use super::subscribers::ClusterSubscriber;
 use super::workload::Workload;
 use super::{subscribers, workload};
-use crate::plan::{BucketPlan, DiskPace, Draw, Parts, schedule};
+use crate::plan::{DiskLatency, ObjectStorePlan, ShrinkableParts, SimRng, schedule};
 
 /// The plan format version. Plans of other versions are rejected.
 const VERSION: u32 = 12;
 /// Choices for the retained size above which a new replica gets a snapshot and backfills the rest.
 pub(super) const NEWEST_FIRST_BYTES: [u64; 3] = [0, 2_000, 4 << 20];
 /// Default size of a backfill request, in bytes.
-pub(super) const OLDER_BYTES: u64 = 1 << 20;
+pub(super) const BACKFILL_BYTES: u64 = 1 << 20;
 
 /// Duration of the fault phase and the workload.
 pub(crate) const CHAOS_MS: u64 = 40_000;
@@ -37,7 +37,7 @@ pub(super) const CACHE_BYTES: usize = 64 << 20;
 
 /// The RNG streams of a plan.
 #[repr(u64)]
-enum Purpose {
+enum RngStream {
     Nodes = 10_000,
     Net = 10_001,
     Disk = 10_002,
@@ -74,10 +74,10 @@ pub(crate) struct ClusterPlan {
     /// Backfill rate limit in bytes per second; 0 means unlimited.
     pub(crate) older_rate: u64,
     pub(crate) link: LinkPlan,
-    pub(crate) disk: DiskPace,
+    pub(crate) disk: DiskLatency,
     /// The object store, if the cluster has one.
     #[serde(default)]
-    pub(crate) bucket: Option<BucketPlan>,
+    pub(crate) bucket: Option<ObjectStorePlan>,
     /// Maximum clock drift of a machine, fast or slow, in parts per million.
     pub(crate) drift_ppm: u64,
     /// Time at which each initial node is upgraded from an older version. Nodes without an entry
@@ -132,18 +132,18 @@ impl ClusterPlan {
     /// Returns the plan of a seed. `nodes` overrides the initial cluster size, and `calm` leaves
     /// all faults out.
     pub(crate) fn of_seed(seed: u64, nodes: Option<u32>, calm: bool) -> Self {
-        let mut dice = Draw::new(seed, Purpose::Nodes as u64);
-        let drawn = dice.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 9, 12, 15]);
-        let nodes = nodes.unwrap_or(drawn);
-        let within = dice.pick(&[1, 500, 5_000]);
-        let starts_ms = (0..nodes).map(|_| dice.range(0, within)).collect();
-        let zones = dice.pick(&[1, 1, 3]);
-        let snapshot_entries = dice.pick(&[8, 16, 64, 4_096]);
-        let mut work = Draw::new(seed, Purpose::Work as u64);
-        let mut knobs = Draw::new(seed, Purpose::Knobs as u64);
-        let mut age = Draw::new(seed, Purpose::Age as u64);
-        let mut clocks = Draw::new(seed, Purpose::Clocks as u64);
-        let mut versions = Draw::new(seed, Purpose::Versions as u64);
+        let mut rng = SimRng::new(seed, RngStream::Nodes as u64);
+        let sampled = rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 9, 12, 15]);
+        let nodes = nodes.unwrap_or(sampled);
+        let within = rng.pick(&[1, 500, 5_000]);
+        let starts_ms = (0..nodes).map(|_| rng.range(0, within)).collect();
+        let zones = rng.pick(&[1, 1, 3]);
+        let snapshot_entries = rng.pick(&[8, 16, 64, 4_096]);
+        let mut work = SimRng::new(seed, RngStream::Work as u64);
+        let mut knobs = SimRng::new(seed, RngStream::Knobs as u64);
+        let mut age = SimRng::new(seed, RngStream::Age as u64);
+        let mut clocks = SimRng::new(seed, RngStream::Clocks as u64);
+        let mut versions = SimRng::new(seed, RngStream::Versions as u64);
         let old = if !calm && versions.percent(UPGRADES_PERCENT) { nodes } else { 0 };
         let mut plan = Self {
             version: VERSION,
@@ -154,13 +154,13 @@ impl ClusterPlan {
             cache_bytes: knobs.pick(&[1, 1_000, CACHE_BYTES, CACHE_BYTES]),
             checkpoint_entries: knobs.pick(&[1, 10, 4_096, 4_096]),
             newest_first_bytes: knobs.pick(&NEWEST_FIRST_BYTES),
-            older_bytes: knobs.pick(&[1, 1, 1_000, OLDER_BYTES]) as u32,
+            older_bytes: knobs.pick(&[1, 1, 1_000, BACKFILL_BYTES]) as u32,
             older_rate: knobs.pick(&[0, 0, 20_000]),
-            link: link(&mut Draw::new(seed, Purpose::Net as u64), calm),
-            disk: pace(&mut Draw::new(seed, Purpose::Disk as u64)),
+            link: link(&mut SimRng::new(seed, RngStream::Net as u64), calm),
+            disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
             bucket: {
-                let mut dice = Draw::new(seed, Purpose::Bucket as u64);
-                BucketPlan::draw(&mut dice, calm, CHAOS_MS, KEEP_MS_MAX)
+                let mut rng = SimRng::new(seed, RngStream::Bucket as u64);
+                ObjectStorePlan::sample(&mut rng, calm, CHAOS_MS, KEEP_MS_MAX)
             },
             drift_ppm: if calm { 0 } else { clocks.pick(&[0, 0, 100, 10_000]) },
             upgrades_ms: (0..old).map(|_| versions.range(1_000, UPGRADED_MS)).collect(),
@@ -171,8 +171,8 @@ impl ClusterPlan {
             early: work.pick(&[0, 1, 3, 6]),
             alone: work.pick(&[0, 0, 1, 3]),
             packs: work.percent(12),
-            subscribers: subscribers::draw(
-                &mut Draw::new(seed, Purpose::Subscribers as u64),
+            subscribers: subscribers::sample(
+                &mut SimRng::new(seed, RngStream::Subscribers as u64),
                 TOPICS,
             ),
             workload: Workload::default(),
@@ -190,8 +190,8 @@ impl ClusterPlan {
     }
 
     /// Shortens the fault phase to at most the given duration, and drops the later faults.
-    pub(crate) fn healed_after(mut self, span: Duration) -> Self {
-        self.chaos_ms = self.chaos_ms.min(span.as_millis() as u64);
+    pub(crate) fn healed_after(mut self, duration: Duration) -> Self {
+        self.chaos_ms = self.chaos_ms.min(duration.as_millis() as u64);
         self.faults.retain(|fault| fault.at_ms < self.chaos_ms);
         self
     }
@@ -199,7 +199,7 @@ impl ClusterPlan {
 
 impl ClusterPlan {
     /// The parts of the plan that the shrinker may reduce.
-    pub(crate) const PARTS: Parts = Parts {
+    pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[("/faults", 0), ("/subscribers", 0), ("/starts_ms", 1), ("/upgrades_ms", 0)],
         options: &["/bucket", "/workload/pipeline"],
         numbers: &[
@@ -223,19 +223,23 @@ impl ClusterPlan {
     };
 
     /// Checks that this build can run the plan.
-    pub(crate) fn is_run(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), String> {
         match self.version {
-            VERSION if self.starts_ms.is_empty() => Err("starts_ms must list at least one node".to_owned()),
+            VERSION if self.starts_ms.is_empty() => {
+                Err("starts_ms must list at least one node".to_owned())
+            }
             VERSION => Ok(()),
-            other => Err(format!("the plan has version {other}, but this build supports only version {VERSION}")),
+            other => Err(format!(
+                "the plan has version {other}, but this build supports only version {VERSION}"
+            )),
         }
     }
 }
 
-fn link(dice: &mut Draw, calm: bool) -> LinkPlan {
-    let most = dice.log_range(500, 20_000);
-    let latency_us = (dice.log_range(50, most), most);
-    let mut knob = |some: &[u64]| if calm { 0 } else { dice.pick(some) };
+fn link(rng: &mut SimRng, calm: bool) -> LinkPlan {
+    let most = rng.log_range(500, 20_000);
+    let latency_us = (rng.log_range(50, most), most);
+    let mut knob = |some: &[u64]| if calm { 0 } else { rng.pick(some) };
     LinkPlan {
         latency_us,
         tail_permille: knob(&[0, 0, 5, 30]),
@@ -246,15 +250,15 @@ fn link(dice: &mut Draw, calm: bool) -> LinkPlan {
 }
 
 /// Samples the latencies of a disk.
-pub(super) fn pace(dice: &mut Draw) -> DiskPace {
-    let sync_us_min = dice.log_range(50, 5_000);
-    let sync_us_max = dice.log_range(sync_us_min, 40_000);
-    DiskPace { sync_us_min, sync_us_max, read_us_max: dice.log_range(50, 5_000) }
+pub(super) fn disk_latency(rng: &mut SimRng) -> DiskLatency {
+    let sync_us_min = rng.log_range(50, 5_000);
+    let sync_us_max = rng.log_range(sync_us_min, 40_000);
+    DiskLatency { sync_us_min, sync_us_max, read_us_max: rng.log_range(50, 5_000) }
 }
 
 fn faults(seed: u64) -> Vec<ClusterFault> {
     let times = (0, CHAOS_MS);
-    let faults = schedule(seed, Purpose::Faults as u64, &CLASSES, times);
+    let faults = schedule(seed, RngStream::Faults as u64, &CLASSES, times);
     faults.into_iter().map(|(at_ms, what)| ClusterFault { at_ms, what }).collect()
 }
 
@@ -264,12 +268,15 @@ mod tests {
     use crate::worlds::cluster::event::classes;
 
     #[test]
-    fn a_seed_is_one_plan_and_a_plan_survives_its_text() {
+    fn plan_is_deterministic_and_round_trips_through_json() {
         for seed in 0..200 {
             let plan = ClusterPlan::of_seed(seed, None, false);
             assert_eq!(plan, ClusterPlan::of_seed(seed, None, false));
             let text = serde_json::to_string(&plan).expect("a plan serializes");
-            assert_eq!(serde_json::from_str::<ClusterPlan>(&text).expect("a serialized plan parses"), plan);
+            assert_eq!(
+                serde_json::from_str::<ClusterPlan>(&text).expect("a serialized plan parses"),
+                plan
+            );
         }
     }
 

@@ -7,29 +7,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::status::PartitionStatus;
-use sprawl_core::cluster::metadata::Standing;
+use sprawl_core::cluster::metadata::IsrState;
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::handle::NodeHandle;
 
-use super::crowd::Crowd;
+use super::endpoints::Endpoints;
 use super::machine::Machine;
-use super::watch::Watch;
-use crate::invariants::{CommittedPrefixAgrees, Findings, Held};
+use super::observer::ClusterObserver;
+use crate::invariants::{CommittedPrefixAgrees, Findings, ReplicaOnDisk};
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A node that does not respond within this time is skipped until the next poll.
-const WAIT: Duration = Duration::from_millis(50);
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Tracks and checks what the replicas of a run have applied. Clones share the state.
 #[derive(Clone)]
-pub(super) struct Replicas {
+pub(super) struct ReplicaChecker {
     findings: Findings,
-    watch: Watch,
-    inner: Arc<Mutex<Applied>>,
+    observer: ClusterObserver,
+    inner: Arc<Mutex<AppliedState>>,
 }
 
 #[derive(Default)]
-struct Applied {
+struct AppliedState {
     chains: CommittedPrefixAgrees,
     /// The highest index of each partition that any replica has applied.
     committed: BTreeMap<PartitionId, EntryIndex>,
@@ -37,24 +37,24 @@ struct Applied {
     entries: BTreeMap<(PartitionId, EntryIndex), Bytes>,
 }
 
-impl Replicas {
-    pub(super) fn new(findings: Findings, watch: Watch) -> Self {
-        Self { findings, watch, inner: Arc::default() }
+impl ReplicaChecker {
+    pub(super) fn new(findings: Findings, observer: ClusterObserver) -> Self {
+        Self { findings, observer, inner: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Applied> {
+    fn lock(&self) -> MutexGuard<'_, AppliedState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Polls all machines until the run ends.
-    pub(super) async fn watch(self, crowd: Crowd) {
+    pub(super) async fn run(self, endpoints: Endpoints) {
         loop {
-            tokio::time::sleep(LOOK).await;
-            let machines = crowd.all();
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let machines = endpoints.all();
             for machine in &machines {
                 if let Some(node) = machine.handle() {
-                    self.look(machine.number, &node).await;
-                    self.note_entries(machine);
+                    self.poll_node(machine.number, &node).await;
+                    self.record_entries(machine);
                 }
             }
             self.check_disks(&machines);
@@ -67,30 +67,32 @@ impl Replicas {
     }
 
     /// Records and checks the commit index and hash chain of each replica on a node.
-    pub(super) async fn look(&self, machine: usize, node: &NodeHandle) {
-        let Ok(Some(shards)) = tokio::time::timeout(WAIT, node.describe()).await else { return };
+    pub(super) async fn poll_node(&self, machine: usize, node: &NodeHandle) {
+        let Ok(Some(shards)) = tokio::time::timeout(POLL_TIMEOUT, node.describe()).await else {
+            return;
+        };
         let mut applied = self.lock();
-        let Applied { chains, committed, .. } = &mut *applied;
+        let AppliedState { chains, committed, .. } = &mut *applied;
         for held in shards.iter().flat_map(|shard| &shard.partitions) {
             let PartitionStatus { partition, commit, chain, .. } = held;
             let known = committed.entry(*partition).or_default();
             *known = (*known).max(*commit);
-            chains.applied(machine, (*partition, *commit), *chain, &self.findings);
+            chains.on_applied(machine, (*partition, *commit), *chain, &self.findings);
         }
     }
 
     /// Copies the last committed entries from a machine's disk, if it was the first seen to apply
     /// them.
-    fn note_entries(&self, machine: &Machine) {
+    fn record_entries(&self, machine: &Machine) {
         let mut applied = self.lock();
-        let Applied { chains, committed, entries } = &mut *applied;
-        if machine.handle().is_none() || machine.condemned().is_some() {
+        let AppliedState { chains, committed, entries } = &mut *applied;
+        if machine.handle().is_none() || machine.disk_defect().is_some() {
             return;
         }
         for (&partition, &at) in &*committed {
             let is_first = chains.first_at((partition, at)) == Some(machine.number);
-            let is_as_written = !self.watch.is_harmed(machine.number, partition);
-            if is_first && is_as_written && !entries.contains_key(&(partition, at)) {
+            let is_intact = !self.observer.is_corrupt(machine.number, partition);
+            if is_first && is_intact && !entries.contains_key(&(partition, at)) {
                 let entry = machine.disk().entry(partition, at);
                 entry.into_iter().for_each(|entry| drop(entries.insert((partition, at), entry)));
             }
@@ -102,27 +104,27 @@ impl Replicas {
     /// The view is at least as new as any that a leader has committed under. Each ISR member that
     /// has not lost its data was therefore in every earlier ISR, or had caught up when it joined.
     fn check_disk(&self, machine: &Machine) {
-        let view = self.watch.newest();
-        let member = self.watch.member(machine.number);
+        let view = self.observer.newest_view();
+        let member = self.observer.raft_id(machine.number);
         let Some(disk) = member.and_then(|member| view.disk_of(member)) else { return };
         let applied = self.lock();
         for (&partition, &committed) in &applied.committed {
             let member = view.partitions.get(&partition).and_then(|known| known.member(disk));
             let Some(member) = member else { continue };
-            let cut = machine.cut_partition(partition);
+            let trimmed = machine.trimmed_replica(partition);
             // A backfilling replica holds everything that its snapshot covers, and the entries
             // after it.
-            let given = cut.as_ref().filter(|_| member.standing == Standing::Tail);
-            let end = machine.log_end(partition).max(given.map(|given| given.commit()));
-            let held = Held {
+            let snapshot = trimmed.as_ref().filter(|_| member.standing == IsrState::Tail);
+            let end = machine.log_end(partition).max(snapshot.map(|snapshot| snapshot.commit()));
+            let held = ReplicaOnDisk {
                 machine: machine.number,
                 partition,
-                standing: member.standing,
-                is_as_written: !self.watch.is_harmed(machine.number, partition),
+                isr_state: member.standing,
+                is_intact: !self.observer.is_corrupt(machine.number, partition),
                 end: end.unwrap_or_default(),
                 entry: machine.disk().entry(partition, committed),
-                is_filling: cut.as_ref().is_some_and(|cut| cut.is_filling()),
-                is_damaged: cut.is_some_and(|cut| cut.damaged().is_some()),
+                is_backfilling: trimmed.as_ref().is_some_and(|trimmed| trimmed.is_filling()),
+                has_gaps: trimmed.is_some_and(|trimmed| trimmed.damaged().is_some()),
             };
             held.check(committed, applied.entries.get(&(partition, committed)), &self.findings);
         }

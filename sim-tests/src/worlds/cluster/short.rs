@@ -4,7 +4,7 @@
 use super::event::Event;
 use super::plan;
 use super::plan::ClusterPlan;
-use crate::plan::Draw;
+use crate::plan::SimRng;
 
 /// Duration of the fault phase of a short plan.
 const CHAOS_MS: u64 = 10_000;
@@ -29,12 +29,12 @@ impl ClusterPlan {
     /// Returns the short plan of a seed. `nodes` overrides the initial cluster size, and `calm`
     /// leaves all faults out.
     pub(crate) fn short_of_seed(seed: u64, nodes: Option<u32>, calm: bool) -> Self {
-        let mut rng = Draw::new(seed, STREAM);
+        let mut rng = SimRng::new(seed, STREAM);
         let sampled = rng.pick(&NODES);
         let mut plan = Self::of_seed(seed, Some(nodes.unwrap_or(sampled)), calm);
         plan.chaos_ms = CHAOS_MS;
         let mut size = plan.starts_ms.len();
-        let mut address_rng = Draw::new(seed, ADDRESS_STREAM);
+        let mut address_rng = SimRng::new(seed, ADDRESS_STREAM);
         plan.faults.retain(|fault| {
             let moves = matches!(fault.what, Event::Readdress { .. } | Event::ReaddressAll { .. });
             let rng = if moves { &mut address_rng } else { &mut rng };
@@ -60,7 +60,7 @@ impl ClusterPlan {
 fn kept_percent(fault: &Event) -> u64 {
     match fault {
         Event::RollBack { .. } | Event::Leave { .. } | Event::Ring { .. } => OFTEN_REJECTED_PERCENT,
-        _ if fault.harm().is_some() => OFTEN_REJECTED_PERCENT,
+        _ if fault.corruption().is_some() => OFTEN_REJECTED_PERCENT,
         _ => FAULTS_PERCENT,
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::plan::{Draw, Filter};
+use crate::plan::{Filter, SimRng};
 
 /// Range of ack deadlines, in milliseconds.
 const ACK_WAIT_MS: (u64, u64) = (200, 8_000);
@@ -40,25 +40,25 @@ pub(crate) struct ClusterSubscriber {
 }
 
 /// Samples one to three subscribers over the given number of topics.
-pub(super) fn draw(dice: &mut Draw, topics: u64) -> Vec<ClusterSubscriber> {
-    (0..dice.range(1, 3)).map(|_| one(dice, topics)).collect()
+pub(super) fn sample(rng: &mut SimRng, topics: u64) -> Vec<ClusterSubscriber> {
+    (0..rng.range(1, 3)).map(|_| sample_one(rng, topics)).collect()
 }
 
-fn one(dice: &mut Draw, topics: u64) -> ClusterSubscriber {
-    let late = dice.percent(50);
-    let first = dice.range(0, topics - 1);
-    let named = dice.range(1, TOPICS_MAX);
+fn sample_one(rng: &mut SimRng, topics: u64) -> ClusterSubscriber {
+    let late = rng.percent(50);
+    let first = rng.range(0, topics - 1);
+    let named = rng.range(1, TOPICS_MAX);
     ClusterSubscriber {
-        at_ms: if late { dice.range(0, LATE_MS_MAX) } else { 0 },
+        at_ms: if late { rng.range(0, LATE_MS_MAX) } else { 0 },
         topics: (first..first + named).map(|topic| topic % topics).collect(),
-        latest: dice.percent(50),
-        ack_wait_ms: dice.log_range(ACK_WAIT_MS.0, ACK_WAIT_MS.1),
-        max_deliver: dice.pick(&[None, None, Some(2), Some(20)]),
-        max: dice.log_range(1, 50),
-        work_ms: dice.pick(&[0, 0, 100, 1_000]),
-        nacks_percent: dice.pick(&[0, 0, 5, 30]),
-        nack_delay_ms: dice.pick(&[0, 1_000]),
-        forgets_percent: dice.pick(&[0, 0, 5, 30]),
+        latest: rng.percent(50),
+        ack_wait_ms: rng.log_range(ACK_WAIT_MS.0, ACK_WAIT_MS.1),
+        max_deliver: rng.pick(&[None, None, Some(2), Some(20)]),
+        max: rng.log_range(1, 50),
+        work_ms: rng.pick(&[0, 0, 100, 1_000]),
+        nacks_percent: rng.pick(&[0, 0, 5, 30]),
+        nack_delay_ms: rng.pick(&[0, 1_000]),
+        forgets_percent: rng.pick(&[0, 0, 5, 30]),
         rejects_percent: 0,
         filter: None,
     }

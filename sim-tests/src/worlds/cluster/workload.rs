@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::plan::ClusterPlan;
-use crate::plan::{Draw, Filter};
+use crate::plan::{Filter, SimRng};
 
 /// RNG stream of the first feature; the others follow.
 const FIRST_STREAM: u64 = 11_000;
@@ -38,7 +38,7 @@ pub(crate) struct Pipeline {
 }
 
 /// Adds a feature to a plan.
-type Feature = fn(&mut ClusterPlan, &mut Draw);
+type Feature = fn(&mut ClusterPlan, &mut SimRng);
 
 const FEATURES: [Feature; 8] = [
     |plan, rng| plan.workload.keys = rng.pick(&[30, 100]),
@@ -56,7 +56,7 @@ const FEATURES: [Feature; 8] = [
 /// Adds the features that are on in the plan's seed.
 pub(super) fn add_features(plan: &mut ClusterPlan) {
     for (stream, feature) in (FIRST_STREAM..).zip(FEATURES) {
-        let mut rng = Draw::new(plan.seed, stream);
+        let mut rng = SimRng::new(plan.seed, stream);
         if rng.percent(50) {
             feature(plan, &mut rng);
         }
@@ -64,7 +64,7 @@ pub(super) fn add_features(plan: &mut ClusterPlan) {
 }
 
 /// The first subscriber stays unfiltered, so that the run has enough deliveries to check.
-fn filters(plan: &mut ClusterPlan, rng: &mut Draw) {
+fn filters(plan: &mut ClusterPlan, rng: &mut SimRng) {
     plan.workload.headers = rng.pick(&[50, 90]);
     for subscriber in plan.subscribers.iter_mut().skip(1) {
         let last = rng.range(0, KEYS - 1);
@@ -77,7 +77,7 @@ fn filters(plan: &mut ClusterPlan, rng: &mut Draw) {
     }
 }
 
-fn pipeline(plan: &mut ClusterPlan, rng: &mut Draw) {
+fn pipeline(plan: &mut ClusterPlan, rng: &mut SimRng) {
     // Topics with even numbers may be compacted, which would remove all but a key's last message.
     let topic = rng.pick(&[1, 3, 5]);
     let (depth, gap_ms) = (rng.range(3, 8), rng.pick(&[0, 5, 100]));

@@ -6,26 +6,26 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 
-use super::clients::Book;
-use super::crowd::Crowd;
-use super::machine::{Machine, Standing};
-use super::mail::{Counts, Mail, Subscribers};
+use super::endpoints::Endpoints;
+use super::machine::{Machine, MachineState};
+use super::messaging::{MessageHistory, SubscriberCounts, Subscribers};
+use super::metadata_clients::MetadataHistory;
+use super::observer::ClusterObserver;
 use super::plan::ClusterPlan;
-use super::replicas::Replicas;
-use super::watch::Watch;
-use super::{Outcome, clients, judgement};
-use crate::env::net::{Knobs, Net};
-use crate::env::object_store::Bucket;
-use crate::invariants::{Findings, Verdict};
-use crate::plan::Draw;
-use crate::until::Until;
+use super::replicas::ReplicaChecker;
+use super::{Outcome, final_checks, metadata_clients};
+use crate::env::net::{LinkConfig, SimNetwork};
+use crate::env::object_store::SimObjectStore;
+use crate::invariants::{DiskDefect, Findings};
+use crate::plan::SimRng;
+use crate::until::StopCondition;
 
 /// The RNG streams that a run uses in addition to those of its plan.
 #[repr(u64)]
-enum Purpose {
+enum RngStream {
     Net = 30_000,
     Clients = 31_000,
-    Mail = 32_000,
+    Publishers = 32_000,
     Readers = 33_000,
     Subscribers = 34_000,
     Bucket = 35_000,
@@ -34,160 +34,170 @@ enum Purpose {
 }
 
 /// Delay before a process that exited on its own is restarted.
-const AGAIN: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// Downtime of a node during its upgrade.
-const UPGRADE: Duration = Duration::from_millis(100);
+const UPGRADE_DOWNTIME: Duration = Duration::from_millis(100);
 /// Interval at which the machines are supervised.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The machines, network, clients and checkers of a cluster run.
 pub(super) struct World {
     pub(super) plan: Arc<ClusterPlan>,
-    pub(super) net: Net,
-    pub(super) bucket: Option<Bucket>,
-    pub(super) watch: Watch,
+    pub(super) net: SimNetwork,
+    pub(super) object_store: Option<SimObjectStore>,
+    pub(super) observer: ClusterObserver,
     pub(super) findings: Findings,
     pub(super) machines: Vec<Machine>,
-    pub(super) crowd: Crowd,
-    pub(super) book: Book,
-    pub(super) mail: Mail,
+    pub(super) endpoints: Endpoints,
+    pub(super) metadata: MetadataHistory,
+    pub(super) messages: MessageHistory,
     pub(super) subscribers: Subscribers,
-    pub(super) replicas: Replicas,
+    pub(super) replicas: ReplicaChecker,
     pub(super) outcome: Outcome,
     /// Raft members whose disks were destroyed.
     pub(super) destroyed: std::collections::BTreeSet<sprawl_core::ids::NodeId>,
     /// The tasks of ongoing faults, which healing aborts.
-    pub(super) weather: Vec<tokio::task::JoinHandle<()>>,
+    pub(super) active_faults: Vec<tokio::task::JoinHandle<()>>,
     pub(super) began: tokio::time::Instant,
 }
 
 impl World {
     /// Creates a world with no machines yet.
-    pub(super) fn new(plan: ClusterPlan, findings: Findings, watch: Watch) -> Self {
+    pub(super) fn new(plan: ClusterPlan, findings: Findings, observer: ClusterObserver) -> Self {
         let began = tokio::time::Instant::now();
         let link = &plan.link;
-        let knobs = Knobs {
+        let knobs = LinkConfig {
             tail_permille: link.tail_permille,
             tail_us_max: link.tail_us_max,
             loss_permille: link.loss_permille,
             duplicate_permille: link.duplicate_permille,
-            ..Knobs::calm(link.latency_us)
+            ..LinkConfig::reliable(link.latency_us)
         };
-        let net = Net::new(knobs, Draw::new(plan.seed, Purpose::Net as u64));
-        let dice = Draw::new(plan.seed, Purpose::Bucket as u64);
-        let bucket =
-            plan.bucket.clone().map(|plan| Bucket::new(plan, dice, began, findings.clone()));
+        let net = SimNetwork::new(knobs, SimRng::new(plan.seed, RngStream::Net as u64));
+        let rng = SimRng::new(plan.seed, RngStream::Bucket as u64);
+        let object_store =
+            plan.bucket.clone().map(|plan| SimObjectStore::new(plan, rng, began, findings.clone()));
         let plan = Arc::new(plan);
-        let crowd = Crowd::default();
-        let book = Book::new(crowd.clone(), findings.clone(), watch.clone());
-        let mail = Mail::new(crowd.clone(), findings.clone(), watch.clone());
-        let subscribers = Subscribers::new(mail.clone(), began, bucket.is_some());
-        let replicas = Replicas::new(findings.clone(), watch.clone());
+        let endpoints = Endpoints::default();
+        let metadata = MetadataHistory::new(endpoints.clone(), findings.clone(), observer.clone());
+        let messages = MessageHistory::new(endpoints.clone(), findings.clone(), observer.clone());
+        let subscribers = Subscribers::new(messages.clone(), began, object_store.is_some());
+        let replicas = ReplicaChecker::new(findings.clone(), observer.clone());
         Self {
             plan,
             net,
-            bucket,
-            watch,
+            object_store,
+            observer,
             findings,
             machines: Vec::new(),
-            crowd,
-            book,
-            mail,
+            endpoints,
+            metadata,
+            messages,
             subscribers,
             replicas,
             outcome: Outcome::default(),
             destroyed: Default::default(),
-            weather: Vec::new(),
+            active_faults: Vec::new(),
             began,
         }
     }
 
-    pub(super) async fn live(
+    pub(super) async fn run(
         plan: ClusterPlan,
         findings: Findings,
-        watch: Watch,
-        until: Until,
+        observer: ClusterObserver,
+        until: StopCondition,
     ) -> Outcome {
-        let mut world = Self::new(plan, findings.clone(), watch);
-        until.follow(&findings, world.unfold()).await;
-        world.end().await
+        let mut world = Self::new(plan, findings.clone(), observer);
+        until.drive(&findings, world.execute_plan()).await;
+        world.finish().await
     }
 
     /// Executes the plan, heals all faults, and runs the final checks.
-    async fn unfold(&mut self) {
-        self.begin();
+    async fn execute_plan(&mut self) {
+        self.start_machines();
         let age = Duration::from_millis(self.plan.age_ms);
         if age > Duration::ZERO {
-            tokio::spawn(self.mail.clone().grow_old(age, self.plan.seed));
-            self.pass_until(age).await;
+            tokio::spawn(self.messages.clone().run_aging_phase(age, self.plan.seed));
+            self.run_until(age).await;
         }
-        self.work();
+        self.start_workload();
         for fault in self.plan.faults.clone() {
-            self.pass_until(age + Duration::from_millis(fault.at_ms)).await;
-            self.strike(&fault.what);
+            self.run_until(age + Duration::from_millis(fault.at_ms)).await;
+            self.inject(&fault.what);
         }
-        self.pass_until(age + Duration::from_millis(self.plan.chaos_ms)).await;
+        self.run_until(age + Duration::from_millis(self.plan.chaos_ms)).await;
         self.heal();
-        judgement::judge(self).await;
+        final_checks::run(self).await;
     }
 
     /// Adds a machine without starting it.
-    pub(super) fn machine(&mut self) -> Machine {
+    pub(super) fn add_machine(&mut self) -> Machine {
         let number = self.machines.len();
-        let around = (&self.net, &self.bucket, &self.watch);
-        let machine = Machine::new(number, &self.plan, around, self.began);
+        let env = (&self.net, &self.object_store, &self.observer);
+        let machine = Machine::new(number, &self.plan, env, self.began);
         self.machines.push(machine.clone());
-        self.crowd.knows(&machine);
+        self.endpoints.add(&machine);
         machine
     }
 
     /// Starts the initial machines.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn start_machines(&mut self) {
         for start_ms in self.plan.starts_ms.clone() {
-            let machine = self.machine();
-            machine.stands(Standing::Struck);
+            let machine = self.add_machine();
+            machine.set_state(MachineState::Faulted);
             machine.start_after(Duration::from_millis(start_ms));
         }
-        tokio::spawn(self.replicas.clone().watch(self.crowd.clone()));
+        tokio::spawn(self.replicas.clone().run(self.endpoints.clone()));
     }
 
     /// Starts the metadata clients, readers, publishers and subscribers.
-    fn work(&self) {
+    fn start_workload(&self) {
         for client in 0..u64::from(self.plan.clients) {
-            let dice = Draw::new(self.plan.seed, Purpose::Clients as u64 + client);
+            let dice = SimRng::new(self.plan.seed, RngStream::Clients as u64 + client);
             let pause_ms = self.plan.change_pause_ms;
-            tokio::spawn(clients::change(self.book.clone(), client, pause_ms, dice));
+            tokio::spawn(metadata_clients::run_client(
+                self.metadata.clone(),
+                client,
+                pause_ms,
+                dice,
+            ));
         }
         for client in 0..u64::from(self.plan.clients) {
-            let dice = Draw::new(self.plan.seed, Purpose::Readers as u64 + client);
-            tokio::spawn(self.mail.clone().observe(self.plan.pause_ms, dice));
+            let dice = SimRng::new(self.plan.seed, RngStream::Readers as u64 + client);
+            tokio::spawn(self.messages.clone().run_reader(self.plan.pause_ms, dice));
         }
         for client in 0..u64::from(self.plan.clients) * 2 {
-            let dice = Draw::new(self.plan.seed, Purpose::Mail as u64 + client);
-            let attributes = Draw::new(self.plan.seed, Purpose::Attributes as u64 + client);
-            tokio::spawn(self.mail.clone().publish(client, self.plan.clone(), dice, attributes));
+            let dice = SimRng::new(self.plan.seed, RngStream::Publishers as u64 + client);
+            let attributes = SimRng::new(self.plan.seed, RngStream::Attributes as u64 + client);
+            tokio::spawn(self.messages.clone().publish(
+                client,
+                self.plan.clone(),
+                dice,
+                attributes,
+            ));
         }
         if let Some(pipeline) = self.plan.workload.pipeline {
-            let rng = Draw::new(self.plan.seed, Purpose::Pipeline as u64);
-            tokio::spawn(self.mail.clone().pipeline(pipeline, self.plan.pause_ms, rng));
+            let rng = SimRng::new(self.plan.seed, RngStream::Pipeline as u64);
+            tokio::spawn(self.messages.clone().pipeline(pipeline, self.plan.pause_ms, rng));
         }
-        tokio::spawn(self.mail.clone().acknowledge_early(self.plan.early, self.plan.seed));
-        tokio::spawn(self.mail.clone().go_on_alone(self.plan.alone, self.plan.seed));
-        if self.bucket.is_some() {
-            tokio::spawn(self.mail.clone().compact(self.plan.seed));
+        tokio::spawn(self.messages.clone().enable_early_ack(self.plan.early, self.plan.seed));
+        tokio::spawn(self.messages.clone().lower_min_isr(self.plan.alone, self.plan.seed));
+        if self.object_store.is_some() {
+            tokio::spawn(self.messages.clone().enable_compaction(self.plan.seed));
         }
         for (number, plan) in self.plan.subscribers.iter().enumerate() {
-            let dice = Draw::new(self.plan.seed, Purpose::Subscribers as u64 + number as u64);
+            let dice = SimRng::new(self.plan.seed, RngStream::Subscribers as u64 + number as u64);
             tokio::spawn(self.subscribers.clone().subscribe(number, plan.clone(), dice));
         }
     }
 
     /// Advances to `time`, restarting any process that exits in the meantime.
-    pub(super) async fn pass_until(&mut self, time: Duration) {
+    pub(super) async fn run_until(&mut self, time: Duration) {
         while self.began.elapsed() < time {
-            self.look_after();
+            self.supervise();
             let left = time.saturating_sub(self.began.elapsed());
-            tokio::time::sleep(left.min(LOOK)).await;
+            tokio::time::sleep(left.min(POLL_INTERVAL)).await;
         }
     }
 
@@ -199,76 +209,79 @@ impl World {
             if passed < Duration::from_millis(self.plan.age_ms + at_ms) {
                 continue;
             }
-            machine.upgrades();
-            if machine.is_old() && machine.standing() == Standing::Up && self.may_end(machine) {
-                machine.stop(UPGRADE);
+            machine.upgrade();
+            if machine.is_old()
+                && machine.state() == MachineState::Up
+                && self.may_shut_down(machine)
+            {
+                machine.stop(UPGRADE_DOWNTIME);
             }
         }
     }
 
-    fn look_after(&mut self) {
+    fn supervise(&mut self) {
         self.upgrade();
         for machine in &self.machines {
-            if let Some(verdict) = machine.condemned() {
-                self.replace(machine, verdict);
+            if let Some(defect) = machine.disk_defect() {
+                self.replace_disk(machine, defect);
                 continue;
             }
             let Some(exit) = machine.exit() else { continue };
             exit.check(&self.findings);
             if exit.is_outdated() {
-                machine.upgrades();
+                machine.upgrade();
             }
-            if exit.is_retired() {
+            if exit.is_decommissioned() {
                 machine.kill(false);
-                machine.stands(Standing::Gone);
-            } else if machine.standing() == Standing::Up {
+                machine.set_state(MachineState::Gone);
+            } else if machine.state() == MachineState::Up {
                 // A paused machine is handled after it resumes.
-                machine.restart(false, AGAIN);
+                machine.restart(false, RESTART_DELAY);
             }
         }
     }
 
     /// Checks that a process on a corrupt or rolled-back disk exits with the right error, then
     /// replaces the disk as that error advises.
-    fn replace(&self, machine: &Machine, verdict: Verdict) {
+    fn replace_disk(&self, machine: &Machine, defect: DiskDefect) {
         if machine.handle().is_some() {
-            verdict.runs(machine.number, &self.findings);
+            defect.check_running(machine.number, &self.findings);
         }
         let Some(exit) = machine.exit() else { return };
-        verdict.ended(&exit, &self.findings);
-        machine.stands(Standing::Struck);
+        defect.check_exit(&exit, &self.findings);
+        machine.set_state(MachineState::Faulted);
         machine.kill(false);
         machine.wipe();
-        machine.start_after(AGAIN);
+        machine.start_after(RESTART_DELAY);
     }
 
     /// Ends every fault.
     fn heal(&mut self) {
-        self.watch.world("all faults are healed");
+        self.observer.log_world("all faults are healed");
         self.outcome.operations = self.operations();
-        self.outcome.stored_before_healing = self.mail.counts().0;
+        self.outcome.stored_before_healing = self.messages.counts().0;
         self.outcome.healed_while_moving = self.is_address_change_pending();
-        self.crowd.close();
-        self.weather.drain(..).for_each(|fault| fault.abort());
+        self.endpoints.close();
+        self.active_faults.drain(..).for_each(|fault| fault.abort());
         self.net.heal();
-        self.bucket.iter().for_each(Bucket::heal);
+        self.object_store.iter().for_each(SimObjectStore::heal);
         for machine in &self.machines {
             machine.disk().heal();
-            machine.upgrades();
-            match machine.standing() {
+            machine.upgrade();
+            match machine.state() {
                 // The process is either paused or dead.
-                Standing::Struck if machine.handle().is_some() => {
+                MachineState::Faulted if machine.handle().is_some() => {
                     machine.pause(false);
-                    machine.stands(Standing::Up);
+                    machine.set_state(MachineState::Up);
                 }
                 // A process that was killed at this instant needs time to be dropped.
-                Standing::Struck | Standing::New => {
-                    machine.stands(Standing::Struck);
+                MachineState::Faulted | MachineState::New => {
+                    machine.set_state(MachineState::Faulted);
                     machine.start_after(Duration::from_millis(1));
                 }
-                Standing::Up | Standing::Gone => {}
+                MachineState::Up | MachineState::Gone => {}
             }
-            if machine.is_old() && machine.standing() == Standing::Up {
+            if machine.is_old() && machine.state() == MachineState::Up {
                 machine.restart(false, Duration::from_millis(1));
             }
         }
@@ -276,14 +289,14 @@ impl World {
 
     /// Returns the number of client operations so far.
     fn operations(&self) -> u64 {
-        let (agreed, unknown) = self.book.counts();
-        let Counts { delivered, acked, given_back, .. } = self.subscribers.counts();
-        let mail = self.mail.counts().0 + self.mail.observed();
-        agreed + unknown + mail + delivered + acked + given_back
+        let (committed, unknown) = self.metadata.counts();
+        let SubscriberCounts { delivered, acked, nacked, .. } = self.subscribers.counts();
+        let messages = self.messages.counts().0 + self.messages.observed();
+        committed + unknown + messages + delivered + acked + nacked
     }
 
     /// Kills all machines, and collects the statistics of the run.
-    pub(super) async fn end(mut self) -> Outcome {
+    pub(super) async fn finish(mut self) -> Outcome {
         for machine in &self.machines {
             machine.kill(false);
         }
@@ -292,20 +305,21 @@ impl World {
         }
         // A task's resources are freed when it is killed, not when the runtime is dropped.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        for class in self.watch.sprung() {
+        for class in self.observer.fired_triggers() {
             *self.outcome.faults.entry(class).or_insert(0) += 1;
         }
         self.outcome.has_faults = !self.plan.faults.is_empty();
         self.outcome.nodes = self.machines.len() as u64;
-        (self.outcome.agreed, self.outcome.unknown) = self.book.counts();
-        self.outcome.mail = self.mail.counts();
+        (self.outcome.changes_committed, self.outcome.changes_unknown) = self.metadata.counts();
+        self.outcome.messages = self.messages.counts();
         self.outcome.subscribers = self.subscribers.counts();
-        self.outcome.features = self.mail.feature_counts();
-        self.outcome.observed = self.mail.observed();
-        (self.outcome.removed, self.outcome.forgotten) = self.mail.removed();
-        self.outcome.installed = self.machines.iter().map(Machine::installed).sum();
-        let moves = self.watch.moves();
-        self.outcome.moved = (moves.copies, moves.leads, moves.tails);
+        self.outcome.features = self.messages.feature_counts();
+        self.outcome.observed = self.messages.observed();
+        (self.outcome.removed, self.outcome.lost_unsynced) = self.messages.removed();
+        self.outcome.snapshots_installed =
+            self.machines.iter().map(Machine::snapshots_installed).sum();
+        let moves = self.observer.moves();
+        self.outcome.moved = (moves.replicas, moves.leaderships, moves.backfilling);
         self.outcome.simulated = self.began.elapsed();
         self.outcome
     }

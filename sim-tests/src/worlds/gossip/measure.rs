@@ -18,9 +18,9 @@ pub(crate) const DETECTED_MAX: Duration = Duration::from_secs(5);
 
 /// A sample of durations, for computing percentiles.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Spans(Vec<u64>);
+pub(crate) struct DurationSamples(Vec<u64>);
 
-impl Spans {
+impl DurationSamples {
     fn add(&mut self, micros: u64) {
         self.0.push(micros);
     }
@@ -34,68 +34,71 @@ impl Spans {
     }
 
     /// Returns the given percentiles, or zeros if there are no samples.
-    pub(crate) fn at<const N: usize>(&self, parts: [usize; N]) -> [Duration; N] {
+    pub(crate) fn percentiles<const N: usize>(&self, percents: [usize; N]) -> [Duration; N] {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
         let last = sorted.len().saturating_sub(1);
-        parts.map(|part| {
-            Duration::from_micros(sorted.get((last * part).div_ceil(100)).copied().unwrap_or(0))
+        percents.map(|percent| {
+            Duration::from_micros(sorted.get((last * percent).div_ceil(100)).copied().unwrap_or(0))
         })
     }
 }
 
 /// The measurements of one or more runs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct GossipStats {
     /// Propagation time from the first node to the last, by kind of change.
-    pub(crate) known: BTreeMap<MemberEventKind, Spans>,
+    pub(crate) propagation: BTreeMap<MemberEventKind, DurationSamples>,
     /// Propagation time of the changes during which a process was paused.
-    pub(crate) known_paused: BTreeMap<MemberEventKind, Spans>,
+    pub(crate) propagation_paused: BTreeMap<MemberEventKind, DurationSamples>,
     /// Time from a crash until each live node detected it.
-    pub(crate) detected: Spans,
+    pub(crate) detected: DurationSamples,
     /// Time from a crash until the last live node detected it.
-    pub(crate) detected_by_all: Spans,
+    pub(crate) detected_by_all: DurationSamples,
     /// Number of times that a live node was suspected.
-    pub(crate) doubted: u64,
+    pub(crate) false_suspicions: u64,
     /// Number of times that a live node was declared failed.
-    pub(crate) false_verdicts: u64,
+    pub(crate) false_failures: u64,
 }
 
-impl Tally {
+impl GossipStats {
     /// Returns the number of changes measured.
     pub(crate) fn changes(&self) -> usize {
-        let of = |known: &BTreeMap<_, Spans>| known.values().map(Spans::len).sum::<usize>();
-        of(&self.known) + of(&self.known_paused)
+        let of = |known: &BTreeMap<_, DurationSamples>| {
+            known.values().map(DurationSamples::len).sum::<usize>()
+        };
+        of(&self.propagation) + of(&self.propagation_paused)
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
-        for (kind, spans) in &other.known {
-            self.known.entry(*kind).or_default().extend(spans);
+        for (kind, samples) in &other.propagation {
+            self.propagation.entry(*kind).or_default().extend(samples);
         }
-        for (kind, spans) in &other.known_paused {
-            self.known_paused.entry(*kind).or_default().extend(spans);
+        for (kind, samples) in &other.propagation_paused {
+            self.propagation_paused.entry(*kind).or_default().extend(samples);
         }
         self.detected.extend(&other.detected);
         self.detected_by_all.extend(&other.detected_by_all);
-        self.doubted += other.doubted;
-        self.false_verdicts += other.false_verdicts;
+        self.false_suspicions += other.false_suspicions;
+        self.false_failures += other.false_failures;
     }
 
     /// Returns the propagation times of all changes except refutations, which only follow
     /// suspicions.
-    pub(crate) fn all_known(&self) -> Spans {
-        let mut all = Spans::default();
-        let changes = self.known.iter().filter(|(kind, _)| **kind != MemberEventKind::Refuted);
-        changes.for_each(|(_, spans)| all.extend(spans));
+    pub(crate) fn all_propagation(&self) -> DurationSamples {
+        let mut all = DurationSamples::default();
+        let changes =
+            self.propagation.iter().filter(|(kind, _)| **kind != MemberEventKind::Refuted);
+        changes.for_each(|(_, samples)| all.extend(samples));
         all
     }
 }
 
 /// The true state of the node that an event is about.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Truth {
+pub(super) struct GroundTruth {
     /// The boot number of its process, if one is running.
-    pub(super) runs: Option<u64>,
+    pub(super) running_boot: Option<u64>,
 }
 
 /// The node that reports an event.
@@ -109,7 +112,7 @@ pub(super) struct Observer {
 }
 
 /// A change that has not reached all nodes.
-struct Change {
+struct PendingChange {
     kind: MemberEventKind,
     newest: (Incarnation, MemberState),
     began: u64,
@@ -119,7 +122,7 @@ struct Change {
 }
 
 /// A crash that not all nodes have detected.
-struct Death {
+struct PendingCrash {
     boot: u64,
     at: u64,
     missing: BTreeSet<usize>,
@@ -127,19 +130,19 @@ struct Death {
 }
 
 /// Collects measurements from membership events.
-pub(super) struct Measure {
-    pub(super) tally: Tally,
+pub(super) struct GossipMonitor {
+    pub(super) stats: GossipStats,
     findings: Findings,
     /// Whether a false failure, slow propagation or slow detection is a violation.
     strict: bool,
-    known_max: u64,
+    propagation_max: u64,
     /// Changes and crashes before this time are not measured.
     pub(super) from: u64,
     newest: BTreeMap<DiskId, (Incarnation, MemberState)>,
-    changes: BTreeMap<DiskId, Vec<Change>>,
-    deaths: BTreeMap<DiskId, Death>,
+    changes: BTreeMap<DiskId, Vec<PendingChange>>,
+    crashes: BTreeMap<DiskId, PendingCrash>,
     /// For each node, the highest incarnation that it has reported of each member.
-    shown: Vec<BTreeMap<DiskId, Incarnation>>,
+    reported: Vec<BTreeMap<DiskId, Incarnation>>,
 }
 
 fn state(kind: MemberEventKind) -> Option<MemberState> {
@@ -153,59 +156,65 @@ fn state(kind: MemberEventKind) -> Option<MemberState> {
     }
 }
 
-impl Measure {
-    pub(super) fn new(nodes: usize, strict: bool, known_max: Duration, findings: Findings) -> Self {
+impl GossipMonitor {
+    pub(super) fn new(
+        nodes: usize,
+        strict: bool,
+        propagation_max: Duration,
+        findings: Findings,
+    ) -> Self {
         Self {
-            tally: Tally::default(),
+            stats: GossipStats::default(),
             findings,
             strict,
-            known_max: known_max.as_micros() as u64,
+            propagation_max: propagation_max.as_micros() as u64,
             from: 0,
             newest: BTreeMap::new(),
             changes: BTreeMap::new(),
-            deaths: BTreeMap::new(),
-            shown: vec![BTreeMap::new(); nodes],
+            crashes: BTreeMap::new(),
+            reported: vec![BTreeMap::new(); nodes],
         }
     }
 
     /// Resets the incarnations that a node has reported, because its process has restarted.
-    pub(super) fn started(&mut self, node: usize) {
-        self.shown[node].clear();
+    pub(super) fn on_start(&mut self, node: usize) {
+        self.reported[node].clear();
     }
 
     /// Handles a node's membership event. `live` returns the nodes that must learn of it too.
-    pub(super) fn event(
+    pub(super) fn on_event(
         &mut self,
         at: u64,
         observer: Observer,
         event: &MemberEvent,
-        truth: Truth,
+        truth: GroundTruth,
         live: impl Fn() -> BTreeSet<usize>,
     ) {
         let Observer { node, own, .. } = observer;
-        let shown = self.shown[node].entry(event.member).or_default();
+        let shown = self.reported[node].entry(event.member).or_default();
         if event.incarnation < *shown {
-            let detail = format!("node {node} reported {event:?} after the newer incarnation {shown:?}");
+            let detail =
+                format!("node {node} reported {event:?} after the newer incarnation {shown:?}");
             self.findings.violated("IncarnationMonotone", detail);
         }
         *shown = event.incarnation.max(*shown);
-        let lives = truth.runs == Some(event.incarnation.boot.0);
+        let is_alive = truth.running_boot == Some(event.incarnation.boot.0);
         if event.kind == MemberEventKind::Suspected {
-            self.tally.doubted += u64::from(lives);
+            self.stats.false_suspicions += u64::from(is_alive);
         }
         if event.kind == MemberEventKind::Failed {
-            self.verdict(at, node, event, lives);
+            self.on_declared_failed(at, node, event, is_alive);
         }
         let Some(state) = state(event.kind) else { return };
-        let word = (event.incarnation, state);
+        let update = (event.incarnation, state);
         let newest = self.newest.get(&event.member);
-        if newest.is_none_or(|newest| word > *newest) {
-            self.newest.insert(event.member, word);
+        if newest.is_none_or(|newest| update > *newest) {
+            self.newest.insert(event.member, update);
             if at >= self.from && (own || event.kind != MemberEventKind::Refuted) {
                 let missing = live();
-                let change = Change {
+                let change = PendingChange {
                     kind: event.kind,
-                    newest: word,
+                    newest: update,
                     began: at,
                     missing,
                     last: at,
@@ -214,36 +223,40 @@ impl Measure {
                 self.changes.entry(event.member).or_default().push(change);
             }
         }
-        self.learned(at, observer, event.member, word);
+        self.on_learned(at, observer, event.member, update);
     }
 
-    fn learned(
+    fn on_learned(
         &mut self,
         at: u64,
         observer: Observer,
         member: DiskId,
-        word: (Incarnation, MemberState),
+        update: (Incarnation, MemberState),
     ) {
         let Some(open) = self.changes.get_mut(&member) else { return };
-        for change in open.iter_mut().filter(|change| change.newest <= word) {
+        for change in open.iter_mut().filter(|change| change.newest <= update) {
             if change.missing.remove(&observer.node) {
                 change.last = at;
                 change.paused |= observer.paused_until >= change.began;
             }
         }
-        self.settle(member);
+        self.close_changes(member);
     }
 
     /// Records and removes a member's changes that have reached all nodes.
-    fn settle(&mut self, member: DiskId) {
+    fn close_changes(&mut self, member: DiskId) {
         let Some(open) = self.changes.get_mut(&member) else { return };
         for change in open.extract_if(.., |change| change.missing.is_empty()) {
             let took = change.last - change.began;
-            let known =
-                if change.paused { &mut self.tally.known_paused } else { &mut self.tally.known };
+            let known = if change.paused {
+                &mut self.stats.propagation_paused
+            } else {
+                &mut self.stats.propagation
+            };
             known.entry(change.kind).or_default().add(took);
-            if self.strict && !change.paused && took > self.known_max {
-                let detail = format!("{member} {:?} took {took} µs to reach the last node", change.kind);
+            if self.strict && !change.paused && took > self.propagation_max {
+                let detail =
+                    format!("{member} {:?} took {took} µs to reach the last node", change.kind);
                 self.findings.violated("ChangeKnownWithin", detail);
             }
         }
@@ -252,87 +265,95 @@ impl Measure {
         }
     }
 
-    fn verdict(&mut self, at: u64, observer: usize, event: &MemberEvent, lives: bool) {
-        if lives {
-            self.tally.false_verdicts += 1;
+    fn on_declared_failed(
+        &mut self,
+        at: u64,
+        observer: usize,
+        event: &MemberEvent,
+        is_alive: bool,
+    ) {
+        if is_alive {
+            self.stats.false_failures += 1;
             if self.strict {
                 let detail = format!("node {observer} declared a live node failed: {event:?}");
                 self.findings.violated("NoFalseFailed", detail);
             }
         }
-        let Some(death) = self.deaths.get_mut(&event.member) else { return };
-        if death.boot == event.incarnation.boot.0 && death.missing.remove(&observer) {
-            death.last = at;
-            self.tally.detected.add(at - death.at);
+        let Some(crash) = self.crashes.get_mut(&event.member) else { return };
+        if crash.boot == event.incarnation.boot.0 && crash.missing.remove(&observer) {
+            crash.last = at;
+            self.stats.detected.add(at - crash.at);
         }
-        self.close_death(event.member);
+        self.close_crash(event.member);
     }
 
-    fn close_death(&mut self, member: DiskId) {
-        if let Some(death) = self.deaths.get(&member)
-            && death.missing.is_empty()
+    fn close_crash(&mut self, member: DiskId) {
+        if let Some(crash) = self.crashes.get(&member)
+            && crash.missing.is_empty()
         {
-            let took = death.last - death.at;
-            self.deaths.remove(&member);
-            self.tally.detected_by_all.add(took);
+            let took = crash.last - crash.at;
+            self.crashes.remove(&member);
+            self.stats.detected_by_all.add(took);
             if self.strict && u128::from(took) > DETECTED_MAX.as_micros() {
-                let detail = format!("the crash of {member} took {took} µs to be detected by all nodes");
+                let detail =
+                    format!("the crash of {member} took {took} µs to be detected by all nodes");
                 self.findings.violated("FailureDetectedWithin", detail);
             }
         }
     }
 
     /// Records a crash. `knew` holds the live nodes that considered the member alive.
-    pub(super) fn died(&mut self, at: u64, member: DiskId, boot: u64, knew: BTreeSet<usize>) {
+    pub(super) fn on_crash(&mut self, at: u64, member: DiskId, boot: u64, knew: BTreeSet<usize>) {
         if at >= self.from && !knew.is_empty() {
-            self.deaths.insert(member, Death { boot, at, missing: knew, last: at });
+            self.crashes.insert(member, PendingCrash { boot, at, missing: knew, last: at });
         }
     }
 
     /// Stops waiting for a node whose process has exited.
-    pub(super) fn gone(&mut self, node: usize) {
+    pub(super) fn on_exit(&mut self, node: usize) {
         let changed: Vec<DiskId> = self.changes.keys().copied().collect();
         for member in changed {
             for change in self.changes.get_mut(&member).into_iter().flatten() {
                 change.missing.remove(&node);
             }
-            self.settle(member);
+            self.close_changes(member);
         }
-        let dead: Vec<DiskId> = self.deaths.keys().copied().collect();
+        let dead: Vec<DiskId> = self.crashes.keys().copied().collect();
         for member in dead {
-            if let Some(death) = self.deaths.get_mut(&member) {
-                death.missing.remove(&node);
+            if let Some(crash) = self.crashes.get_mut(&member) {
+                crash.missing.remove(&node);
             }
-            self.close_death(member);
+            self.close_crash(member);
         }
     }
 
     /// Records a restart. Nodes that have not detected the crash no longer need to.
-    pub(super) fn returned(&mut self, at: u64, member: DiskId) {
-        if let Some(death) = self.deaths.remove(&member) {
-            self.overdue(at, member, &death);
+    pub(super) fn on_restart(&mut self, at: u64, member: DiskId) {
+        if let Some(crash) = self.crashes.remove(&member) {
+            self.check_overdue(at, member, &crash);
         }
         self.changes.remove(&member);
     }
 
-    fn overdue(&self, at: u64, member: DiskId, death: &Death) {
-        let late = u128::from(at - death.at) > DETECTED_MAX.as_micros();
+    fn check_overdue(&self, at: u64, member: DiskId, crash: &PendingCrash) {
+        let late = u128::from(at - crash.at) > DETECTED_MAX.as_micros();
         if self.strict && late {
-            let detail = format!("the crash of {member} was never detected by nodes {:?}", death.missing);
+            let detail =
+                format!("the crash of {member} was never detected by nodes {:?}", crash.missing);
             self.findings.violated("FailureDetectedWithin", detail);
         }
     }
 
     /// Reports the changes and crashes that are still pending and overdue at the end of the run.
-    pub(super) fn end(&mut self, at: u64) {
-        for (member, death) in &self.deaths {
-            self.overdue(at, *member, death);
+    pub(super) fn finish(&mut self, at: u64) {
+        for (member, crash) in &self.crashes {
+            self.check_overdue(at, *member, crash);
         }
         for (member, change) in
             self.changes.iter().flat_map(|(m, all)| all.iter().map(move |c| (m, c)))
         {
-            if self.strict && at - change.began > self.known_max && !change.paused {
-                let Change { kind, missing, .. } = change;
+            if self.strict && at - change.began > self.propagation_max && !change.paused {
+                let PendingChange { kind, missing, .. } = change;
                 let detail = format!("{member} {kind:?} never reached nodes {missing:?}");
                 self.findings.violated("ChangeKnownWithin", detail);
             }
@@ -354,54 +375,58 @@ mod tests {
     }
 
     /// Returns the invariants violated by these timed events, if the run ends at `end`.
-    fn judged(
-        said: &[(u64, usize, MemberEvent)],
+    fn violations(
+        events: &[(u64, usize, MemberEvent)],
         runs: Option<u64>,
         end: u64,
     ) -> Vec<&'static str> {
         let findings = Findings::default();
-        let known_max = Duration::from_millis(100);
-        let mut measure = Measure::new(3, true, known_max, findings.clone());
+        let propagation_max = Duration::from_millis(100);
+        let mut measure = GossipMonitor::new(3, true, propagation_max, findings.clone());
         if runs.is_none() {
-            measure.died(0, MEMBER, 1, BTreeSet::from([0, 1]));
+            measure.on_crash(0, MEMBER, 1, BTreeSet::from([0, 1]));
         }
-        for (at, node, event) in said {
+        for (at, node, event) in events {
             let observer = Observer { node: *node, own: false, paused_until: 0 };
             let live = || BTreeSet::from([0, 1]);
-            measure.event(*at + 1, observer, event, Truth { runs }, live);
+            measure.on_event(*at + 1, observer, event, GroundTruth { running_boot: runs }, live);
         }
-        measure.end(end);
+        measure.finish(end);
         findings.violations().into_keys().collect()
     }
 
     #[test]
-    fn a_change_is_known_in_time_or_late_or_never() {
+    fn slow_or_incomplete_propagation_is_a_violation() {
         let joined = || event(MemberEventKind::Joined, 0);
         let alive = Some(1);
         let quick = [(0, 0, joined()), (90_000, 1, joined())];
-        assert_eq!(judged(&quick, alive, 1_000_000), [""; 0]);
+        assert_eq!(violations(&quick, alive, 1_000_000), [""; 0]);
         let slow = [(0, 0, joined()), (110_000, 1, joined())];
-        assert_eq!(judged(&slow, alive, 1_000_000), ["ChangeKnownWithin"]);
-        assert_eq!(judged(&quick[..1], alive, 1_000_000), ["ChangeKnownWithin"]);
+        assert_eq!(violations(&slow, alive, 1_000_000), ["ChangeKnownWithin"]);
+        assert_eq!(violations(&quick[..1], alive, 1_000_000), ["ChangeKnownWithin"]);
     }
 
     #[test]
-    fn a_death_is_known_in_time_or_late_or_never() {
+    fn slow_or_missing_failure_detection_is_a_violation() {
         let failed = || event(MemberEventKind::Failed, 0);
         let quick = [(4_900_000, 0, failed()), (4_950_000, 1, failed())];
-        assert_eq!(judged(&quick, None, 9_000_000), [""; 0]);
+        assert_eq!(violations(&quick, None, 9_000_000), [""; 0]);
         let slow = [(5_100_000, 0, failed()), (5_150_000, 1, failed())];
-        assert_eq!(judged(&slow, None, 9_000_000), ["FailureDetectedWithin"]);
-        let broken = judged(&[], None, 9_000_000);
+        assert_eq!(violations(&slow, None, 9_000_000), ["FailureDetectedWithin"]);
+        let broken = violations(&[], None, 9_000_000);
         assert_eq!(broken, ["FailureDetectedWithin"]);
     }
 
     #[test]
-    fn a_verdict_on_the_living_and_a_step_back_are_noticed() {
+    fn false_failure_and_incarnation_regression_are_violations() {
         let failed = [(0, 0, event(MemberEventKind::Failed, 0))];
-        assert!(judged(&failed, Some(1), 10).contains(&"NoFalseFailed"));
-        assert_eq!(judged(&failed, Some(2), 10), [""; 0], "an earlier boot of the node has failed");
+        assert!(violations(&failed, Some(1), 10).contains(&"NoFalseFailed"));
+        assert_eq!(
+            violations(&failed, Some(2), 10),
+            [""; 0],
+            "an earlier boot of the node has failed"
+        );
         let back = [1, 0].map(|counter| (0, 0, event(MemberEventKind::Refuted, counter)));
-        assert_eq!(judged(&back, Some(1), 10), ["IncarnationMonotone"]);
+        assert_eq!(violations(&back, Some(1), 10), ["IncarnationMonotone"]);
     }
 }

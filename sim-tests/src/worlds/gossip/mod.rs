@@ -7,16 +7,16 @@
 
 mod measure;
 mod network;
-mod story;
+mod schedule;
 mod world;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(crate) use measure::{Spans, Tally};
+pub(crate) use measure::{DurationSamples, GossipStats};
 
 use crate::invariants::Findings;
-use crate::plan::Draw;
+use crate::plan::SimRng;
 
 /// The fault profile of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -36,46 +36,46 @@ pub(crate) struct Settings {
     pub(crate) nodes: usize,
     pub(crate) profile: Profile,
     /// Simulated duration, excluding the warm-up.
-    pub(crate) lasts: Duration,
+    pub(crate) duration: Duration,
     /// Longest random process pause, in all profiles except churn. Zero disables these pauses.
     pub(crate) pause_max: Duration,
     /// Number of steps between two checks of a state machine's bounds.
     pub(crate) check_each: u64,
     /// Time limit for a change to reach all nodes, measured from the first node that learns of it.
-    pub(crate) known_max: Duration,
+    pub(crate) propagation_max: Duration,
 }
 
 /// Time for the nodes to discover each other before measurement starts.
-pub(crate) const SETTLES: Duration = Duration::from_secs(20);
+pub(crate) const WARM_UP: Duration = Duration::from_secs(20);
 
 impl Settings {
     /// Returns the settings of a short run, sampled from the seed.
     pub(crate) fn of_seed(seed: u64) -> Self {
-        let mut draw = Draw::new(seed, 0);
+        let mut rng = SimRng::new(seed, 0);
         let profile = [Profile::Calm, Profile::Churn, Profile::Third][(seed % 3) as usize];
-        let nodes = draw.log_range(3, 40) as usize;
-        let lasts = Duration::from_secs(match profile {
+        let nodes = rng.log_range(3, 40) as usize;
+        let duration = Duration::from_secs(match profile {
             Profile::Calm | Profile::Third => 100,
-            Profile::Churn => draw.range(30, 120),
+            Profile::Churn => rng.range(30, 120),
         });
-        let pause_max = Duration::from_millis(if draw.percent(50) { 100 } else { 0 });
-        let known_max = Duration::from_secs(1);
-        Self { seed, nodes, profile, lasts, pause_max, check_each: 1, known_max }
+        let pause_max = Duration::from_millis(if rng.percent(50) { 100 } else { 0 });
+        let propagation_max = Duration::from_secs(1);
+        Self { seed, nodes, profile, duration, pause_max, check_each: 1, propagation_max }
     }
 }
 
 /// The result and statistics of a gossip run.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    pub(crate) tally: Tally,
+    pub(crate) stats: GossipStats,
     /// Number of events processed.
     pub(crate) steps: u64,
     /// A hash of all events, including the bytes of datagrams.
     pub(crate) chain: u64,
     pub(crate) simulated: Duration,
     /// Mean bytes and datagrams sent per node and second, after the warm-up.
-    pub(crate) bytes_a_second: f64,
-    pub(crate) datagrams_a_second: f64,
+    pub(crate) bytes_per_second: f64,
+    pub(crate) datagrams_per_second: f64,
     /// Time from healing until all views were equal, in runs with faults.
     pub(crate) converged_after: Option<Duration>,
     pub(crate) violations: BTreeMap<&'static str, String>,
@@ -84,12 +84,13 @@ pub(crate) struct Outcome {
 /// Runs the gossip world on this thread.
 pub(crate) fn run(settings: &Settings) -> Outcome {
     let findings = Findings::default();
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        world::World::new(settings.clone(), findings.clone()).live()
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        world::World::new(settings.clone(), findings.clone()).run()
     }));
-    let mut outcome = lived.unwrap_or_else(|panic| {
+    let mut outcome = result.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
+        let text =
+            text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
         findings.violated("NoPanic", text.to_owned());
         Outcome::default()
     });
@@ -102,12 +103,12 @@ mod tests {
     use super::*;
 
     fn short(profile: Profile, nodes: usize, seed: u64) -> Outcome {
-        let lasts = Duration::from_secs(60);
-        run(&Settings { profile, nodes, lasts, ..Settings::of_seed(seed) })
+        let duration = Duration::from_secs(60);
+        run(&Settings { profile, nodes, duration, ..Settings::of_seed(seed) })
     }
 
     #[test]
-    fn a_seed_gives_the_same_events_twice_and_another_seed_others() {
+    fn runs_are_deterministic_and_differ_by_seed() {
         for profile in [Profile::Calm, Profile::Third, Profile::Churn] {
             let [a, b, c] = [(7, 9), (7, 9), (7, 10)].map(|(n, s)| short(profile, n, s).chain);
             assert_eq!(a, b, "{profile:?}");
@@ -116,11 +117,11 @@ mod tests {
     }
 
     #[test]
-    fn short_runs_of_every_profile_hold_and_say_something() {
+    fn short_runs_of_every_profile_pass_and_measure_changes() {
         for seed in 0..12 {
             let outcome = run(&Settings::of_seed(seed));
             assert_eq!(outcome.violations, BTreeMap::new(), "cargo sim gossip --seed {seed}");
-            assert!(outcome.tally.changes() > 0, "seed {seed} measured nothing");
+            assert!(outcome.stats.changes() > 0, "seed {seed} measured nothing");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sprawl_core::cluster::Gossip;
 use sprawl_core::cluster::gossip::{
-    Description, GossipEffect, GossipInput, GossipSeed, Incarnation, MemberState, Members,
+    Description, GossipEffect, GossipInit, GossipInput, Incarnation, MemberState, Members,
     Thresholds, read_contacts,
 };
 use sprawl_core::digest::Digest;
@@ -17,35 +17,35 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId, ExchangeId, RequestId};
 use sprawl_core::state_machine::Machine;
 use sprawl_core::time::{Now, Time, WallTime};
 
-use super::measure::{Measure, Observer, Truth};
-use super::network::{Network, Weather};
-use super::story::{Deed, expand};
-use super::{Outcome, Profile, SETTLES, Settings};
+use super::measure::{GossipMonitor, GroundTruth, Observer};
+use super::network::{LinkFaults, Network};
+use super::schedule::{ScheduledAction, expand};
+use super::{Outcome, Profile, Settings, WARM_UP};
 use crate::invariants::{BoundsHold, Findings};
-use crate::plan::Draw;
+use crate::plan::SimRng;
 
 /// Timeout of a stream to an unreachable peer, in microseconds.
-const STREAM_WAIT: u64 = 1_000_000;
+const STREAM_TIMEOUT: u64 = 1_000_000;
 /// Time limit for all views to be equal after the last fault, in microseconds.
 const CONVERGES_MAX: u64 = 60_000_000;
 /// Interval between two convergence checks.
-const LOOK: u64 = 500_000;
+const POLL_INTERVAL: u64 = 500_000;
 /// Uptime after which a process is expected to learn of changes in time.
-const SETTLED: u64 = 2_000_000;
+const UPTIME_MIN: u64 = 2_000_000;
 /// Mean time between two pauses of a process.
-const PAUSE_EACH: u64 = 20_000_000;
+const PAUSE_INTERVAL: u64 = 20_000_000;
 /// Number of seed nodes.
 const SEEDS: usize = 3;
 
 /// A queued event.
-enum What {
+enum QueuedEvent {
     Wake { node: usize, run: u64 },
     Datagram { from: usize, to: usize, datagram: Bytes },
     Request { from: usize, run: u64, exchange: ExchangeId, to: usize, request: Bytes },
-    Answer { to: usize, run: u64, exchange: ExchangeId, answer: Option<Bytes> },
-    Deed(Deed),
-    StandStill(usize),
-    Look,
+    Response { to: usize, run: u64, exchange: ExchangeId, answer: Option<Bytes> },
+    Action(ScheduledAction),
+    Pause(usize),
+    Poll,
 }
 
 /// A node: its persistent state, and its process if one is running.
@@ -58,9 +58,9 @@ struct Node {
     run: u64,
     began: u64,
     /// Time of the next queued wake-up.
-    wakes: u64,
+    next_wake: u64,
     paused_until: u64,
-    shown: Option<Arc<Members>>,
+    members: Option<Arc<Members>>,
 }
 
 /// The state of a gossip run.
@@ -69,17 +69,17 @@ pub(super) struct World {
     now: u64,
     sequence: u64,
     heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    events: Vec<Option<What>>,
+    events: Vec<Option<QueuedEvent>>,
     free: Vec<usize>,
     nodes: Vec<Node>,
     identities: u64,
     owners: BTreeMap<DiskId, usize>,
     /// The requester of each stream that awaits a response.
-    asked: BTreeMap<RequestId, (usize, u64, ExchangeId)>,
+    pending: BTreeMap<RequestId, (usize, u64, ExchangeId)>,
     requests: u64,
     network: Network,
-    draw: Draw,
-    measure: Measure,
+    rng: SimRng,
+    monitor: GossipMonitor,
     findings: Findings,
     effects: Vec<GossipEffect>,
     chain: Digest,
@@ -105,9 +105,10 @@ fn node_at(address: SocketAddr) -> usize {
 impl World {
     pub(super) fn new(settings: Settings, findings: Findings) -> Self {
         let strict = settings.profile != Profile::Churn;
-        let known_max = settings.known_max;
-        let mut measure = Measure::new(settings.nodes, strict, known_max, findings.clone());
-        measure.from = SETTLES.as_micros() as u64;
+        let propagation_max = settings.propagation_max;
+        let mut monitor =
+            GossipMonitor::new(settings.nodes, strict, propagation_max, findings.clone());
+        monitor.from = WARM_UP.as_micros() as u64;
         let mut world = Self {
             now: 0,
             sequence: 0,
@@ -117,11 +118,11 @@ impl World {
             nodes: Vec::new(),
             identities: 0,
             owners: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            pending: BTreeMap::new(),
             requests: 0,
             network: Network::new(settings.seed, 10),
-            draw: Draw::new(settings.seed, 3),
-            measure,
+            rng: SimRng::new(settings.seed, 3),
+            monitor,
             findings,
             effects: Vec::new(),
             chain: Digest::default(),
@@ -134,7 +135,7 @@ impl World {
             settings,
         };
         for node in 0..world.settings.nodes {
-            let disk = world.identity(node);
+            let disk = world.new_identity(node);
             world.nodes.push(Node {
                 disk,
                 boot: 0,
@@ -142,152 +143,157 @@ impl World {
                 machine: None,
                 run: 0,
                 began: 0,
-                wakes: u64::MAX,
+                next_wake: u64::MAX,
                 paused_until: 0,
-                shown: None,
+                members: None,
             });
-            let at = world.draw.range(0, 2_000_000);
-            world.schedule(at, What::Deed(Deed::Start(node)));
+            let at = world.rng.range(0, 2_000_000);
+            world.schedule(at, QueuedEvent::Action(ScheduledAction::Start(node)));
         }
         world
     }
 
-    fn identity(&mut self, node: usize) -> DiskId {
+    fn new_identity(&mut self, node: usize) -> DiskId {
         self.identities += 1;
         let disk =
-            DiskId(u128::from(self.draw.range(0, u64::MAX)) << 64 | u128::from(self.identities));
+            DiskId(u128::from(self.rng.range(0, u64::MAX)) << 64 | u128::from(self.identities));
         self.owners.insert(disk, node);
         disk
     }
 
-    fn schedule(&mut self, at: u64, what: What) {
+    fn schedule(&mut self, at: u64, event: QueuedEvent) {
         self.sequence += 1;
-        self.place(at, self.sequence, what);
+        self.enqueue(at, self.sequence, event);
     }
 
-    fn place(&mut self, at: u64, sequence: u64, what: What) {
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.events[place] = Some(what);
-                place
+    fn enqueue(&mut self, at: u64, sequence: u64, event: QueuedEvent) {
+        let slot = match self.free.pop() {
+            Some(slot) => {
+                self.events[slot] = Some(event);
+                slot
             }
             None => {
-                self.events.push(Some(what));
+                self.events.push(Some(event));
                 self.events.len() - 1
             }
         };
-        self.heap.push(Reverse((at, sequence, place)));
+        self.heap.push(Reverse((at, sequence, slot)));
     }
 
     /// Runs the simulation to its end.
-    pub(super) fn live(mut self) -> Outcome {
-        for (at, deed) in expand(&self.settings) {
-            self.schedule(at, What::Deed(deed));
+    pub(super) fn run(mut self) -> Outcome {
+        for (at, action) in expand(&self.settings) {
+            self.schedule(at, QueuedEvent::Action(action));
         }
         if !self.settings.pause_max.is_zero() && self.settings.profile != Profile::Churn {
             for node in 0..self.settings.nodes {
-                let at = self.measure.from + self.draw.range(0, 2 * PAUSE_EACH);
-                self.schedule(at, What::StandStill(node));
+                let at = self.monitor.from + self.rng.range(0, 2 * PAUSE_INTERVAL);
+                self.schedule(at, QueuedEvent::Pause(node));
             }
         }
-        self.schedule(LOOK, What::Look);
-        let mut end = self.measure.from + self.settings.lasts.as_micros() as u64;
+        self.schedule(POLL_INTERVAL, QueuedEvent::Poll);
+        let mut end = self.monitor.from + self.settings.duration.as_micros() as u64;
         if self.settings.profile == Profile::Churn {
             end += CONVERGES_MAX;
         }
-        while let Some(Reverse((at, sequence, place))) = self.heap.pop() {
+        while let Some(Reverse((at, sequence, slot))) = self.heap.pop() {
             if at > end || self.converged_after.is_some() {
                 break;
             }
             self.now = at;
-            let what = self.events[place].take().expect("each event is queued once");
-            self.free.push(place);
+            let event = self.events[slot].take().expect("each event is queued once");
+            self.free.push(slot);
             self.steps += 1;
-            self.happen(sequence, what);
+            self.on_event(sequence, event);
         }
         self.finish()
     }
 
     fn finish(mut self) -> Outcome {
-        self.measure.end(self.now);
+        self.monitor.finish(self.now);
         if let Some(healed) = self.healed_at
             && self.converged_after.is_none()
         {
             let why = self.disagreement().unwrap_or_default();
-            let detail = format!("not converged {} s after healing: {why}", (self.now - healed) / 1_000_000);
+            let detail =
+                format!("not converged {} s after healing: {why}", (self.now - healed) / 1_000_000);
             self.findings.violated("Converges", detail);
         }
         let seconds = self.node_time as f64 / 1e6;
         let span = |micros: u64| std::time::Duration::from_micros(micros);
         Outcome {
-            tally: self.measure.tally,
+            stats: self.monitor.stats,
             steps: self.steps,
             chain: self.chain.finish(),
             simulated: span(self.now),
-            bytes_a_second: (self.sent.0 - self.sent_before.0) as f64 / seconds,
-            datagrams_a_second: (self.sent.1 - self.sent_before.1) as f64 / seconds,
+            bytes_per_second: (self.sent.0 - self.sent_before.0) as f64 / seconds,
+            datagrams_per_second: (self.sent.1 - self.sent_before.1) as f64 / seconds,
             converged_after: self.converged_after.map(span),
             violations: BTreeMap::new(),
         }
     }
 
-    fn happen(&mut self, sequence: u64, what: What) {
-        match what {
-            What::Wake { node, run } => self.wake(node, run),
-            What::Datagram { from, to, datagram } => {
-                if let Some(until) = self.stands_still(to) {
-                    return self.place(until, sequence, What::Datagram { from, to, datagram });
+    fn on_event(&mut self, sequence: u64, event: QueuedEvent) {
+        match event {
+            QueuedEvent::Wake { node, run } => self.on_wake(node, run),
+            QueuedEvent::Datagram { from, to, datagram } => {
+                if let Some(until) = self.pause_end(to) {
+                    return self.enqueue(
+                        until,
+                        sequence,
+                        QueuedEvent::Datagram { from, to, datagram },
+                    );
                 }
                 self.chain.write(&datagram);
                 self.input(to, GossipInput::Received { from: address(from), datagram });
             }
-            What::Request { from, run, exchange, to, request } => {
-                if let Some(until) = self.stands_still(to) {
-                    let what = What::Request { from, run, exchange, to, request };
-                    return self.place(until, sequence, what);
+            QueuedEvent::Request { from, run, exchange, to, request } => {
+                if let Some(until) = self.pause_end(to) {
+                    let event = QueuedEvent::Request { from, run, exchange, to, request };
+                    return self.enqueue(until, sequence, event);
                 }
-                self.request(from, run, exchange, to, request);
+                self.on_request(from, run, exchange, to, request);
             }
-            What::Answer { to, run, exchange, answer } => {
-                if let Some(until) = self.stands_still(to) {
-                    let what = What::Answer { to, run, exchange, answer };
-                    return self.place(until, sequence, what);
+            QueuedEvent::Response { to, run, exchange, answer } => {
+                if let Some(until) = self.pause_end(to) {
+                    let event = QueuedEvent::Response { to, run, exchange, answer };
+                    return self.enqueue(until, sequence, event);
                 }
                 if self.nodes[to].run == run {
                     self.input(to, GossipInput::Answered { exchange, answer });
                 }
             }
-            What::Deed(deed) => self.perform(deed),
-            What::StandStill(node) => {
+            QueuedEvent::Action(action) => self.perform(action),
+            QueuedEvent::Pause(node) => {
                 let most = self.settings.pause_max.as_micros() as u64;
-                let lasts = self.draw.range(1_000, most);
-                self.pause(node, lasts);
-                let next = self.now + lasts + self.draw.range(0, 2 * PAUSE_EACH);
-                self.schedule(next, What::StandStill(node));
+                let duration = self.rng.range(1_000, most);
+                self.pause(node, duration);
+                let next = self.now + duration + self.rng.range(0, 2 * PAUSE_INTERVAL);
+                self.schedule(next, QueuedEvent::Pause(node));
             }
-            What::Look => self.look(),
+            QueuedEvent::Poll => self.poll(),
         }
     }
 
     /// Returns the end of a node's pause, if it is paused now.
-    fn stands_still(&self, node: usize) -> Option<u64> {
+    fn pause_end(&self, node: usize) -> Option<u64> {
         let until = self.nodes[node].paused_until;
         (until > self.now).then_some(until)
     }
 
     /// Handles a timer. After a pause the timer fires one microsecond late, so that the input
     /// received during the pause is handled first.
-    fn wake(&mut self, node: usize, run: u64) {
+    fn on_wake(&mut self, node: usize, run: u64) {
         // Ignore a wake-up that an earlier one has superseded.
-        if self.nodes[node].run != run || self.nodes[node].wakes != self.now {
+        if self.nodes[node].run != run || self.nodes[node].next_wake != self.now {
             return;
         }
-        if let Some(until) = self.stands_still(node) {
-            self.nodes[node].wakes = until + 1;
-            return self.schedule(until + 1, What::Wake { node, run });
+        if let Some(until) = self.pause_end(node) {
+            self.nodes[node].next_wake = until + 1;
+            return self.schedule(until + 1, QueuedEvent::Wake { node, run });
         }
         let own = &mut self.nodes[node];
-        own.wakes = u64::MAX;
+        own.next_wake = u64::MAX;
         let due = own.machine.as_ref().and_then(Gossip::wakeup);
         match due.map(|due| own.began + due.0) {
             Some(due) if due > self.now => self.wake_at(node, due),
@@ -298,10 +304,10 @@ impl World {
 
     fn wake_at(&mut self, node: usize, at: u64) {
         let at = at.max(self.now);
-        if at < self.nodes[node].wakes {
-            self.nodes[node].wakes = at;
+        if at < self.nodes[node].next_wake {
+            self.nodes[node].next_wake = at;
             let run = self.nodes[node].run;
-            self.schedule(at, What::Wake { node, run });
+            self.schedule(at, QueuedEvent::Wake { node, run });
         }
     }
 
@@ -313,12 +319,12 @@ impl World {
         let mut effects = std::mem::take(&mut self.effects);
         machine.handle(now, input, &mut effects);
         if self.steps.is_multiple_of(self.settings.check_each) {
-            BoundsHold::stepped(machine, &self.findings);
+            BoundsHold::on_step(machine, &self.findings);
         }
         let due = machine.wakeup();
         (self.now, node).hash(&mut self.chain);
         for effect in effects.drain(..) {
-            self.obey(node, effect);
+            self.execute(node, effect);
         }
         self.effects = effects;
         if let Some(due) = due {
@@ -326,73 +332,88 @@ impl World {
         }
     }
 
-    fn obey(&mut self, node: usize, effect: GossipEffect) {
+    fn execute(&mut self, node: usize, effect: GossipEffect) {
         match effect {
             GossipEffect::Send { to, datagram } => {
                 let to = node_at(to);
                 self.sent = (self.sent.0 + datagram.len() as u64, self.sent.1 + 1);
                 for after in self.network.deliveries(node, to).into_iter().flatten() {
                     let datagram = datagram.clone();
-                    self.schedule(self.now + after, What::Datagram { from: node, to, datagram });
+                    self.schedule(
+                        self.now + after,
+                        QueuedEvent::Datagram { from: node, to, datagram },
+                    );
                 }
             }
             GossipEffect::Exchange { exchange, to, request } => {
                 let (to, run) = (node_at(to), self.nodes[node].run);
                 self.sent.0 += request.len() as u64;
-                if self.network.passes(node, to) && self.network.passes(to, node) {
+                if self.network.can_reach(node, to) && self.network.can_reach(to, node) {
                     // The connection handshake takes one round trip before the request is sent.
                     let after = 3 * self.network.latency(node, to);
-                    let what = What::Request { from: node, run, exchange, to, request };
+                    let what = QueuedEvent::Request { from: node, run, exchange, to, request };
                     self.schedule(self.now + after, what);
                 } else {
-                    let what = What::Answer { to: node, run, exchange, answer: None };
-                    self.schedule(self.now + STREAM_WAIT, what);
+                    let what = QueuedEvent::Response { to: node, run, exchange, answer: None };
+                    self.schedule(self.now + STREAM_TIMEOUT, what);
                 }
             }
             GossipEffect::Answer { id, answer } => {
-                let asker = self.asked.remove(&id);
-                let (asker, run, exchange) = asker.expect("every response has a pending request");
+                let requester = self.pending.remove(&id);
+                let (requester, run, exchange) =
+                    requester.expect("every response has a pending request");
                 self.sent.0 += answer.len() as u64;
-                self.answer(node, asker, run, exchange, Some(answer));
+                self.respond(node, requester, run, exchange, Some(answer));
             }
-            GossipEffect::Show(members) => self.nodes[node].shown = Some(members),
+            GossipEffect::Show(members) => self.nodes[node].members = Some(members),
             GossipEffect::Event(event) => {
-                let owner = self.owners.get(&event.member).copied().expect("every member is a simulated node");
+                let owner = self
+                    .owners
+                    .get(&event.member)
+                    .copied()
+                    .expect("every member is a simulated node");
                 let subject = &self.nodes[owner];
                 let same = subject.disk == event.member && subject.machine.is_some();
-                let truth = Truth { runs: same.then_some(subject.boot) };
+                let truth = GroundTruth { running_boot: same.then_some(subject.boot) };
                 let own = self.nodes[node].disk == event.member;
                 let (nodes, now) = (&self.nodes, self.now);
                 let live = || {
                     let settled = |(_, node): &(usize, &Node)| {
-                        node.machine.is_some() && node.began + SETTLED <= now
+                        node.machine.is_some() && node.began + UPTIME_MIN <= now
                     };
                     let all = nodes.iter().enumerate().filter(settled).map(|(at, _)| at);
                     all.filter(|at| own || *at != owner).collect()
                 };
                 let paused_until = self.nodes[node].paused_until;
                 let observer = Observer { node, own, paused_until };
-                self.measure.event(self.now, observer, &event, truth, live);
+                self.monitor.on_event(self.now, observer, &event, truth, live);
             }
-            GossipEffect::Departed => self.end(node),
+            GossipEffect::Departed => self.stop(node),
         }
     }
 
-    fn request(&mut self, from: usize, run: u64, exchange: ExchangeId, to: usize, request: Bytes) {
+    fn on_request(
+        &mut self,
+        from: usize,
+        run: u64,
+        exchange: ExchangeId,
+        to: usize,
+        request: Bytes,
+    ) {
         if self.nodes[to].machine.is_none() {
-            return self.answer(to, from, run, exchange, None);
+            return self.respond(to, from, run, exchange, None);
         }
         let id = RequestId(self.requests);
         self.requests += 1;
-        self.asked.insert(id, (from, run, exchange));
+        self.pending.insert(id, (from, run, exchange));
         self.chain.write(&request);
         self.input(to, GossipInput::Asked { id, request });
-        if self.asked.remove(&id).is_some() {
-            self.answer(to, from, run, exchange, None);
+        if self.pending.remove(&id).is_some() {
+            self.respond(to, from, run, exchange, None);
         }
     }
 
-    fn answer(
+    fn respond(
         &mut self,
         from: usize,
         to: usize,
@@ -400,26 +421,26 @@ impl World {
         exchange: ExchangeId,
         answer: Option<Bytes>,
     ) {
-        let what = What::Answer { to, run, exchange, answer };
+        let event = QueuedEvent::Response { to, run, exchange, answer };
         let after = self.network.latency(from, to);
-        self.schedule(self.now + after, what);
+        self.schedule(self.now + after, event);
     }
 
-    fn perform(&mut self, deed: Deed) {
-        match deed {
-            Deed::Leave(node) => self.input(node, GossipInput::Leave),
-            Deed::Join(node) => {
+    fn perform(&mut self, action: ScheduledAction) {
+        match action {
+            ScheduledAction::Leave(node) => self.input(node, GossipInput::Leave),
+            ScheduledAction::Join(node) => {
                 if self.nodes[node].machine.is_none() {
-                    self.nodes[node].disk = self.identity(node);
+                    self.nodes[node].disk = self.new_identity(node);
                     self.nodes[node].boot = 0;
                     self.nodes[node].contacts.clear();
                     self.start(node);
                 }
             }
-            Deed::Kill(node) => {
+            ScheduledAction::Kill(node) => {
                 if self.nodes[node].machine.is_some() {
                     let (disk, boot) = (self.nodes[node].disk, self.nodes[node].boot);
-                    self.end(node);
+                    self.stop(node);
                     let knows = |other: &Node| {
                         let member = other.machine.as_ref().and_then(|own| own.member(disk));
                         member.is_some_and(|member| member.state().is_live())
@@ -427,36 +448,36 @@ impl World {
                     let all = self.nodes.iter().enumerate();
                     let knew: BTreeSet<usize> =
                         all.filter(|(_, other)| knows(other)).map(|(at, _)| at).collect();
-                    self.measure.died(self.now, disk, boot, knew);
+                    self.monitor.on_crash(self.now, disk, boot, knew);
                 }
             }
-            Deed::Start(node) => {
+            ScheduledAction::Start(node) => {
                 if self.nodes[node].machine.is_none() {
                     self.start(node);
                 }
             }
-            Deed::Pause(node, lasts) => self.pause(node, lasts),
-            Deed::Weather(weather) => self.network.weather = weather,
-            Deed::Heal => {
-                self.network.weather = Weather { loss: 10, ..Weather::default() };
+            ScheduledAction::Pause(node, duration) => self.pause(node, duration),
+            ScheduledAction::SetLinkFaults(faults) => self.network.faults = faults,
+            ScheduledAction::Heal => {
+                self.network.faults = LinkFaults { loss: 10, ..LinkFaults::default() };
                 self.healed_at = Some(self.now);
             }
         }
     }
 
-    fn pause(&mut self, node: usize, lasts: u64) {
+    fn pause(&mut self, node: usize, duration: u64) {
         let until = &mut self.nodes[node].paused_until;
-        *until = (*until).max(self.now + lasts);
+        *until = (*until).max(self.now + duration);
     }
 
     fn start(&mut self, node: usize) {
         let seeds = (0..self.settings.nodes.min(SEEDS)).filter(|seed| *seed != node).map(address);
-        let dice = self.draw.range(0, u64::MAX);
+        let dice = self.rng.range(0, u64::MAX);
         let own = &mut self.nodes[node];
         own.boot += 1;
         own.run += 1;
         own.began = self.now;
-        own.wakes = u64::MAX;
+        own.next_wake = u64::MAX;
         own.paused_until = 0;
         let mut contacts: Vec<SocketAddr> = seeds.collect();
         contacts.extend(read_contacts(&own.contacts).unwrap_or_default());
@@ -468,7 +489,7 @@ impl World {
             capacity: 100,
             version: 1,
         };
-        let seed = GossipSeed {
+        let seed = GossipInit {
             disk: own.disk,
             boot: Boot(own.boot),
             about,
@@ -479,37 +500,37 @@ impl World {
             dice,
         };
         own.machine = Some(Gossip::new(seed, Now::default()));
-        self.measure.started(node);
-        self.measure.returned(self.now, self.nodes[node].disk);
+        self.monitor.on_start(node);
+        self.monitor.on_restart(self.now, self.nodes[node].disk);
         self.wake_at(node, self.now);
     }
 
     /// Ends a node's process, and persists the addresses of its last known peers.
-    fn end(&mut self, node: usize) {
+    fn stop(&mut self, node: usize) {
         let own = &mut self.nodes[node];
         own.machine = None;
         own.run += 1;
-        own.wakes = u64::MAX;
-        if let Some(shown) = own.shown.take() {
+        own.next_wake = u64::MAX;
+        if let Some(shown) = own.members.take() {
             own.contacts = shown.contacts();
         }
-        self.measure.gone(node);
+        self.monitor.on_exit(node);
     }
 
     /// Periodically updates the traffic statistics and, after healing, checks for convergence.
-    fn look(&mut self) {
-        if self.now < self.measure.from {
+    fn poll(&mut self) {
+        if self.now < self.monitor.from {
             self.sent_before = self.sent;
         } else {
             let live = self.nodes.iter().filter(|node| node.machine.is_some()).count();
-            self.node_time += LOOK * live as u64;
+            self.node_time += POLL_INTERVAL * live as u64;
         }
         if let Some(healed) = self.healed_at
             && self.disagreement().is_none()
         {
             self.converged_after = Some(self.now - healed);
         }
-        self.schedule(self.now + LOOK, What::Look);
+        self.schedule(self.now + POLL_INTERVAL, QueuedEvent::Poll);
     }
 
     /// Checks Converges: describes a live node whose view differs from the true membership, if any.
@@ -533,7 +554,9 @@ impl World {
                 healthy.map(|member| (member.disk, member.incarnation(), member.state())).collect();
             let expected = truth.iter().map(|(d, i)| (*d, *i, MemberState::Healthy));
             if !view.iter().copied().eq(expected) {
-                return Some(format!("node {at} sees {view:?}, but the live members are {truth:?}"));
+                return Some(format!(
+                    "node {at} sees {view:?}, but the live members are {truth:?}"
+                ));
             }
         }
         None

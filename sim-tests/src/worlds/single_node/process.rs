@@ -6,19 +6,19 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sprawl_core::broker::ShardOptions;
-use sprawl_io::call::Ended;
+use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::Name;
 use sprawl_io::start::{Cluster, Options, start};
-use sprawl_server::serve::{Doors, Limits, serve};
-use sprawl_server::settings::Settings;
+use sprawl_server::serve::{Listeners, serve};
+use sprawl_server::settings::{Limits, Settings};
 use tokio::net::TcpListener;
 
-use crate::env::clock::{SimClock, WallError};
+use crate::env::clock::{SimClock, WallClockOffset};
 use crate::env::disk::SimDisk;
-use crate::env::net::Net;
-use crate::env::object_store::Bucket;
-use crate::plan::{DUE_KEPT, Draw, Knobs};
-use crate::trace::{SimTrace, Witnesses};
+use crate::env::net::SimNetwork;
+use crate::env::object_store::SimObjectStore;
+use crate::plan::{NodeConfig, RETENTION_AFTER_DUE, SimRng};
+use crate::trace::{SharedObserver, SimTrace};
 
 /// The node's peer address.
 pub(super) const ADDRESS: SocketAddr =
@@ -29,12 +29,12 @@ pub(super) const ADDRESS: SocketAddr =
 pub(super) struct Process {
     disk: SimDisk,
     trace: SimTrace,
-    net: Net,
-    bucket: Option<Bucket>,
-    knobs: Knobs,
-    dice: Arc<Mutex<Draw>>,
-    world: tokio::time::Instant,
-    wall_error: WallError,
+    net: SimNetwork,
+    object_store: Option<SimObjectStore>,
+    config: NodeConfig,
+    rng: Arc<Mutex<SimRng>>,
+    run_start: tokio::time::Instant,
+    wall_offset: WallClockOffset,
     starts: Arc<AtomicU64>,
     /// Whether the node has started and read its wall clock. Only then may the clock jump.
     started: Arc<AtomicBool>,
@@ -44,21 +44,21 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(
-        (disk, net, bucket): (SimDisk, Net, Option<Bucket>),
+        (disk, net, object_store): (SimDisk, SimNetwork, Option<SimObjectStore>),
         trace: SimTrace,
-        knobs: Knobs,
-        dice: Draw,
-        world: tokio::time::Instant,
+        config: NodeConfig,
+        rng: SimRng,
+        run_start: tokio::time::Instant,
     ) -> Self {
         Self {
             disk,
             trace,
             net,
-            bucket,
-            knobs,
-            dice: Arc::new(Mutex::new(dice)),
-            world,
-            wall_error: Arc::new(AtomicI64::new(0)),
+            object_store,
+            config,
+            rng: Arc::new(Mutex::new(rng)),
+            run_start,
+            wall_offset: Arc::new(AtomicI64::new(0)),
             starts: Arc::default(),
             started: Arc::default(),
             exit: Arc::default(),
@@ -66,9 +66,9 @@ impl Process {
     }
 
     /// Starts the node, and serves until it exits, such as after a disk failure.
-    pub(super) async fn live(self) {
+    pub(super) async fn run(self) {
         self.starts.fetch_add(1, Ordering::Relaxed);
-        self.trace.started();
+        self.trace.on_start();
         let reason = self.serve().await;
         *self.exit() = Some(reason);
         // The world then kills the remaining tasks of the process, including its state machines.
@@ -76,23 +76,25 @@ impl Process {
     }
 
     async fn serve(&self) -> String {
-        let clock = SimClock::start(self.world, self.wall_error.clone());
+        let clock = SimClock::start(self.run_start, self.wall_offset.clone());
         let name = Name::Default("node".to_owned());
-        let Knobs { shards, cache_bytes, in_flight_bytes, waiting_bytes, checkpoint_entries } =
-            self.knobs;
+        let NodeConfig { shards, cache_bytes, in_flight_bytes, waiting_bytes, checkpoint_entries } =
+            self.config;
         let budget = ShardOptions {
             cache_bytes,
             in_flight_bytes,
             waiting_bytes,
             checkpoint_entries,
-            due_kept: DUE_KEPT,
+            due_kept: RETENTION_AFTER_DUE,
             ..ShardOptions::default()
         };
         let cluster = Cluster::alone(ADDRESS, (ADDRESS.ip(), 9070).into());
-        let (archive, entropy) = (self.bucket.as_ref().map(Bucket::archive), self.entropy());
+        let (archive, entropy) =
+            (self.object_store.as_ref().map(SimObjectStore::archive), self.entropy());
         let options = Options { name, shards, cluster, budget, archive, entropy };
-        let sockets = self.net.bind(ADDRESS).expect("the previous process has released the address");
-        let (disk, trace) = (self.disk.clone(), Arc::new(self.trace.clone()) as Witnesses);
+        let sockets =
+            self.net.bind(ADDRESS).expect("the previous process has released the address");
+        let (disk, trace) = (self.disk.clone(), Arc::new(self.trace.clone()) as SharedObserver);
         let started = start(disk, clock, trace, sockets, options).await;
         let node = match started {
             Ok(node) => node,
@@ -110,22 +112,22 @@ impl Process {
             host: None,
             limits: Limits::default(),
         };
-        let doors = Doors { api: listener, health: None };
-        let face = serve(doors, node.clone(), settings, std::future::pending());
+        let listeners = Listeners { api: listener, health: None };
+        let server = serve(listeners, node.clone(), settings, std::future::pending());
         tokio::select! {
             biased;
             ended = node.ended() => match ended {
-                Ended::Shutdown => "shut down".to_owned(),
-                Ended::DiskFailed(reason) => format!("the disk failed: {reason}"),
-                Ended::Halted(reason) => panic!("the node halted: {reason}"),
+                ExitReason::Shutdown => "shut down".to_owned(),
+                ExitReason::DiskFailed(reason) => format!("the disk failed: {reason}"),
+                ExitReason::Halted(reason) => panic!("the node halted: {reason}"),
             },
-            () = face => "the HTTP server stopped".to_owned(),
+            () = server => "the HTTP server stopped".to_owned(),
         }
     }
 
     fn entropy(&self) -> [u8; 32] {
-        let mut dice = self.dice.lock().unwrap_or_else(PoisonError::into_inner);
-        dice.bytes(32).try_into().expect("32 bytes were sampled")
+        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        rng.bytes(32).try_into().expect("32 bytes were sampled")
     }
 
     fn exit(&self) -> MutexGuard<'_, Option<String>> {
@@ -139,20 +141,20 @@ impl Process {
 
     /// Resets the state after the process was killed, and corrects its wall clock for the next
     /// start.
-    pub(super) fn killed(&self) {
+    pub(super) fn on_killed(&self) {
         self.exit().take();
         self.started.store(false, Ordering::Relaxed);
-        self.wall_error.store(0, Ordering::Relaxed);
+        self.wall_offset.store(0, Ordering::Relaxed);
     }
 
     /// Shifts the wall clock if the node is running, and returns whether it did. A single node
     /// needs a correct clock when it starts.
-    pub(super) fn jump(&self, by_ms: i64) -> bool {
-        let runs = self.started.load(Ordering::Relaxed);
-        if runs {
-            self.wall_error.fetch_add(by_ms, Ordering::Relaxed);
+    pub(super) fn jump_clock(&self, by_ms: i64) -> bool {
+        let is_running = self.started.load(Ordering::Relaxed);
+        if is_running {
+            self.wall_offset.fetch_add(by_ms, Ordering::Relaxed);
         }
-        runs
+        is_running
     }
 
     /// Returns the counter of process starts.

@@ -65,7 +65,7 @@ impl Subscriber {
         let normal = Priority::NORMAL.number();
         let urgent = self.scan_best(normal + 1..PRIORITIES as u8, log);
         let urgent = urgent.into_iter().chain(self.ready.first_urgent()).min();
-        let low = self.scan_best(0..normal, log).into_iter().chain(self.ready.first_idle()).min();
+        let low = self.scan_best(0..normal, log).into_iter().chain(self.ready.first_low()).min();
         let normal = match planted(Bug::ReadyBehindTheLog) {
             false => self.ready.first_normal().or(scanned),
             true => scanned.or(self.ready.first_normal()),
@@ -102,7 +102,7 @@ impl Subscriber {
     /// Whether the cursor has too many ranges. Gaps left by delayed messages and waiting retries
     /// do not count: they have limits of their own.
     pub(in crate::broker::delivery) fn is_fragmented(&self, log: LogIndex<'_>) -> bool {
-        self.cursor.runs_len() >= CURSOR_RUNS_MAX + log.delayed.len() + self.parked.len()
+        self.cursor.range_count() >= CURSOR_RUNS_MAX + log.delayed.len() + self.parked.len()
     }
 
     /// Whether the waiting retries have reached `RETRIES_MAX`, which stops new deliveries.
@@ -110,9 +110,9 @@ impl Subscriber {
         self.parked.len() >= RETRIES_MAX
     }
 
-    fn is_free(&self, offset: Offset, log: LogIndex<'_>) -> bool {
+    fn is_deliverable(&self, offset: Offset, log: LogIndex<'_>) -> bool {
         let is_delayed = log.delayed.contains(&offset) && !planted(Bug::DelayIgnored);
-        !is_delayed && !self.holds(offset)
+        !is_delayed && !self.is_tracked(offset)
     }
 
     /// The first deliverable message of normal priority.
@@ -122,10 +122,10 @@ impl Subscriber {
         }
         let horizon = log.priorities.horizon();
         while self.scans.unindexed < horizon {
-            let offset = self.cursor.first_open(self.scans.unindexed);
+            let offset = self.cursor.first_unacked(self.scans.unindexed);
             self.scans.unindexed = offset;
             if offset < horizon {
-                if self.is_free(offset, log) {
+                if self.is_deliverable(offset, log) {
                     return Some(offset);
                 }
                 self.scans.unindexed = offset.next();
@@ -134,14 +134,14 @@ impl Subscriber {
         let lane = usize::from(Priority::NORMAL.number());
         let mut offset = self.scans.by_priority[lane].max(horizon);
         loop {
-            offset = self.cursor.first_open(offset);
+            offset = self.cursor.first_unacked(offset);
             self.scans.by_priority[lane] = offset;
             if offset >= log.end {
                 return None;
             }
             offset = match log.priorities.range_end(offset) {
                 Some(end) => end,
-                None if self.is_free(offset, log) => return Some(offset),
+                None if self.is_deliverable(offset, log) => return Some(offset),
                 None => offset.next(),
             };
         }
@@ -156,8 +156,8 @@ impl Subscriber {
         for priority in numbers.rev().filter_map(Priority::new) {
             let lane = usize::from(priority.number());
             while let Some(offset) = log.priorities.first(priority, self.scans.by_priority[lane]) {
-                let open = self.cursor.first_open(offset);
-                if open == offset && self.is_free(offset, log) {
+                let open = self.cursor.first_unacked(offset);
+                if open == offset && self.is_deliverable(offset, log) {
                     return Some((Reverse(priority), offset));
                 }
                 self.scans.by_priority[lane] = open.max(offset.next());
@@ -179,7 +179,7 @@ impl Subscriber {
             false => self.scans.by_priority[usize::from(priority.number())],
         };
         let is_left_to_scan = offset >= scan && self.ready.len() >= READY_MAX;
-        if !is_left_to_scan && !self.cursor.contains(offset) && !self.holds(offset) {
+        if !is_left_to_scan && !self.cursor.contains(offset) && !self.is_tracked(offset) {
             self.ready.insert(offset, priority, self.cursor.attempts(offset));
         }
     }
@@ -242,9 +242,9 @@ mod tests {
             let (mut delivered, mut below) = (Vec::new(), 0);
             for trim in trims {
                 let log = LogIndex { end, delayed, priorities: &priorities };
-                for run in subscriber.take(log, 1, Time(0)) {
-                    delivered.push(run.from.0);
-                    subscriber.acknowledge(run.from);
+                for range in subscriber.reserve(log, 1, Time(0)) {
+                    delivered.push(range.from.0);
+                    subscriber.acknowledge(range.from);
                 }
                 below += trim;
                 priorities.trim(Offset(below));

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Lease, Next, Parked, Subscriber, WINDOW_MESSAGES_MAX};
-use crate::broker::delivery::Moment;
+use super::{Lease, ParkedRetry, RetryStep, Subscriber, WINDOW_MESSAGES_MAX};
+use crate::broker::delivery::InputTime;
 use crate::broker::delivery::priorities::PriorityIndex;
 use crate::broker::log::{Attempt, LeaseChange, LeaseState};
 use crate::ids::Offset;
@@ -14,8 +14,8 @@ impl Subscriber {
     pub(in crate::broker::delivery) fn resume(
         &mut self,
         priorities: &PriorityIndex,
-        now: Moment,
-    ) -> Vec<(Offset, Next)> {
+        now: InputTime,
+    ) -> Vec<(Offset, RetryStep)> {
         let mut steps = Vec::new();
         for LeaseChange { offset, attempt, state } in self.cursor.take_leases() {
             match state {
@@ -25,23 +25,25 @@ impl Subscriber {
                     let lease = Lease { deadline, attempt, priority, bytes: 0, is_sent: true };
                     self.leases.insert(offset, lease);
                 }
-                LeaseState::Rejected if self.buries => {
-                    self.burying.insert(offset, true);
-                    steps.push((offset, Next::Bury));
+                LeaseState::Rejected if self.can_dead_letter => {
+                    self.dead_lettering.insert(offset, true);
+                    steps.push((offset, RetryStep::DeadLetter));
                 }
                 LeaseState::Held(_) | LeaseState::Rejected | LeaseState::Released => {}
             }
         }
-        let tried: Vec<Attempt> = self.cursor.tried().filter(|at| !self.holds(at.offset)).collect();
+        let tried: Vec<Attempt> =
+            self.cursor.redeliveries().filter(|at| !self.is_tracked(at.offset)).collect();
         for Attempt { offset, number, due } in tried {
-            if self.is_dead(number) {
-                self.burying.insert(offset, false);
-                steps.push((offset, Next::Bury));
+            if self.exceeds_max_deliver(number) {
+                self.dead_lettering.insert(offset, false);
+                steps.push((offset, RetryStep::DeadLetter));
             } else if due > now.cluster {
                 let (priority, rejected) = (priorities.priority_of(offset), false);
-                let parked = Parked { attempt: number, priority, due, committed: true, rejected };
+                let parked =
+                    ParkedRetry { attempt: number, priority, due, committed: true, rejected };
                 self.parked.insert(offset, parked);
-                steps.push((offset, Next::Wait(due)));
+                steps.push((offset, RetryStep::Wait(due)));
             }
         }
         steps
@@ -51,7 +53,7 @@ impl Subscriber {
     pub(in crate::broker::delivery) fn lease_change(
         &self,
         offset: Offset,
-        now: Moment,
+        now: InputTime,
     ) -> Option<LeaseChange> {
         if self.cursor.contains(offset) {
             return None;
@@ -80,7 +82,7 @@ impl Subscriber {
     pub(in crate::broker::delivery) fn was_delivered(&self, offset: Offset) -> bool {
         self.leases.get(&offset).is_some_and(|lease| lease.is_sent)
             || self.parked.contains_key(&offset)
-            || self.burying.contains_key(&offset)
+            || self.dead_lettering.contains_key(&offset)
             || self.cursor.attempts(offset) > 1
     }
 }

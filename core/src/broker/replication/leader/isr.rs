@@ -2,113 +2,122 @@
 //! size holds.
 
 use super::{Leader, PROPOSALS_MAX, PROPOSE_AGAIN, SLOW_AFTER};
-use crate::broker::replication::progress::{Progress, Stage};
-use crate::broker::replication::{Duty, Scene};
-use crate::cluster::message::Complaint;
-use crate::cluster::metadata::{Addition, Adjustment, Member, Partition, Standing, View};
+use crate::broker::replication::progress::{Progress, ProgressStage};
+use crate::broker::replication::{Action, ReplicationContext};
+use crate::cluster::message::ReplicaReport;
+use crate::cluster::metadata::{IsrAddition, IsrChange, IsrMember, IsrState, Partition, View};
 use crate::ids::DiskId;
 
 impl Leader {
     /// Whether a follower is behind and has made no progress for `SLOW_AFTER`.
-    fn is_slow(&self, disk: DiskId, scene: &Scene<'_>) -> bool {
-        let waits = |progress: &&Progress| progress.held < scene.replica.last();
-        let progress = self.followers.get(&disk).filter(waits);
-        progress.is_some_and(|progress| scene.now.since(progress.moved) >= SLOW_AFTER)
+    fn is_lagging(&self, disk: DiskId, ctx: &ReplicationContext<'_>) -> bool {
+        let is_behind = |progress: &&Progress| progress.durable < ctx.replica.last();
+        let progress = self.followers.get(&disk).filter(is_behind);
+        progress.is_some_and(|progress| ctx.now.since(progress.progressed_at) >= SLOW_AFTER)
     }
 
     /// Whether the leader's own disk is behind and has made no progress for `SLOW_AFTER`.
-    fn is_stuck(&self, scene: &Scene<'_>) -> bool {
-        self.own.0 < scene.replica.last() && scene.now.since(self.own.1) >= SLOW_AFTER
+    fn is_disk_stalled(&self, ctx: &ReplicationContext<'_>) -> bool {
+        self.local_progress.0 < ctx.replica.last()
+            && ctx.now.since(self.local_progress.1) >= SLOW_AFTER
     }
 
     /// The followers that are about to join the ISR, among those that satisfy `near`.
-    pub(super) fn coming(
+    pub(super) fn joining(
         &self,
         near: impl Fn(&Progress) -> bool,
-        scene: &Scene<'_>,
+        ctx: &ReplicationContext<'_>,
     ) -> Vec<DiskId> {
-        if self.followers.keys().all(|disk| self.agreed.contains(disk)) {
+        if self.followers.keys().all(|disk| self.isr.contains(disk)) {
             return Vec::new();
         }
-        let Some(partition) = scene.view.partitions.get(&self.id) else { return Vec::new() };
-        let comes = |(disk, progress): &(&DiskId, &Progress)| {
+        let Some(partition) = ctx.view.partitions.get(&self.id) else { return Vec::new() };
+        let joins = |(disk, progress): &(&DiskId, &Progress)| {
             near(progress)
-                && progress.may_return(scene.now)
-                && comes_as(partition, (**disk, progress), scene.view).is_some()
+                && progress.may_rejoin(ctx.now)
+                && state_on_join(partition, (**disk, progress), ctx.view).is_some()
         };
-        self.followers.iter().filter(comes).map(|(disk, _)| *disk).collect()
+        self.followers.iter().filter(joins).map(|(disk, _)| *disk).collect()
     }
 
     /// Whether a follower may join the ISR: it has all committed entries, and has received all that
     /// were acknowledged on receipt. The rejoin backoff is skipped if nothing commits without it.
-    fn is_ready(&self, partition: &Partition, progress: &Progress, scene: &Scene<'_>) -> bool {
-        let is_wanted = || !scene.view.is_enough(&partition.in_sync, partition.min_in_sync);
-        self.holds_committed(progress)
+    fn may_join(
+        &self,
+        partition: &Partition,
+        progress: &Progress,
+        ctx: &ReplicationContext<'_>,
+    ) -> bool {
+        let is_needed = || !ctx.view.is_enough(&partition.in_sync, partition.min_in_sync);
+        self.has_all_committed(progress)
             && progress.received() >= self.received
-            && (progress.may_return(scene.now) || is_wanted())
+            && (progress.may_rejoin(ctx.now) || is_needed())
     }
 
     /// Whether the follower's current boot has acknowledged, in this epoch, the commit index and
     /// the `Start` entry, and thus every entry ever committed. `Start` need not be committed yet,
     /// because the ISR may be waiting for a new member.
-    pub(super) fn holds_committed(&self, progress: &Progress) -> bool {
-        progress.stage == Stage::Streaming && progress.held_by_run >= self.commit.max(self.start)
+    pub(super) fn has_all_committed(&self, progress: &Progress) -> bool {
+        progress.stage == ProgressStage::Streaming
+            && progress.durable_in_boot >= self.commit.max(self.start)
     }
 
     /// Proposes an ISR change if one is needed.
-    pub(super) fn plan(&mut self, scene: &mut Scene<'_>) {
-        let view = scene.view;
+    pub(super) fn update_isr(&mut self, ctx: &mut ReplicationContext<'_>) {
+        let view = ctx.view;
         let Some(partition) = view.partitions.get(&self.id) else { return };
         let is_behind = !self.ahead.is_empty();
-        if scene.now < self.propose_at || partition.version != self.version || is_behind {
+        if ctx.now < self.propose_at || partition.version != self.version || is_behind {
             return;
         }
-        let added = self.ready(partition, scene);
-        if self.is_stuck(scene) && partition.in_sync.len() > 1 && added.is_empty() {
+        let added = self.additions(partition, ctx);
+        if self.is_disk_stalled(ctx) && partition.in_sync.len() > 1 && added.is_empty() {
             // Nothing commits without the leader's disk, so ask for another leader.
             let (partition, epoch) = (self.id, self.epoch);
-            scene.duties.push(Duty::Complain(Complaint::Slow { partition, epoch }));
-            self.propose_at = scene.now + PROPOSE_AGAIN;
+            ctx.duties.push(Action::Complain(ReplicaReport::Slow { partition, epoch }));
+            self.propose_at = ctx.now + PROPOSE_AGAIN;
             return;
         }
-        let comes = |disk: &DiskId| added.iter().any(|addition| addition.disk == *disk);
+        let joins = |disk: &DiskId| added.iter().any(|addition| addition.disk == *disk);
         let others = partition.in_sync.iter().filter(|member| member.disk != self.me.0);
-        let (gone, here): (Vec<Member>, Vec<Member>) =
-            others.filter(|one| !comes(&one.disk)).partition(|one| !scene.view.is_live(one));
-        let apart = |disk| self.followers.get(&disk).is_some_and(|one| one.stage == Stage::Apart);
-        let mut slow: Vec<DiskId> = here.iter().map(|member| member.disk).collect();
-        let outdated = self.outdated(&slow);
-        slow.retain(|&disk| self.is_slow(disk, scene) || apart(disk));
-        let gone: Vec<DiskId> = gone.iter().map(|member| member.disk).collect();
-        if added.is_empty() && gone.is_empty() && slow.is_empty() && outdated.is_empty() {
-            return self.settle(scene);
-        }
-        let all: Vec<DiskId> = gone.iter().chain(&slow).copied().collect();
-        let beside = |some: &[DiskId]| all.iter().chain(some).copied().collect::<Vec<DiskId>>();
-        let (more, one) = (beside(&outdated), beside(&outdated[..outdated.len().min(1)]));
-        let is_enough = |removed: &[DiskId]| {
-            let set = set_after(partition, &added, removed);
-            removed.is_empty() || scene.view.is_enough(&set, partition.min_in_sync)
+        let (failed, live): (Vec<IsrMember>, Vec<IsrMember>) =
+            others.filter(|one| !joins(&one.disk)).partition(|one| !ctx.view.is_live(one));
+        let is_diverged = |disk| {
+            self.followers.get(&disk).is_some_and(|one| one.stage == ProgressStage::Diverged)
         };
-        let removed = [more, one, all, gone].into_iter().find(|removed| is_enough(removed));
+        let mut lagging: Vec<DiskId> = live.iter().map(|member| member.disk).collect();
+        let outdated = self.outdated(&lagging);
+        lagging.retain(|&disk| self.is_lagging(disk, ctx) || is_diverged(disk));
+        let failed: Vec<DiskId> = failed.iter().map(|member| member.disk).collect();
+        if added.is_empty() && failed.is_empty() && lagging.is_empty() && outdated.is_empty() {
+            return self.cancel_proposals(ctx);
+        }
+        let all: Vec<DiskId> = failed.iter().chain(&lagging).copied().collect();
+        let all_with = |extra: &[DiskId]| all.iter().chain(extra).copied().collect::<Vec<DiskId>>();
+        let (more, one) = (all_with(&outdated), all_with(&outdated[..outdated.len().min(1)]));
+        let is_enough = |removed: &[DiskId]| {
+            let set = isr_after(partition, &added, removed);
+            removed.is_empty() || ctx.view.is_enough(&set, partition.min_in_sync)
+        };
+        let removed = [more, one, all, failed].into_iter().find(|removed| is_enough(removed));
         let removed = removed.unwrap_or_default();
-        for &disk in &slow {
+        for &disk in &lagging {
             let is_proposed = self.proposed.iter().any(|(set, _)| !set.contains(&disk));
             if removed.contains(&disk) && is_proposed {
                 continue;
             } else if removed.contains(&disk) {
                 let progress = self.followers.get_mut(&disk).expect("known follower");
-                progress.send_away(scene.now);
+                progress.start_rejoin_backoff(ctx.now);
             } else {
                 let (partition, epoch) = (self.id, self.epoch);
-                scene.duties.push(Duty::Complain(Complaint::Slow { partition, epoch }));
-                self.propose_at = scene.now + PROPOSE_AGAIN;
+                ctx.duties.push(Action::Complain(ReplicaReport::Slow { partition, epoch }));
+                self.propose_at = ctx.now + PROPOSE_AGAIN;
             }
         }
         if added.is_empty() && removed.is_empty() {
-            self.settle(scene);
+            self.cancel_proposals(ctx);
         } else {
-            self.propose(partition, added, removed, scene);
+            self.propose(partition, added, removed, ctx);
         }
     }
 
@@ -121,23 +130,23 @@ impl Leader {
 
     /// Resolves proposals that are no longer wanted: committing an empty change at the same version
     /// invalidates all of them.
-    fn settle(&mut self, scene: &mut Scene<'_>) {
+    fn cancel_proposals(&mut self, ctx: &mut ReplicationContext<'_>) {
         if !self.proposed.is_empty() {
-            self.propose_at = scene.now + PROPOSE_AGAIN;
+            self.propose_at = ctx.now + PROPOSE_AGAIN;
             let (partition, epoch, version) = (self.id, self.epoch, self.version);
             let (added, removed) = (Vec::new(), Vec::new());
-            let nothing = Adjustment { partition, epoch, version, added, removed };
-            scene.duties.push(Duty::Propose(nothing));
+            let no_op = IsrChange { partition, epoch, version, added, removed };
+            ctx.duties.push(Action::Propose(no_op));
         }
     }
 
     /// The followers that can join the ISR, or be promoted from backfilling to complete.
-    fn ready(&self, partition: &Partition, scene: &Scene<'_>) -> Vec<Addition> {
+    fn additions(&self, partition: &Partition, ctx: &ReplicationContext<'_>) -> Vec<IsrAddition> {
         let followers = self.followers.iter();
-        let ready = followers.filter(|(_, progress)| self.is_ready(partition, progress, scene));
+        let ready = followers.filter(|(_, progress)| self.may_join(partition, progress, ctx));
         let ready = ready.filter_map(|(&disk, progress)| {
-            let standing = comes_as(partition, (disk, progress), scene.view)?;
-            Some(Addition { disk, boot: progress.boot, standing })
+            let standing = state_on_join(partition, (disk, progress), ctx.view)?;
+            Some(IsrAddition { disk, boot: progress.boot, standing })
         });
         ready.collect()
     }
@@ -145,50 +154,52 @@ impl Leader {
     fn propose(
         &mut self,
         partition: &Partition,
-        added: Vec<Addition>,
+        added: Vec<IsrAddition>,
         removed: Vec<DiskId>,
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) {
-        let set = set_after(partition, &added, &removed).iter().map(|one| one.disk).collect();
+        let set = isr_after(partition, &added, &removed).iter().map(|one| one.disk).collect();
         let (partition, epoch, version) = (self.id, self.epoch, self.version);
-        let adjustment = Adjustment { partition, epoch, version, added, removed };
+        let change = IsrChange { partition, epoch, version, added, removed };
         let known = self.proposed.iter().any(|(proposed, _)| *proposed == set);
         if !known && self.proposed.len() < PROPOSALS_MAX {
-            self.proposed.push((set, adjustment.clone()));
+            self.proposed.push((set, change.clone()));
         }
         // At the proposal limit, repeat a known proposal until one is decided.
-        let known = known || self.proposed.last().is_some_and(|(_, last)| *last == adjustment);
+        let known = known || self.proposed.last().is_some_and(|(_, last)| *last == change);
         let last = self.proposed.last().map(|(_, last)| last.clone());
-        let proposal = last.filter(|_| !known).unwrap_or(adjustment);
-        self.propose_at = scene.now + PROPOSE_AGAIN;
-        scene.duties.push(Duty::Propose(proposal));
+        let proposal = last.filter(|_| !known).unwrap_or(change);
+        self.propose_at = ctx.now + PROPOSE_AGAIN;
+        ctx.duties.push(Action::Propose(proposal));
     }
 }
 
 /// The ISR state that a caught-up follower would get; `None` if it has it already or is ineligible.
-fn comes_as(
+fn state_on_join(
     partition: &Partition,
     (disk, progress): (DiskId, &Progress),
     view: &View,
-) -> Option<Standing> {
+) -> Option<IsrState> {
     // A backfilling replica joins, but cannot lead. Topics that acknowledge before syncing exclude
     // it, because any member may have to be elected on trust.
-    let standing = match progress.first_lacked() {
-        None => Standing::Whole,
+    let standing = match progress.backfill_from() {
+        None => IsrState::Whole,
         Some(_) if partition.early => return None,
-        Some(_) => Standing::Tail,
+        Some(_) => IsrState::Tail,
     };
-    let stands = partition.member(disk).map(|member| member.standing);
-    let counts = stands.is_some_and(|stands| stands == Standing::Whole || stands == standing);
+    let current = partition.member(disk).map(|member| member.standing);
+    let is_member =
+        current.is_some_and(|current| current == IsrState::Whole || current == standing);
     let is_known = view.has_registered(disk, progress.boot) && progress.is_up;
-    (!counts && is_known && !progress.is_outdated).then_some(standing)
+    (!is_member && is_known && !progress.is_outdated).then_some(standing)
 }
 
 /// The ISR that results if a proposal is committed.
-fn set_after(partition: &Partition, added: &[Addition], removed: &[DiskId]) -> Vec<Member> {
-    let comes = |disk: &DiskId| added.iter().any(|addition| addition.disk == *disk);
-    let stays = |member: &&Member| !removed.contains(&member.disk) && !comes(&member.disk);
+fn isr_after(partition: &Partition, added: &[IsrAddition], removed: &[DiskId]) -> Vec<IsrMember> {
+    let joins = |disk: &DiskId| added.iter().any(|addition| addition.disk == *disk);
+    let stays = |member: &&IsrMember| !removed.contains(&member.disk) && !joins(&member.disk);
     let staying = partition.in_sync.iter().filter(stays).copied();
-    let coming = added.iter().map(|&Addition { disk, standing, .. }| Member { disk, standing });
-    staying.chain(coming).collect()
+    let joining =
+        added.iter().map(|&IsrAddition { disk, standing, .. }| IsrMember { disk, standing });
+    staying.chain(joining).collect()
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::Leader;
 use crate::broker::replication::message::ReplicaMessage;
-use crate::broker::replication::progress::{Progress, Stage};
-use crate::broker::replication::snapshot::{BASE_IMAGE_BYTES_MAX, Sending};
-use crate::broker::replication::{Duty, Scene};
+use crate::broker::replication::progress::{Progress, ProgressStage};
+use crate::broker::replication::snapshot::{BASE_SNAPSHOT_BYTES_MAX, SnapshotSender};
+use crate::broker::replication::{Action, ReplicationContext};
 use crate::ids::{Boot, DiskId};
 use crate::level::SETTINGS_LEVEL;
 
@@ -16,87 +16,103 @@ const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 impl Leader {
     /// Handles a follower's acknowledgement of snapshot chunks.
-    pub(in super::super) fn install_answered(
+    pub(in super::super) fn on_install_response(
         &mut self,
         (from, boot): (DiskId, Boot),
         (round, have): (u64, u64),
-        scene: &mut Scene<'_>,
+        ctx: &mut ReplicationContext<'_>,
     ) {
-        let now = scene.now;
-        let Some(progress) = self.heard(from, boot, round, now) else { return };
-        if progress.sending.as_mut().is_some_and(|sending| sending.has(have, now)) {
-            progress.comes_on(now);
-            self.repeat(scene);
+        let now = ctx.now;
+        let Some(progress) = self.responder(from, boot, round, now) else { return };
+        if progress.snapshot.as_mut().is_some_and(|sender| sender.on_ack(have, now)) {
+            progress.on_chunk_acked(now);
+            self.send_due(ctx);
         }
     }
 
     /// Handles a follower whose backfill needs entries that were removed here. It gets a newer
     /// snapshot only after leaving the ISR, because it may hold the only copy of an entry.
-    pub(in super::super) fn older_gone(&mut self, to: DiskId, scene: &mut Scene<'_>) {
+    pub(in super::super) fn on_backfill_removed(
+        &mut self,
+        to: DiskId,
+        ctx: &mut ReplicationContext<'_>,
+    ) {
         if let Some(progress) = self.followers.get_mut(&to) {
             progress.is_outdated = true;
         }
-        self.work(scene);
+        self.poll(ctx);
     }
 
     /// Schedules a new snapshot for followers outside the ISR that need one.
-    pub(super) fn renew(&mut self, scene: &Scene<'_>) {
+    pub(super) fn schedule_snapshots(&mut self, ctx: &ReplicationContext<'_>) {
         let needs = |(disk, one): &(&DiskId, &Progress)| {
-            (one.is_outdated || Self::finds_no_room(**disk, one, scene)) && !self.counts(**disk)
+            (one.is_outdated || Self::is_stuck_on_full_disk(**disk, one, ctx))
+                && !self.relies_on(**disk)
         };
-        let those = self.followers.iter().filter(needs);
-        let those: Vec<DiskId> = those.map(|(disk, _)| *disk).collect();
-        for disk in those {
+        let followers = self.followers.iter().filter(needs);
+        let followers: Vec<DiskId> = followers.map(|(disk, _)| *disk).collect();
+        for disk in followers {
             let progress = self.followers.get_mut(&disk).expect("known follower");
-            progress.loses_all(Stage::Lacking, scene.now);
+            progress.reset(ProgressStage::NeedsSnapshot, ctx.now);
         }
     }
 
     /// Whether a follower's disk is full of entries that the leader has deleted since the
     /// follower's last snapshot, so that it cannot store the control record that removes them.
-    fn finds_no_room(disk: DiskId, progress: &Progress, scene: &Scene<'_>) -> bool {
-        let is_longer = progress.begins < scene.replica.cut && !progress.is_oldest_first;
-        let waits = match progress.stage {
-            Stage::Streaming => progress.held < scene.replica.last(),
+    fn is_stuck_on_full_disk(
+        disk: DiskId,
+        progress: &Progress,
+        ctx: &ReplicationContext<'_>,
+    ) -> bool {
+        let has_removable_entries =
+            progress.snapshot_start < ctx.replica.deleted_below && !progress.is_oldest_first;
+        let is_behind = match progress.stage {
+            ProgressStage::Streaming => progress.durable < ctx.replica.last(),
             // A former leader cannot even store the new epoch.
-            Stage::Matching => true,
-            Stage::Lacking | Stage::Installing | Stage::Apart => false,
+            ProgressStage::Reconciling => true,
+            ProgressStage::NeedsSnapshot | ProgressStage::Installing | ProgressStage::Diverged => {
+                false
+            }
         };
         progress.is_up
-            && is_longer
-            && waits
-            && scene.now.since(progress.moved) >= STUCK_AFTER
-            && scene.view.is_full(disk)
+            && has_removable_entries
+            && is_behind
+            && ctx.now.since(progress.progressed_at) >= STUCK_AFTER
+            && ctx.view.is_full(disk)
     }
 
     /// Starts sending a snapshot to a follower, if a transfer slot is free.
-    pub(super) fn begin_install(&mut self, to: DiskId, scene: &mut Scene<'_>) {
-        let now = scene.now;
+    pub(super) fn start_snapshot(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
+        let now = ctx.now;
         let progress = self.followers.get_mut(&to).expect("known follower");
-        let Some(place) = scene.images.to_send() else { return progress.waits(now) };
-        let image = scene.replica.image();
-        if image.bytes.len() > BASE_IMAGE_BYTES_MAX && scene.view.level < SETTINGS_LEVEL {
+        let Some(slot) = ctx.images.acquire_send() else { return progress.wait_for_slot(now) };
+        let snapshot = ctx.replica.snapshot();
+        if snapshot.bytes.len() > BASE_SNAPSHOT_BYTES_MAX && ctx.view.level < SETTINGS_LEVEL {
             // Too large for older nodes: send the whole log instead, if it is still there.
-            let stage = if progress.is_oldest_first { Stage::Apart } else { Stage::Matching };
+            let stage = if progress.is_oldest_first {
+                ProgressStage::Diverged
+            } else {
+                ProgressStage::Reconciling
+            };
             progress.is_oldest_first = true;
-            return progress.begin(stage, now);
+            return progress.enter(stage, now);
         }
-        progress.install(Sending::begin(image, place, now), now);
-        self.send_piece(to, scene);
+        progress.start_snapshot(SnapshotSender::begin(snapshot, slot, now), now);
+        self.send_chunk(to, ctx);
     }
 
     /// Sends the next snapshot chunk, or abandons a stalled transfer.
-    pub(super) fn send_piece(&mut self, to: DiskId, scene: &mut Scene<'_>) {
+    pub(super) fn send_chunk(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
         let progress = self.followers.get_mut(&to).expect("known follower");
-        let Some(sending) = progress.sending.as_ref().filter(|one| !one.is_stuck(scene.now)) else {
+        let Some(sender) = progress.snapshot.as_ref().filter(|one| !one.is_stalled(ctx.now)) else {
             // Free the transfer slot for other followers.
-            progress.rematch(scene.now);
-            return progress.sent(scene.now);
+            progress.reconcile(ctx.now);
+            return progress.schedule_retry(ctx.now);
         };
-        let (image, (at, piece)) = (sending.image(), sending.piece());
-        progress.sent(scene.now);
-        let (epoch, round) = (self.epoch, progress.number(&mut self.rounds));
-        let message = ReplicaMessage::Install { epoch, round, image, at, piece };
-        scene.duties.push(Duty::Send { partition: self.id, to, message });
+        let (snapshot, (at, piece)) = (sender.meta(), sender.next_chunk());
+        progress.schedule_retry(ctx.now);
+        let (epoch, round) = (self.epoch, progress.ensure_round(&mut self.rounds));
+        let message = ReplicaMessage::Install { epoch, round, image: snapshot, at, piece };
+        ctx.duties.push(Action::Send { partition: self.id, to, message });
     }
 }

@@ -1,11 +1,14 @@
 //! The feature level that each request and response between nodes requires, based on its wire form.
 
-use super::{Answer, Ask, No, Outcome, RequestHead, ResponseHead, split_answer, split_ask};
+use super::{
+    PeerRequest, PeerResponse, RequestHead, ResponseHead, WireError, WireOutcome, split_request,
+    split_response,
+};
 use crate::level::{BASE_LEVEL, Versioned};
 
-impl Versioned for Ask {
+impl Versioned for PeerRequest {
     fn level(&self) -> u32 {
-        match split_ask(self).0.request {
+        match split_request(self).0.request {
             RequestHead::Publish(..)
             | RequestHead::Batch(..)
             | RequestHead::Fetch { .. }
@@ -17,9 +20,9 @@ impl Versioned for Ask {
     }
 }
 
-impl Versioned for Answer {
+impl Versioned for PeerResponse {
     fn level(&self) -> u32 {
-        match split_answer(self).0.response {
+        match split_response(self).0.response {
             ResponseHead::Published { .. }
             | ResponseHead::Fetched { .. }
             | ResponseHead::Trimmed { .. }
@@ -33,7 +36,7 @@ impl Versioned for Answer {
     }
 }
 
-impl Versioned for Outcome {
+impl Versioned for WireOutcome {
     fn level(&self) -> u32 {
         match self {
             Self::Published { .. } | Self::Unknown => BASE_LEVEL,
@@ -42,7 +45,7 @@ impl Versioned for Outcome {
     }
 }
 
-impl Versioned for No {
+impl Versioned for WireError {
     fn level(&self) -> u32 {
         match self {
             Self::Topic(..)

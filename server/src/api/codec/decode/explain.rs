@@ -19,7 +19,7 @@ pub(super) fn explain(body: &[u8], start: usize, error: &serde_json::Error) -> P
         (Ok(text), _) if text.trim_ascii().is_empty() => {
             "the body is empty; it must be a JSON object".to_owned()
         }
-        (Ok(_), Category::Data) => wrong_form(message),
+        (Ok(_), Category::Data) => schema_mismatch(message),
         (Ok(_), Category::Io | Category::Eof) => {
             let at = text::position(body, start + offset(&body[start..], error));
             format!("invalid JSON: the input ends too early: {message} at {at}")
@@ -74,7 +74,7 @@ fn hint(rest: &[u8], message: &str) -> Option<&'static str> {
 }
 
 /// Describes valid JSON that has the wrong fields or types.
-fn wrong_form(message: &str) -> String {
+fn schema_mismatch(message: &str) -> String {
     if let Some(rest) = message.strip_prefix("unknown field `") {
         let (field, rest) = rest.split_once('`').unwrap_or((rest, ""));
         let known = rest.trim_start_matches([',', ' ']).replace('`', "'");
@@ -88,7 +88,9 @@ fn wrong_form(message: &str) -> String {
         quoted.is_some_and(|text| text.parse::<u64>().is_ok() || text.parse::<bool>().is_ok());
     let hint = match expected {
         _ if expected.starts_with("struct ") => {
-            return format!("the JSON does not have the expected form: {found}, expected a JSON object");
+            return format!(
+                "the JSON does not have the expected form: {found}, expected a JSON object"
+            );
         }
         _ if is_scalar && expected.starts_with("a string") => "; put the value in double quotes",
         _ if is_quoted_scalar && (expected.starts_with("a whole") || expected == "a boolean") => {

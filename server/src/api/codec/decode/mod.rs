@@ -93,8 +93,8 @@ pub(crate) fn frame_fields(frame: &str) -> Result<BTreeMap<String, &RawValue>, P
 /// Returns the `id` of a message, even if the JSON after it is invalid, and whether the input is a
 /// valid object.
 pub(crate) fn message_id(json: &[u8]) -> (Option<String>, bool) {
-    struct Found<'a>(&'a mut Option<TextOrInteger>);
-    impl<'de> Visitor<'de> for Found<'_> {
+    struct IdVisitor<'a>(&'a mut Option<TextOrInteger>);
+    impl<'de> Visitor<'de> for IdVisitor<'_> {
         type Value = ();
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.write_str("a JSON object")
@@ -111,7 +111,7 @@ pub(crate) fn message_id(json: &[u8]) -> (Option<String>, bool) {
     }
     let mut id = None;
     let mut json = serde_json::Deserializer::from_slice(text::strip_bom(json));
-    let read = json.deserialize_map(Found(&mut id));
+    let read = json.deserialize_map(IdVisitor(&mut id));
     (id.map(|id| id.0), read.is_ok())
 }
 
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_message_still_has_its_id() {
+    fn id_is_extracted_from_an_invalid_message() {
         for (json, found) in [
             (r#"{"id":"a","payload":NaN}"#, (Some("a"), false)),
             (r#"{"payload":"x","id":"a"}"#, (Some("a"), true)),

@@ -36,7 +36,8 @@ pub(crate) fn split_batch(body: &[u8], max: usize) -> Result<Vec<&[u8]>, Problem
         Some(_) => objects(body, start, max)?,
     };
     if messages.len() > max {
-        let detail = format!("a batch can have at most {max} messages; split it into several requests");
+        let detail =
+            format!("a batch can have at most {max} messages; split it into several requests");
         return Err(Problem::new(Kind::TooLarge, detail));
     }
     Ok(messages)

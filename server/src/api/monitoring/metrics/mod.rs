@@ -19,10 +19,10 @@ use sprawl_core::broker::status::{Counters, LoadLevel, ShardStatus};
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::dht::Lookups;
 use sprawl_core::state_machine::DiskSpace;
-use sprawl_io::archive::Requests;
+use sprawl_io::archive::RequestCounts;
 use utoipa::ToSchema;
 
-use super::http_metrics::{Figures, Scrape};
+use super::http_metrics::{MetricSource, Scrape};
 use crate::VERSION;
 use crate::api::codec::query::Query;
 use crate::api::{ApiState, json};
@@ -189,9 +189,9 @@ struct ObjectStore {
     bytes_read: u64,
 }
 
-impl From<Requests> for ObjectStore {
-    fn from(asked: Requests) -> Self {
-        let Requests { put, get, list, remove, bytes_sent, bytes_read } = asked;
+impl From<RequestCounts> for ObjectStore {
+    fn from(usage: RequestCounts) -> Self {
+        let RequestCounts { put, get, list, remove, bytes_sent, bytes_read } = usage;
         let requests = [("put", put), ("get", get), ("list", list), ("remove", remove)].into();
         Self { requests, bytes_sent, bytes_read }
     }
@@ -229,14 +229,14 @@ pub(crate) async fn metrics(
             return Err(Problem::new(Kind::Impossible, detail));
         }
     };
-    query.end("format")?;
+    query.finish("format")?;
     let stats = state.service.node_stats(&caller).await?;
     let metrics = gather(&state, stats);
-    let group = state.service.raft_status().await;
+    let raft = state.service.raft_status().await;
     if as_json {
         return Ok(json(StatusCode::OK, &metrics));
     }
-    let text = render(Sample { metrics, group, state, caller }).map_err(|error| {
+    let text = render(Sample { metrics, raft, state, caller }).map_err(|error| {
         Problem::new(Kind::NotReady, format!("failed to encode the metrics: {error}"))
     })?;
     let mut response = text.into_response();
@@ -246,7 +246,8 @@ pub(crate) async fn metrics(
 
 fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
     let (shards, view) = (&stats.shards, &stats.view);
-    let mut router = Router { http_answers: state.traffic.classes(), ..Router::default() };
+    let mut router =
+        Router { http_answers: state.http_metrics.counts_by_class(), ..Router::default() };
     let mut storage = Storage { storage_type: stats.storage_type, ..Storage::default() };
     let mut pending = BTreeMap::new();
     for backlog in shards.iter().flat_map(|shard| &shard.partitions).flat_map(|one| &one.backlogs) {
@@ -254,7 +255,7 @@ fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
     }
     for shard in shards {
         router.add(&shard.counters);
-        router.look(shard.lookups);
+        router.add_lookups(shard.lookups);
         storage.add(shard);
     }
     if stats.object_store.is_none() {
@@ -307,7 +308,7 @@ impl Router {
         self.breakers_opened += counters.breakers_opened;
     }
 
-    fn look(&mut self, lookups: Lookups) {
+    fn add_lookups(&mut self, lookups: Lookups) {
         self.route_hits += lookups.hits;
         self.route_misses += lookups.misses;
         self.redirects += lookups.redirects;
@@ -344,7 +345,7 @@ impl Storage {
 #[derive(Debug)]
 struct Sample {
     metrics: Metrics,
-    group: RaftStatus,
+    raft: RaftStatus,
     state: Arc<ApiState>,
     caller: Caller,
 }
@@ -357,53 +358,69 @@ fn render(sample: Sample) -> Result<String, fmt::Error> {
     Ok(text)
 }
 
-impl Figures for Sample {
+impl MetricSource for Sample {
     fn write(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let Metrics { cluster, router, storage, object_store, system, node_id, pending } =
             &self.metrics;
         let labels = [("node_id", node_id.as_str()), ("version", VERSION)];
         let one = ConstGauge::new(1_u64);
         let kind = one.metric_type();
-        let mut family = encoder.encode_descriptor("sprawl_node", "Always 1; the labels give the node name and version", None, kind)?;
+        let mut family = encoder.encode_descriptor(
+            "sprawl_node",
+            "Always 1; the labels give the node name and version",
+            None,
+            kind,
+        )?;
         one.encode(family.encode_family(&labels)?)?;
-        let (name, help) = ("sprawl_subscription_pending", "Unacknowledged messages per subscription, in the partitions this node serves");
+        let (name, help) = (
+            "sprawl_subscription_pending",
+            "Unacknowledged messages per subscription, in the partitions this node serves",
+        );
         let mut family = encoder.encode_descriptor(name, help, None, kind)?;
         for (subscription, count) in pending {
             let labels = [("subscription", subscription.as_str())];
             ConstGauge::new(*count).encode(family.encode_family(&labels)?)?;
         }
-        let mut out = Writer(encoder);
+        let mut out = MetricWriter(encoder);
         let service = &self.state.service;
-        out.seconds("sprawl_uptime_seconds", "Seconds since the node started", service.uptime().as_secs_f64())?;
+        out.float_gauge(
+            "sprawl_uptime_seconds",
+            "Seconds since the node started",
+            service.uptime().as_secs_f64(),
+        )?;
         out.gauge("sprawl_cluster_nodes", "Nodes in the cluster", cluster.nodes as u64)?;
         out.gauge("sprawl_topics", "Topics in the cluster", cluster.topics as u64)?;
-        out.gauge("sprawl_subscriptions", "Subscriptions in the cluster", cluster.subscriptions as u64)?;
-        out.between_nodes(service, &self.caller, &self.group)?;
+        out.gauge(
+            "sprawl_subscriptions",
+            "Subscriptions in the cluster",
+            cluster.subscriptions as u64,
+        )?;
+        out.cluster(service, &self.caller, &self.raft)?;
         out.router(router)?;
         out.storage(storage)?;
-        if let Some(asked) = object_store {
-            out.object_store(asked)?;
+        if let Some(usage) = object_store {
+            out.object_store(usage)?;
         }
         if let Some(reading) = system {
             out.system(reading)?;
         }
-        self.state.traffic.encode(encoder)
+        self.state.http_metrics.encode(encoder)
     }
 }
 
-struct Writer<'a, 'e>(&'a mut DescriptorEncoder<'e>);
+struct MetricWriter<'a, 'e>(&'a mut DescriptorEncoder<'e>);
 
-impl Writer<'_, '_> {
-    fn put(&mut self, name: &str, help: &str, figure: &impl EncodeMetric) -> fmt::Result {
-        let kind = figure.metric_type();
-        figure.encode(self.0.encode_descriptor(name, help, None, kind)?)
+impl MetricWriter<'_, '_> {
+    fn put(&mut self, name: &str, help: &str, metric: &impl EncodeMetric) -> fmt::Result {
+        let kind = metric.metric_type();
+        metric.encode(self.0.encode_descriptor(name, help, None, kind)?)
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         self.put(name, help, &ConstGauge::new(value))
     }
 
-    fn seconds(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
+    fn float_gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
         self.put(name, help, &ConstGauge::new(value))
     }
 
@@ -416,14 +433,14 @@ impl Writer<'_, '_> {
         &mut self,
         (name, help): (&str, &str),
         label: &str,
-        figures: impl Iterator<Item = (&'static str, M)>,
+        samples: impl Iterator<Item = (&'static str, M)>,
     ) -> fmt::Result {
-        let mut figures = figures.peekable();
-        let Some((_, first)) = figures.peek() else { return Ok(()) };
+        let mut samples = samples.peekable();
+        let Some((_, first)) = samples.peek() else { return Ok(()) };
         let kind = first.metric_type();
         let mut family = self.0.encode_descriptor(name, help, None, kind)?;
-        for (what, figure) in figures {
-            figure.encode(family.encode_family(&[(label, what)])?)?;
+        for (label_value, metric) in samples {
+            metric.encode(family.encode_family(&[(label, label_value)])?)?;
         }
         Ok(())
     }
@@ -433,15 +450,39 @@ impl Writer<'_, '_> {
         self.counter("sprawl_published_bytes", "Payload bytes committed", router.published_bytes)?;
         self.counter("sprawl_duplicates", "Publishes recognized as duplicates", router.duplicates)?;
         self.counter("sprawl_fetched", "Messages read without a subscription", router.fetched)?;
-        self.counter("sprawl_delivered", "Messages delivered to subscribers, including redeliveries", router.delivered)?;
-        self.counter("sprawl_redelivered", "Deliveries after the first attempt", router.redelivered)?;
+        self.counter(
+            "sprawl_delivered",
+            "Messages delivered to subscribers, including redeliveries",
+            router.delivered,
+        )?;
+        self.counter(
+            "sprawl_redelivered",
+            "Deliveries after the first attempt",
+            router.redelivered,
+        )?;
         self.counter("sprawl_acknowledged", "Messages acknowledged", router.acknowledged)?;
         self.counter("sprawl_given_back", "Messages nacked by subscribers", router.given_back)?;
         self.counter("sprawl_extended", "Ack deadlines extended", router.extended)?;
-        self.counter("sprawl_expired", "Messages skipped because their TTL expired", router.expired)?;
-        self.counter("sprawl_filtered", "Messages skipped by a subscription filter", router.filtered)?;
-        self.counter("sprawl_pulls_throttled", "Pulls cut short by a limit on unacknowledged messages", router.pulls_throttled)?;
-        self.counter("sprawl_dead_lettered", "Messages moved to a dead-letter topic", router.dead_lettered)?;
+        self.counter(
+            "sprawl_expired",
+            "Messages skipped because their TTL expired",
+            router.expired,
+        )?;
+        self.counter(
+            "sprawl_filtered",
+            "Messages skipped by a subscription filter",
+            router.filtered,
+        )?;
+        self.counter(
+            "sprawl_pulls_throttled",
+            "Pulls cut short by a limit on unacknowledged messages",
+            router.pulls_throttled,
+        )?;
+        self.counter(
+            "sprawl_dead_lettered",
+            "Messages moved to a dead-letter topic",
+            router.dead_lettered,
+        )?;
         let help = "Failed attempts to store a dead letter";
         self.counter("sprawl_dead_letter_failures", help, router.dead_letter_failures)?;
         self.counter("sprawl_trimmed", "Messages deleted by retention or a purge", router.trimmed)?;
@@ -449,71 +490,161 @@ impl Writer<'_, '_> {
         self.counter("sprawl_retention_blocked", help, router.retention_blocked)?;
         let help = "Reads that hit a corrupt entry";
         self.counter("sprawl_unreadable", help, router.unreadable)?;
-        self.counter("sprawl_queued", "Publishes that waited in the admission queue", router.queued)?;
+        self.counter(
+            "sprawl_queued",
+            "Publishes that waited in the admission queue",
+            router.queued,
+        )?;
         self.counter("sprawl_shed", "Publishes rejected because of overload", router.shed)?;
         self.counter("sprawl_refused", "Requests rejected", router.refused)?;
-        self.counter("sprawl_unknown", "Requests that ended with an unknown outcome", router.unknown)?;
+        self.counter(
+            "sprawl_unknown",
+            "Requests that ended with an unknown outcome",
+            router.unknown,
+        )?;
         self.counter("sprawl_forwarded", "Requests forwarded between shards", router.forwarded)?;
-        self.counter("sprawl_calls", "Attempts to forward a request to another node", router.calls)?;
-        self.counter("sprawl_call_retries", "Retries of requests forwarded to another node", router.call_retries)?;
+        self.counter(
+            "sprawl_calls",
+            "Attempts to forward a request to another node",
+            router.calls,
+        )?;
+        self.counter(
+            "sprawl_call_retries",
+            "Retries of requests forwarded to another node",
+            router.call_retries,
+        )?;
         self.counter("sprawl_asked", "Requests received from other nodes", router.asked)?;
         self.counter("sprawl_route_hits", "Route cache hits", router.route_hits)?;
         self.counter("sprawl_route_misses", "Route cache misses", router.route_misses)?;
-        self.counter("sprawl_redirects", "Responses that redirected to a newer leader", router.redirects)?;
+        self.counter(
+            "sprawl_redirects",
+            "Responses that redirected to a newer leader",
+            router.redirects,
+        )?;
         let opened = router.breakers_opened;
-        self.counter("sprawl_breakers_opened", "Circuit breakers opened for unreachable nodes", opened)
+        self.counter(
+            "sprawl_breakers_opened",
+            "Circuit breakers opened for unreachable nodes",
+            opened,
+        )
     }
 
     fn storage(&mut self, storage: &Storage) -> fmt::Result {
         let kind = std::iter::once((storage.storage_type, ConstGauge::new(1_u64)));
-        self.family(("sprawl_storage_type", "Always 1; the label gives the configured storage type"), "type", kind)?;
+        self.family(
+            ("sprawl_storage_type", "Always 1; the label gives the configured storage type"),
+            "type",
+            kind,
+        )?;
         let full = u64::from(storage.disk_full);
-        self.gauge("sprawl_disk_full", "1 if publishes are rejected because the disk is full", full)?;
+        self.gauge(
+            "sprawl_disk_full",
+            "1 if publishes are rejected because the disk is full",
+            full,
+        )?;
         self.gauge("sprawl_archived_messages", "Messages in the object store", storage.archived)?;
         let waiting = storage.archive_waiting_bytes;
-        self.gauge("sprawl_archive_waiting_bytes", "Bytes waiting to be uploaded to the object store", waiting)?;
+        self.gauge(
+            "sprawl_archive_waiting_bytes",
+            "Bytes waiting to be uploaded to the object store",
+            waiting,
+        )?;
         let failing = storage.archive_failing;
-        self.gauge("sprawl_archive_failing", "Partitions whose last archive attempt failed", failing)?;
-        self.gauge("sprawl_partitions", "Partitions with a replica on this node", storage.partitions)?;
-        self.gauge("sprawl_partitions_serving", "Partitions that this node leads and serves", storage.serving)?;
-        self.gauge("sprawl_partitions_damaged", "Partitions whose local log is corrupt", storage.damaged)?;
+        self.gauge(
+            "sprawl_archive_failing",
+            "Partitions whose last archive attempt failed",
+            failing,
+        )?;
+        self.gauge(
+            "sprawl_partitions",
+            "Partitions with a replica on this node",
+            storage.partitions,
+        )?;
+        self.gauge(
+            "sprawl_partitions_serving",
+            "Partitions that this node leads and serves",
+            storage.serving,
+        )?;
+        self.gauge(
+            "sprawl_partitions_damaged",
+            "Partitions whose local log is corrupt",
+            storage.damaged,
+        )?;
         self.gauge("sprawl_messages", "Messages retained", storage.messages)?;
         let in_flight = storage.in_flight_bytes;
         self.gauge("sprawl_in_flight_bytes", "Bytes waiting to be written to disk", in_flight)?;
         let level = storage.level as u64;
-        self.gauge("sprawl_load_level", "Load of the busiest shard: 0 calm, 1 elevated, 2 high, 3 severe", level)?;
+        self.gauge(
+            "sprawl_load_level",
+            "Load of the busiest shard: 0 calm, 1 elevated, 2 high, 3 severe",
+            level,
+        )?;
         let waiting = storage.waiting_bytes;
         self.gauge("sprawl_waiting_bytes", "Bytes of publishes in the admission queues", waiting)?;
-        self.gauge("sprawl_waiting_clients", "Clients with queued publishes, on the shard with the most", storage.waiting_clients)?;
+        self.gauge(
+            "sprawl_waiting_clients",
+            "Clients with queued publishes, on the shard with the most",
+            storage.waiting_clients,
+        )?;
         let window = storage.window_bytes;
-        self.gauge("sprawl_window_bytes", "Admission window: bytes that may be in flight to the disk", window)?;
+        self.gauge(
+            "sprawl_window_bytes",
+            "Admission window: bytes that may be in flight to the disk",
+            window,
+        )?;
         let seconds = storage.commit_seconds;
-        self.seconds("sprawl_commit_seconds", "Smoothed commit latency of the slowest shard", seconds)?;
+        self.float_gauge(
+            "sprawl_commit_seconds",
+            "Smoothed commit latency of the slowest shard",
+            seconds,
+        )?;
         self.gauge("sprawl_cached_bytes", "Bytes in the read cache", storage.cached_bytes)?;
         self.counter("sprawl_cache_hits", "Reads served from the cache", storage.cache_hits)?;
         self.counter("sprawl_cache_misses", "Reads served from disk", storage.cache_misses)
     }
 
-    fn object_store(&mut self, asked: &ObjectStore) -> fmt::Result {
-        let requests =
-            asked.requests.iter().map(|(what, count)| (*what, ConstCounter::new(*count)));
+    fn object_store(&mut self, usage: &ObjectStore) -> fmt::Result {
+        let requests = usage
+            .requests
+            .iter()
+            .map(|(label_value, count)| (*label_value, ConstCounter::new(*count)));
         let title = ("sprawl_object_requests", "Requests to the object store, by operation");
         self.family(title, "operation", requests)?;
         let help = "Bytes sent to the object store";
-        self.counter("sprawl_object_sent_bytes", help, asked.bytes_sent)?;
+        self.counter("sprawl_object_sent_bytes", help, usage.bytes_sent)?;
         let help = "Bytes read from the object store";
-        self.counter("sprawl_object_read_bytes", help, asked.bytes_read)
+        self.counter("sprawl_object_read_bytes", help, usage.bytes_read)
     }
 
     fn system(&mut self, host: &Reading) -> fmt::Result {
-        self.seconds("sprawl_host_cpu_percent", "Usage of all CPUs, in percent", host.cpu_percent)?;
-        self.gauge("sprawl_host_memory_used_bytes", "Used memory of the host or cgroup", host.memory_used_bytes)?;
-        self.gauge("sprawl_host_memory_total_bytes", "Total memory of the host or cgroup", host.memory_total_bytes)?;
+        self.float_gauge(
+            "sprawl_host_cpu_percent",
+            "Usage of all CPUs, in percent",
+            host.cpu_percent,
+        )?;
+        self.gauge(
+            "sprawl_host_memory_used_bytes",
+            "Used memory of the host or cgroup",
+            host.memory_used_bytes,
+        )?;
+        self.gauge(
+            "sprawl_host_memory_total_bytes",
+            "Total memory of the host or cgroup",
+            host.memory_total_bytes,
+        )?;
         let resident = host.process_resident_bytes;
         self.gauge("sprawl_process_resident_bytes", "Resident memory of this process", resident)?;
         self.gauge("sprawl_data_bytes", "Disk space used by the data directory", host.data_bytes)?;
-        self.gauge("sprawl_disk_total_bytes", "Size of the data directory's file system", host.disk_total_bytes)?;
+        self.gauge(
+            "sprawl_disk_total_bytes",
+            "Size of the data directory's file system",
+            host.disk_total_bytes,
+        )?;
         let free = host.disk_available_bytes;
-        self.gauge("sprawl_disk_available_bytes", "Free space on the data directory's file system", free)
+        self.gauge(
+            "sprawl_disk_available_bytes",
+            "Free space on the data directory's file system",
+            free,
+        )
     }
 }

@@ -10,25 +10,25 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::messages::{Messages, Numbers};
+use super::messages::{MessageSet, Messages};
 use super::schedule::Schedule;
-use super::tally::Latencies;
-use crate::client::Patient;
+use super::stats::Latencies;
+use crate::client::RetryingClient;
 
 /// The most subscriptions that the topics are divided among.
 const SUBSCRIPTIONS_MAX: usize = 8;
 /// The most messages in one pull.
-const TAKEN_MAX: usize = 1_000;
+const PULL_MESSAGES_MAX: usize = 1_000;
 /// The long-poll wait of one pull.
 const WAIT: Duration = Duration::from_secs(5);
 
 /// The subscriptions of a run.
 #[derive(Debug)]
 pub(super) struct Delivery {
-    node: Patient,
+    node: RetryingClient,
     messages: Arc<Messages>,
     received: Mutex<Received>,
-    news: watch::Sender<()>,
+    progress: watch::Sender<()>,
 }
 
 /// Statistics of the received messages.
@@ -37,43 +37,49 @@ pub(super) struct Received {
     /// Time from a message's scheduled send time to its first delivery.
     pub(super) latencies: Latencies,
     /// The numbers of the received messages.
-    pub(super) numbers: Numbers,
+    pub(super) numbers: MessageSet,
     /// The number of redeliveries.
     pub(super) repeated: u64,
 }
 
 impl Delivery {
     /// Subscribes to all topics of the run, from the earliest offset.
-    pub(super) async fn subscribe(node: Patient, messages: Arc<Messages>) -> anyhow::Result<Self> {
+    pub(super) async fn subscribe(
+        node: RetryingClient,
+        messages: Arc<Messages>,
+    ) -> anyhow::Result<Self> {
         let received = Mutex::new(Received {
             latencies: Latencies::new(),
-            numbers: Numbers::below(0),
+            numbers: MessageSet::below(0),
             repeated: 0,
         });
-        let news = watch::Sender::new(());
-        let delivery = Self { node, messages, received, news };
-        for (part, topics) in delivery.parts() {
+        let progress = watch::Sender::new(());
+        let delivery = Self { node, messages, received, progress };
+        for (part, topics) in delivery.topic_groups() {
             let id = delivery.messages.subscription(part);
-            let wanted = json!({ "id": id, "topics": topics, "from": "earliest" });
-            delivery.node.ask(Method::POST, "/subscribe", Some(&wanted), Duration::ZERO).await?;
+            let body = json!({ "id": id, "topics": topics, "from": "earliest" });
+            delivery.node.request(Method::POST, "/subscribe", Some(&body), Duration::ZERO).await?;
         }
         Ok(delivery)
     }
 
     /// Divides the topics among the subscriptions.
-    fn parts(&self) -> impl Iterator<Item = (usize, &[String])> {
+    fn topic_groups(&self) -> impl Iterator<Item = (usize, &[String])> {
         let topics = &self.messages.topics;
         topics.chunks(topics.len().div_ceil(SUBSCRIPTIONS_MAX)).enumerate()
     }
 
     /// The names of the subscriptions.
     pub(super) fn ids(&self) -> Vec<String> {
-        self.parts().map(|(part, _)| self.messages.subscription(part)).collect()
+        self.topic_groups().map(|(part, _)| self.messages.subscription(part)).collect()
     }
 
     /// Spawns one task per subscription, which receives and acknowledges until the set is dropped.
-    pub(super) fn follow(self: &Arc<Self>, schedule: Schedule) -> JoinSet<anyhow::Result<()>> {
-        self.with_received(|received| received.numbers = Numbers::below(schedule.messages));
+    pub(super) fn spawn_consumers(
+        self: &Arc<Self>,
+        schedule: Schedule,
+    ) -> JoinSet<anyhow::Result<()>> {
+        self.with_received(|received| received.numbers = MessageSet::below(schedule.messages));
         let mut tasks = JoinSet::new();
         for id in self.ids() {
             tasks.spawn(self.clone().pull(id, schedule));
@@ -82,51 +88,59 @@ impl Delivery {
     }
 
     async fn pull(self: Arc<Self>, id: String, schedule: Schedule) -> anyhow::Result<()> {
-        let path = format!("/subscriptions/{id}/messages?max={TAKEN_MAX}&wait={}s", WAIT.as_secs());
+        let path = format!(
+            "/subscriptions/{id}/messages?max={PULL_MESSAGES_MAX}&wait={}s",
+            WAIT.as_secs()
+        );
         let ack = format!("/subscriptions/{id}/ack");
         let mut tokens: Vec<Value> = Vec::new();
         loop {
-            let taken = json!({ "tokens": tokens });
+            let ack_body = json!({ "tokens": tokens });
             let acknowledge = async {
                 match tokens.is_empty() {
                     true => Ok(Value::Null),
-                    false => self.node.ask(Method::POST, &ack, Some(&taken), Duration::ZERO).await,
+                    false => {
+                        self.node.request(Method::POST, &ack, Some(&ack_body), Duration::ZERO).await
+                    }
                 }
             };
             // Pull the next messages while the previous ones are being acknowledged.
-            let pull = self.node.ask(Method::GET, &path, None, WAIT);
+            let pull = self.node.request(Method::GET, &path, None, WAIT);
             let (pulled, acknowledged) = tokio::join!(pull, acknowledge);
             acknowledged?;
             let mut pulled = pulled?;
             let now = Instant::now();
-            let messages = pulled["messages"].as_array_mut().context("the node's response has no messages")?;
-            self.with_received(|received| received.take(&self.messages, messages, &schedule, now));
-            self.news.send_replace(());
+            let messages =
+                pulled["messages"].as_array_mut().context("the node's response has no messages")?;
+            self.with_received(|received| {
+                received.record(&self.messages, messages, &schedule, now)
+            });
+            self.progress.send_replace(());
             tokens = messages.iter_mut().map(|message| message["ack_token"].take()).collect();
         }
     }
 
     /// Waits until every message in `stored` has arrived, or the retry timeout expires.
-    pub(super) async fn complete(&self, stored: &Numbers) {
-        let mut news = self.news.subscribe();
-        let all = news.wait_for(|()| self.missing(stored) == 0);
+    pub(super) async fn wait_for_all(&self, stored: &MessageSet) {
+        let mut progress = self.progress.subscribe();
+        let all = progress.wait_for(|()| self.missing(stored) == 0);
         // The report lists any messages that are still missing after the timeout.
-        let _ = tokio::time::timeout(self.node.patience, all).await;
+        let _ = tokio::time::timeout(self.node.retry_timeout, all).await;
     }
 
     /// Counts the messages in `stored` that have not arrived.
-    pub(super) fn missing(&self, stored: &Numbers) -> u64 {
-        self.with_received(|received| stored.lacking_in(&received.numbers))
+    pub(super) fn missing(&self, stored: &MessageSet) -> u64 {
+        self.with_received(|received| stored.count_missing_from(&received.numbers))
     }
 
     /// Calls `access` with the statistics locked.
-    pub(super) fn with_received<T>(&self, look: impl FnOnce(&mut Received) -> T) -> T {
-        look(&mut self.received.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn with_received<T>(&self, access: impl FnOnce(&mut Received) -> T) -> T {
+        access(&mut self.received.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Received {
-    fn take(&mut self, run: &Messages, messages: &[Value], schedule: &Schedule, now: Instant) {
+    fn record(&mut self, run: &Messages, messages: &[Value], schedule: &Schedule, now: Instant) {
         for message in messages {
             let number = message["id"].as_str().and_then(|id| run.number(id));
             let Some(number) = number.filter(|number| *number < schedule.messages) else {

@@ -15,11 +15,11 @@ use tokio::time::{sleep, timeout_at};
 
 use super::messages::Messages;
 use super::schedule::Schedule;
-use super::tally::Tally;
-use crate::client::{Answer, Client, Failure};
+use super::stats::PublishStats;
+use crate::client::{Client, NodeResponse, RequestError};
 
 /// Minimum backoff before a retry. A longer `Retry-After` takes precedence.
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(100);
 /// Failure kind of messages that were not sent before the deadline.
 const UNSENT: &str = "not sent before the end";
 /// Failure kind of messages that got no response before the deadline.
@@ -37,15 +37,15 @@ pub(super) struct Load {
     next: AtomicU64,
     /// The time at which messages that are not yet stored count as failed.
     deadline: Instant,
-    tally: Mutex<Tally>,
+    stats: Mutex<PublishStats>,
     bar: ProgressBar,
 }
 
 /// The outcome of one publish attempt for one message.
 #[derive(Debug, PartialEq, Eq)]
-enum Fate {
+enum Outcome {
     Stored { duplicate: bool },
-    Again { kind: String, after: Option<Duration> },
+    Retry { kind: String, after: Option<Duration> },
     Failed { kind: String },
 }
 
@@ -59,12 +59,12 @@ impl Load {
         bar: ProgressBar,
     ) -> Self {
         let (due, next) = (schedule.pace(), AtomicU64::new(0));
-        let tally = Mutex::new(Tally::new(schedule.messages));
-        Self { client, schedule, messages, by_batch, due, next, deadline, tally, bar }
+        let stats = Mutex::new(PublishStats::new(schedule.messages));
+        Self { client, schedule, messages, by_batch, due, next, deadline, stats, bar }
     }
 
-    fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stats(&self) -> MutexGuard<'_, PublishStats> {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Publishes the schedule until it is complete or the deadline passes, and returns the
@@ -73,7 +73,7 @@ impl Load {
     /// # Errors
     ///
     /// Fails if a node lacks the batch endpoint. Messages published until then stay stored.
-    pub(super) async fn run(self: &Arc<Self>, connections: usize) -> anyhow::Result<Tally> {
+    pub(super) async fn run(self: &Arc<Self>, connections: usize) -> anyhow::Result<PublishStats> {
         let mut workers = JoinSet::new();
         for connection in 0..connections {
             workers.spawn(self.clone().work(connection));
@@ -81,13 +81,13 @@ impl Load {
         while let Some(ended) = workers.join_next().await {
             ended.context("a publisher task failed")??;
         }
-        for turn in self.next.load(Ordering::Relaxed)..self.schedule.turns() {
-            let unsent = self.schedule.of_turn(turn);
-            let due = self.schedule.due(turn);
-            self.tally().unsent(self.deadline.saturating_duration_since(due));
-            self.fail(turn, UNSENT, unsent.end - unsent.start);
+        for batch in self.next.load(Ordering::Relaxed)..self.schedule.batches() {
+            let unsent = self.schedule.batch_messages(batch);
+            let due = self.schedule.due(batch);
+            self.stats().record_unsent(self.deadline.saturating_duration_since(due));
+            self.fail(batch, UNSENT, unsent.end - unsent.start);
         }
-        Ok(std::mem::replace(&mut *self.tally(), Tally::new(0)))
+        Ok(std::mem::replace(&mut *self.stats(), PublishStats::new(0)))
     }
 
     async fn work(self: Arc<Self>, connection: usize) -> anyhow::Result<()> {
@@ -100,134 +100,144 @@ impl Load {
             if Instant::now() >= self.deadline {
                 return Ok(());
             }
-            let turn = self.next.fetch_add(1, Ordering::Relaxed);
-            if turn + 1 == self.schedule.turns() {
+            let batch = self.next.fetch_add(1, Ordering::Relaxed);
+            if batch + 1 == self.schedule.batches() {
                 self.due.close();
             }
-            self.publish(turn, connection).await?;
+            self.publish(batch, connection).await?;
         }
     }
 
     /// Publishes one batch, and retries the messages that fail with a retryable error.
-    async fn publish(&self, turn: u64, connection: usize) -> anyhow::Result<()> {
-        self.tally().sent(self.schedule.due(turn).elapsed());
-        let mut left: Vec<u64> = self.schedule.of_turn(turn).collect();
+    async fn publish(&self, batch: u64, connection: usize) -> anyhow::Result<()> {
+        self.stats().record_sent(self.schedule.due(batch).elapsed());
+        let mut left: Vec<u64> = self.schedule.batch_messages(batch).collect();
         let nodes = self.client.nodes();
         for attempt in 0_usize.. {
             let node = &nodes[connection.wrapping_add(attempt) % nodes.len()];
-            let asked = timeout_at(self.deadline.into(), self.send(node, &left)).await;
-            let Ok(fates) = asked else {
-                self.fail(turn, UNANSWERED, left.len() as u64);
+            let result = timeout_at(self.deadline.into(), self.send(node, &left)).await;
+            let Ok(outcomes) = result else {
+                self.fail(batch, UNANSWERED, left.len() as u64);
                 return Ok(());
             };
-            let (mut again, mut rest) = (Vec::new(), PAUSE);
-            for (number, fate) in left.iter().zip(fates?) {
-                if let Fate::Again { after, .. } = &fate {
+            let (mut again, mut backoff) = (Vec::new(), BACKOFF);
+            for (number, outcome) in left.iter().zip(outcomes?) {
+                if let Outcome::Retry { after, .. } = &outcome {
                     again.push(*number);
-                    rest = rest.max(after.unwrap_or_default());
+                    backoff = backoff.max(after.unwrap_or_default());
                 }
-                self.settle(turn, *number, fate);
+                self.record(batch, *number, outcome);
             }
             left = again;
             if left.is_empty() {
                 return Ok(());
             }
-            if Instant::now() + rest > self.deadline {
-                self.fail(turn, "refused until the end", left.len() as u64);
+            if Instant::now() + backoff > self.deadline {
+                self.fail(batch, "refused until the end", left.len() as u64);
                 return Ok(());
             }
-            sleep(rest).await;
+            sleep(backoff).await;
         }
         Ok(())
     }
 
-    fn settle(&self, turn: u64, number: u64, fate: Fate) {
-        let mut tally = self.tally();
-        match fate {
-            Fate::Stored { duplicate } => {
-                tally.stored(number, self.schedule.due(turn), duplicate);
+    fn record(&self, batch: u64, number: u64, outcome: Outcome) {
+        let mut stats = self.stats();
+        match outcome {
+            Outcome::Stored { duplicate } => {
+                stats.record_stored(number, self.schedule.due(batch), duplicate);
                 self.bar.inc(1);
             }
-            Fate::Again { kind, .. } => tally.retried(kind),
-            Fate::Failed { kind } => {
-                drop(tally);
-                self.fail(turn, &kind, 1);
+            Outcome::Retry { kind, .. } => stats.record_retry(kind),
+            Outcome::Failed { kind } => {
+                drop(stats);
+                self.fail(batch, &kind, 1);
             }
         }
     }
 
     /// Records failed messages with a latency that lasts until the deadline. Otherwise a node would
     /// look faster the more it rejects.
-    fn fail(&self, turn: u64, kind: &str, messages: u64) {
-        let waited = self.deadline.saturating_duration_since(self.schedule.due(turn));
-        self.tally().failed(kind, waited, messages);
+    fn fail(&self, batch: u64, kind: &str, messages: u64) {
+        let waited = self.deadline.saturating_duration_since(self.schedule.due(batch));
+        self.stats().record_failed(kind, waited, messages);
         self.bar.inc(messages);
     }
 
     /// Makes one attempt, and returns the outcome of each message.
-    async fn send(&self, node: &str, numbers: &[u64]) -> anyhow::Result<Vec<Fate>> {
+    async fn send(&self, node: &str, numbers: &[u64]) -> anyhow::Result<Vec<Outcome>> {
         let (path, media_type, body) = match numbers {
             [number] if !self.by_batch => {
                 ("/publish", "application/json", self.messages.body(*number))
             }
             numbers => ("/publish/batch", "application/x-ndjson", self.messages.lines(numbers)),
         };
-        let asked = self.client.post_at(node, path, media_type, body.into_bytes()).await;
+        let result = self.client.post_once(node, path, media_type, body.into_bytes()).await;
         let absent = [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED];
-        if let Ok(answer) = &asked
+        if let Ok(response) = &result
             && self.by_batch
-            && absent.contains(&answer.status)
+            && absent.contains(&response.status)
         {
             bail!("{node} does not have POST {path}; omit --batch or upgrade the node");
         }
-        Ok(if self.by_batch { of_batch(&asked, numbers.len()) } else { vec![of_one(&asked)] })
+        Ok(if self.by_batch {
+            batch_outcomes(&result, numbers.len())
+        } else {
+            vec![response_outcome(&result)]
+        })
     }
 }
 
 /// Classifies the response to a single publish, or an error that applies to a whole batch.
-fn of_one(asked: &Result<Answer, Failure>) -> Fate {
-    match asked {
-        Ok(answer) if answer.status.is_success() => of_item(&answer.body),
-        Ok(answer) if answer.may_pass() => Fate::Again {
-            kind: kind(answer.status.as_u16(), &answer.body),
-            after: answer.retry_after(),
+fn response_outcome(result: &Result<NodeResponse, RequestError>) -> Outcome {
+    match result {
+        Ok(response) if response.status.is_success() => item_outcome(&response.body),
+        Ok(response) if response.is_retryable() => Outcome::Retry {
+            kind: rejection_kind(response.status.as_u16(), &response.body),
+            after: response.retry_after(),
         },
-        Ok(answer) => Fate::Failed { kind: kind(answer.status.as_u16(), &answer.body) },
-        Err(Failure::Unreachable { why, .. }) => Fate::Again { kind: why.clone(), after: None },
-        Err(Failure::Refused(why)) => Fate::Failed { kind: why.clone() },
+        Ok(response) => {
+            Outcome::Failed { kind: rejection_kind(response.status.as_u16(), &response.body) }
+        }
+        Err(RequestError::Unreachable { why, .. }) => {
+            Outcome::Retry { kind: why.clone(), after: None }
+        }
+        Err(RequestError::Rejected(why)) => Outcome::Failed { kind: why.clone() },
     }
 }
 
-fn of_batch(asked: &Result<Answer, Failure>, messages: usize) -> Vec<Fate> {
-    let items = match asked {
-        Ok(answer) if answer.status.is_success() => answer.body.as_array(),
-        Ok(_) | Err(_) => return (0..messages).map(|_| of_one(asked)).collect(),
+fn batch_outcomes(result: &Result<NodeResponse, RequestError>, messages: usize) -> Vec<Outcome> {
+    let items = match result {
+        Ok(response) if response.status.is_success() => response.body.as_array(),
+        Ok(_) | Err(_) => return (0..messages).map(|_| response_outcome(result)).collect(),
     };
     match items {
-        Some(items) if items.len() == messages => items.iter().map(of_item).collect(),
-        Some(_) | None => (0..messages).map(|_| of_item(&Value::Null)).collect(),
+        Some(items) if items.len() == messages => items.iter().map(item_outcome).collect(),
+        Some(_) | None => (0..messages).map(|_| item_outcome(&Value::Null)).collect(),
     }
 }
 
 /// Classifies the result for one message: a whole response body, or one item of a batch response.
-fn of_item(item: &Value) -> Fate {
+fn item_outcome(item: &Value) -> Outcome {
     match (&item["status"], item["status"].as_u64()) {
         (Value::String(word), _) if word == "published" => {
-            Fate::Stored { duplicate: item["duplicate"] == true }
+            Outcome::Stored { duplicate: item["duplicate"] == true }
         }
         (_, Some(status)) => {
             let status = u16::try_from(status).unwrap_or_default();
             match status {
-                429 | 503 | 504 => Fate::Again { kind: kind(status, item), after: None },
-                _ => Fate::Failed { kind: kind(status, item) },
+                429 | 503 | 504 => {
+                    Outcome::Retry { kind: rejection_kind(status, item), after: None }
+                }
+                _ => Outcome::Failed { kind: rejection_kind(status, item) },
             }
         }
-        _ => Fate::Failed { kind: "an answer that is no node's".to_owned() },
+        _ => Outcome::Failed { kind: "an answer that is no node's".to_owned() },
     }
 }
 
 /// Names a rejection by its status and the last segment of its problem type.
-fn kind(status: u16, problem: &Value) -> String {
+fn rejection_kind(status: u16, problem: &Value) -> String {
     let word = problem["type"].as_str().and_then(|name| name.rsplit(':').next());
     word.map_or_else(|| status.to_string(), |word| format!("{status} {word}"))
 }
@@ -239,12 +249,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_items_of_a_batch_have_fates_of_their_own() {
-        let stored = |duplicate| Fate::Stored { duplicate };
-        let failed = |kind: &str| Fate::Failed { kind: kind.to_owned() };
+    fn batch_items_are_classified_individually() {
+        let stored = |duplicate| Outcome::Stored { duplicate };
+        let failed = |kind: &str| Outcome::Failed { kind: kind.to_owned() };
         let full = json!({ "type": "urn:sprawl:problem:disk-full", "status": 503 });
-        let again = Fate::Again { kind: "503 disk-full".to_owned(), after: None };
-        for (item, fate) in [
+        let again = Outcome::Retry { kind: "503 disk-full".to_owned(), after: None };
+        for (item, outcome) in [
             (json!({ "status": "published", "offset": 1 }), stored(false)),
             (json!({ "status": "published", "duplicate": true }), stored(true)),
             (full, again),
@@ -254,7 +264,7 @@ mod tests {
             (json!({ "status": "ok" }), failed("an answer that is no node's")),
             (Value::Null, failed("an answer that is no node's")),
         ] {
-            assert_eq!(of_item(&item), fate, "{item}");
+            assert_eq!(item_outcome(&item), outcome, "{item}");
         }
     }
 }

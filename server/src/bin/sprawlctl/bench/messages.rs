@@ -7,9 +7,9 @@ use serde_json::json;
 use crate::random;
 
 /// The number of distinct payload start offsets, which keeps payloads from compressing as repeats.
-const VARIETY: usize = 64 << 10;
+const PAYLOAD_VARIANTS: usize = 64 << 10;
 /// The payload alphabet: 64 characters that JSON does not escape.
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+-";
+const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+-";
 
 /// The messages of one run.
 #[derive(Debug)]
@@ -23,10 +23,10 @@ pub(super) struct Messages {
 
 impl Messages {
     pub(super) fn new(topics: u64, size: usize) -> anyhow::Result<Self> {
-        let run = random::run()?;
+        let run = random::run_id()?;
         let topics = (0..topics).map(|number| format!("sprawlctl-bench.{run}.{number}")).collect();
-        let noise = random::bytes(VARIETY + size)?;
-        let text = noise.iter().map(|byte| char::from(DIGITS[usize::from(byte % 64)])).collect();
+        let noise = random::bytes(PAYLOAD_VARIANTS + size)?;
+        let text = noise.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 64)])).collect();
         Ok(Self { run, topics, text, size })
     }
 
@@ -35,7 +35,8 @@ impl Messages {
         let topics = u64::try_from(self.topics.len()).unwrap_or(u64::MAX);
         let topic = usize::try_from(number % topics).unwrap_or(0);
         // An odd stride visits every start offset before it repeats one.
-        let at = usize::try_from(number.wrapping_mul(40_503) % VARIETY as u64).unwrap_or(0);
+        let at =
+            usize::try_from(number.wrapping_mul(40_503) % PAYLOAD_VARIANTS as u64).unwrap_or(0);
         let (topic, payload) = (&self.topics[topic], &self.text[at..at + self.size]);
         format!(r#"{{"topic":"{topic}","id":"{}-{number}","payload":"{payload}"}}"#, self.run)
     }
@@ -46,7 +47,7 @@ impl Messages {
     }
 
     /// Returns an unmeasured message that creates `topic`.
-    pub(super) fn first(&self, topic: &str) -> serde_json::Value {
+    pub(super) fn warm_up(&self, topic: &str) -> serde_json::Value {
         json!({ "topic": topic, "id": format!("{}-first-{topic}", self.run), "payload": "" })
     }
 
@@ -63,12 +64,12 @@ impl Messages {
 
 /// A bit set of message numbers.
 #[derive(Debug)]
-pub(super) struct Numbers {
+pub(super) struct MessageSet {
     words: Vec<u64>,
     range: Range<u64>,
 }
 
-impl Numbers {
+impl MessageSet {
     /// Creates an empty set for numbers below `end`.
     pub(super) fn below(end: u64) -> Self {
         let words = usize::try_from(end.div_ceil(64)).unwrap_or(usize::MAX);
@@ -93,7 +94,7 @@ impl Numbers {
     }
 
     /// Counts the numbers that are in this set but not in `other`.
-    pub(super) fn lacking_in(&self, other: &Self) -> u64 {
+    pub(super) fn count_missing_from(&self, other: &Self) -> u64 {
         let pairs = self.words.iter().zip(&other.words);
         pairs.map(|(mine, its)| u64::from((mine & !its).count_ones())).sum()
     }
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_says_its_number_and_has_its_size() {
+    fn message_has_its_number_and_the_requested_size() {
         let messages = Messages::new(3, 100).expect("messages");
         for number in [0, 1, 2, 65_535, u64::MAX] {
             let body: serde_json::Value =
@@ -114,21 +115,21 @@ mod tests {
             let topic = &messages.topics[usize::try_from(number % 3).expect("small")];
             assert_eq!(body["topic"], topic.as_str());
         }
-        let first = messages.first(&messages.topics[0]);
+        let first = messages.warm_up(&messages.topics[0]);
         assert_eq!(messages.number(first["id"].as_str().expect("an id")), None);
         assert_eq!(messages.lines(&[4, 5]).lines().count(), 2);
     }
 
     #[test]
-    fn a_set_of_numbers_counts_each_once() {
-        let (mut some, mut others) = (Numbers::below(130), Numbers::below(130));
+    fn message_set_counts_each_number_once() {
+        let (mut some, mut others) = (MessageSet::below(130), MessageSet::below(130));
         for (number, new) in [(0, true), (129, true), (0, false), (130, false), (64, true)] {
             assert_eq!(some.insert(number), new, "{number}");
         }
         assert_eq!(some.count(), 3);
-        assert_eq!(some.lacking_in(&others), 3);
+        assert_eq!(some.count_missing_from(&others), 3);
         others.insert(129);
         others.insert(1);
-        assert_eq!((some.lacking_in(&others), others.lacking_in(&some)), (2, 1));
+        assert_eq!((some.count_missing_from(&others), others.count_missing_from(&some)), (2, 1));
     }
 }

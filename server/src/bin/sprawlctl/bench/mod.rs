@@ -9,7 +9,7 @@ mod load;
 mod messages;
 mod report;
 mod schedule;
-mod tally;
+mod stats;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,14 @@ use clap::Args;
 use reqwest::Method;
 use sprawl_server::{duration, size};
 
-use self::delivery::Delivery;
-use self::load::Load;
-use self::messages::Messages;
-use self::report::Report;
-use self::schedule::Schedule;
-use crate::client::{Client, Patient};
+use crate::client::{Client, RetryingClient};
 use crate::output::Format;
 use crate::progress;
+use delivery::Delivery;
+use load::Load;
+use messages::Messages;
+use report::Report;
+use schedule::Schedule;
 
 /// Maximum rate, in messages per second.
 const RATE_MAX: u64 = 10_000_000;
@@ -92,26 +92,27 @@ pub(crate) async fn bench(
     let messages = u128::from(arguments.rate) * arguments.duration.as_millis() / 1_000;
     anyhow::ensure!(
         messages <= u128::from(MESSAGES_MAX),
-        "--rate and --duration give {messages} messages, but the maximum for one run is {MESSAGES_MAX}"
+        "--rate and --duration give {messages} messages, but the maximum for one run is \
+         {MESSAGES_MAX}"
     );
     let size = usize::try_from(arguments.size)?;
     let messages = Arc::new(Messages::new(arguments.topics, size)?);
-    let node = client.patient(arguments.patience);
-    prepare(&node, &messages).await?;
+    let node = client.with_retries(arguments.patience);
+    create_topics(&node, &messages).await?;
     let delivery = match arguments.subscribe {
         true => Some(Arc::new(Delivery::subscribe(node, messages.clone()).await?)),
         false => None,
     };
-    let ran = run(&client, &arguments, &messages, delivery.as_ref(), format).await;
-    clean(&client, &messages, delivery.as_deref()).await;
-    ran
+    let result = run(&client, &arguments, &messages, delivery.as_ref(), format).await;
+    clean_up(&client, &messages, delivery.as_deref()).await;
+    result
 }
 
 /// Creates the topics before the measurement starts. Also fails early if no node is reachable.
-async fn prepare(node: &Patient, messages: &Messages) -> anyhow::Result<()> {
+async fn create_topics(node: &RetryingClient, messages: &Messages) -> anyhow::Result<()> {
     for topic in &messages.topics {
-        let first = messages.first(topic);
-        node.ask(Method::POST, "/publish", Some(&first), Duration::ZERO).await?;
+        let first = messages.warm_up(topic);
+        node.request(Method::POST, "/publish", Some(&first), Duration::ZERO).await?;
     }
     Ok(())
 }
@@ -124,7 +125,7 @@ async fn run(
     format: Format,
 ) -> anyhow::Result<bool> {
     let schedule = Schedule::start(arguments.rate, arguments.batch, arguments.duration);
-    let mut followers = delivery.map(|delivery| delivery.follow(schedule));
+    let mut subscribers = delivery.map(|delivery| delivery.spawn_consumers(schedule));
     let bar = progress::bar(schedule.messages);
     let (by_batch, deadline) = (arguments.batch > 1, schedule.end() + arguments.patience);
     let (client, messages) = (client.clone(), messages.clone());
@@ -132,25 +133,25 @@ async fn run(
     let load = Arc::new(load);
     let loaded = load.run(usize::try_from(arguments.connections)?).await;
     bar.finish_and_clear();
-    let tally = loaded?;
-    if let (Some(delivery), Some(followers)) = (delivery, &mut followers) {
+    let stats = loaded?;
+    if let (Some(delivery), Some(subscribers)) = (delivery, &mut subscribers) {
         tokio::select! {
             biased;
-            () = delivery.complete(&tally.stored) => {}
+            () = delivery.wait_for_all(&stats.stored) => {}
             // A subscriber task ends only on an error.
-            Some(ended) = followers.join_next() => ended.context("a subscriber task failed")??,
+            Some(ended) = subscribers.join_next() => ended.context("a subscriber task failed")??,
         }
     }
     let delivery = delivery.map(Arc::as_ref);
-    let report = Report { arguments, schedule: &schedule, tally: &tally, delivery };
+    let report = Report { arguments, schedule: &schedule, stats: &stats, delivery };
     report.print(format)?;
-    Ok(report.good())
+    Ok(report.is_success())
 }
 
 /// Deletes the subscriptions of the run, and then its topics.
-async fn clean(client: &Client, messages: &Messages, delivery: Option<&Delivery>) {
+async fn clean_up(client: &Client, messages: &Messages, delivery: Option<&Delivery>) {
     let subscriptions = delivery.map(Delivery::ids).unwrap_or_default();
     let subscriptions = subscriptions.iter().map(|id| format!("/subscriptions/{id}"));
     let topics = messages.topics.iter().map(|topic| format!("/topics/{topic}"));
-    client.clean(subscriptions.chain(topics)).await;
+    client.clean_up(subscriptions.chain(topics)).await;
 }

@@ -24,25 +24,25 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// Creates a schedule that starts now.
-    pub(super) fn start(rate: u64, batch: u64, span: Duration) -> Self {
-        let messages = u128::from(rate) * span.as_nanos() / SECOND;
+    pub(super) fn start(rate: u64, batch: u64, duration: Duration) -> Self {
+        let messages = u128::from(rate) * duration.as_nanos() / SECOND;
         let messages = u64::try_from(messages).unwrap_or(u64::MAX).max(1);
         Self { began: Instant::now(), rate, batch, messages }
     }
 
     /// Returns the number of batches.
-    pub(super) fn turns(&self) -> u64 {
+    pub(super) fn batches(&self) -> u64 {
         self.messages.div_ceil(self.batch)
     }
 
     /// Returns the message numbers of a batch.
-    pub(super) fn of_turn(&self, turn: u64) -> Range<u64> {
-        turn * self.batch..self.messages.min((turn + 1) * self.batch)
+    pub(super) fn batch_messages(&self, index: u64) -> Range<u64> {
+        index * self.batch..self.messages.min((index + 1) * self.batch)
     }
 
     /// Returns the time at which a batch is due.
-    pub(super) fn due(&self, turn: u64) -> Instant {
-        self.after(u128::from(turn) * u128::from(self.batch))
+    pub(super) fn due(&self, index: u64) -> Instant {
+        self.after(u128::from(index) * u128::from(self.batch))
     }
 
     /// Returns the time at which a message's batch is due.
@@ -69,8 +69,8 @@ impl Schedule {
     /// Counts the batches that are due at or before `moment`.
     fn due_by(&self, moment: Instant) -> u64 {
         let nanos = moment.saturating_duration_since(self.began).as_nanos() + 1;
-        let turns = (nanos * u128::from(self.rate)).div_ceil(u128::from(self.batch) * SECOND);
-        u64::try_from(turns).unwrap_or(u64::MAX).min(self.turns())
+        let batches = (nanos * u128::from(self.rate)).div_ceil(u128::from(self.batch) * SECOND);
+        u64::try_from(batches).unwrap_or(u64::MAX).min(self.batches())
     }
 
     /// Returns a semaphore that gains a permit whenever a batch becomes due. A dedicated thread
@@ -81,7 +81,7 @@ impl Schedule {
         let permits = due.clone();
         std::thread::spawn(move || {
             let mut given = 0;
-            while given < self.turns() {
+            while given < self.batches() {
                 let now = Instant::now();
                 let by_now = self.due_by(now);
                 permits.add_permits(usize::try_from(by_now - given).unwrap_or(usize::MAX));
@@ -98,40 +98,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn turns_are_due_at_the_rate() {
+    fn batches_are_due_at_the_rate() {
         let schedule = Schedule::start(1_000, 1, Duration::from_secs(2));
-        assert_eq!((schedule.messages, schedule.turns()), (2_000, 2_000));
-        let at = |turn| schedule.due(turn) - schedule.began();
+        assert_eq!((schedule.messages, schedule.batches()), (2_000, 2_000));
+        let at = |index| schedule.due(index) - schedule.began();
         assert_eq!((at(0), at(1), at(1_999)), millis(0, 1, 1_999));
         assert_eq!(schedule.end() - schedule.began(), Duration::from_secs(2));
     }
 
     #[test]
-    fn a_turn_is_a_batch_and_the_last_one_what_is_left() {
+    fn last_batch_holds_the_remainder() {
         let schedule = Schedule::start(100, 30, Duration::from_secs(1));
-        assert_eq!(schedule.turns(), 4);
-        assert_eq!((schedule.of_turn(0), schedule.of_turn(3)), (0..30, 90..100));
+        assert_eq!(schedule.batches(), 4);
+        assert_eq!((schedule.batch_messages(0), schedule.batch_messages(3)), (0..30, 90..100));
         assert_eq!(schedule.due(2) - schedule.began(), Duration::from_millis(600));
         assert_eq!(schedule.due_of(89), schedule.due(2));
     }
 
     #[test]
-    fn a_turn_is_due_from_its_moment_on_and_not_before() {
+    fn batch_is_due_exactly_at_its_scheduled_time() {
         for (rate, batch) in [(1, 1), (3, 1), (7, 2), (1_000_000, 1), (999_999, 1_000)] {
             let schedule = Schedule::start(rate, batch, Duration::from_secs(30));
-            for turn in [0, 1, 2, 3, 10, schedule.turns() - 1] {
-                let turn = turn.min(schedule.turns() - 1);
-                let due = schedule.due(turn);
-                assert_eq!(schedule.due_by(due), turn + 1, "{rate} {batch} {turn}");
-                let before = due.checked_sub(Duration::from_nanos(1)).expect("the clock is past its origin");
-                assert!(turn == 0 || schedule.due_by(before) == turn, "{rate} {batch} {turn}");
+            for index in [0, 1, 2, 3, 10, schedule.batches() - 1] {
+                let index = index.min(schedule.batches() - 1);
+                let due = schedule.due(index);
+                assert_eq!(schedule.due_by(due), index + 1, "{rate} {batch} {index}");
+                let before =
+                    due.checked_sub(Duration::from_nanos(1)).expect("the clock is past its origin");
+                assert!(index == 0 || schedule.due_by(before) == index, "{rate} {batch} {index}");
             }
-            assert_eq!(schedule.due_by(schedule.end() + Duration::from_secs(9)), schedule.turns());
+            assert_eq!(
+                schedule.due_by(schedule.end() + Duration::from_secs(9)),
+                schedule.batches()
+            );
         }
     }
 
     #[test]
-    fn the_least_schedule_is_one_message() {
+    fn schedule_has_at_least_one_message() {
         assert_eq!(Schedule::start(1, 1, Duration::from_millis(1)).messages, 1);
     }
 

@@ -7,15 +7,15 @@ use serde_json::Value;
 use crate::output::plain;
 
 /// Returns the problems in one node's view of the cluster, each with advice.
-pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
-    let mut wrongs = Vec::new();
-    let is_led = !status["leader"].is_null();
-    if status["cluster_id"].is_null() || is_led && status["registered"] == false {
+pub(super) fn find_problems(status: &Value) -> Vec<(String, &'static str)> {
+    let mut problems = Vec::new();
+    let has_leader = !status["leader"].is_null();
+    if status["cluster_id"].is_null() || has_leader && status["registered"] == false {
         let advice = "check /health/ready on this node to see what it is waiting for";
-        wrongs.push(("the node has not joined a cluster yet".to_owned(), advice));
-    } else if !is_led {
+        problems.push(("the node has not joined a cluster yet".to_owned(), advice));
+    } else if !has_leader {
         let advice = "start the nodes that are down; a majority of the voters is required";
-        wrongs.push(("the cluster has no leader".to_owned(), advice));
+        problems.push(("the cluster has no leader".to_owned(), advice));
     }
     let nodes = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
     for node in nodes {
@@ -26,18 +26,23 @@ pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
                 since => format!(" since {}", plain(since)),
             };
             // Without a leader, a decommission cannot be committed.
-            let advice = match is_led {
+            let advice = match has_leader {
                 true if node["leaving"] == "draining" || node["leaving"] == "at_once" => {
-                    "start it so that its data can move to other nodes; if it is gone permanently, run `sprawlctl cluster decommission --at-once NODE`, which loses data that only it holds"
+                    "start it so that its data can move to other nodes; if it is gone \
+                     permanently, run `sprawlctl cluster decommission --at-once NODE`, which \
+                     loses data that only it holds"
                 }
-                true => "start it; if it is gone permanently, run `sprawlctl cluster decommission NODE`",
+                true => {
+                    "start it; if it is gone permanently, run `sprawlctl cluster decommission NODE`"
+                }
                 false => "start it",
             };
-            wrongs.push((format!("node {} is down{since}", plain(&node["node_id"])), advice));
+            problems.push((format!("node {} is down{since}", plain(&node["node_id"])), advice));
         }
     }
     let start = "start the nodes that are down";
-    let restore = "restore their archived data with `sprawlctl restore --lost`, or delete their topics";
+    let restore =
+        "restore their archived data with `sprawlctl restore --lost`, or delete their topics";
     for (field, what, advice) in [
         ("leaderless", "partitions have no leader", start),
         ("lost", "of these are lost because no disk has a complete replica", restore),
@@ -46,35 +51,42 @@ pub(super) fn wrongs(status: &Value) -> Vec<(String, &'static str)> {
         let count = &status["partitions"][field];
         if count.as_u64().is_some_and(|count| count > 0) {
             let named = plain(&status["partitions"][format!("{field}_partitions")]);
-            wrongs.push((format!("{} {what}: {named}", plain(count)), advice));
+            problems.push((format!("{} {what}: {named}", plain(count)), advice));
         }
     }
     if let Some(off) = status["clock_off"].as_f64() {
         let advice = "correct the machine's clock, and keep it synchronized with NTP";
-        wrongs.push((format!("the clock differs by {off:.1} s from cluster time"), advice));
+        problems.push((format!("the clock differs by {off:.1} s from cluster time"), advice));
     }
-    wrongs
+    problems
 }
 
 /// Returns the disagreements between the nodes' views, each with advice.
-pub(super) fn differences(all: &[Value]) -> Vec<(String, &'static str)> {
+pub(super) fn find_disagreements(all: &[Value]) -> Vec<(String, &'static str)> {
     let values = |field: &str| {
-        let said = all.iter().map(|status| &status[field]).filter(|said| !said.is_null());
-        said.map(plain).collect::<BTreeSet<String>>().into_iter().collect::<Vec<_>>()
+        let value = all.iter().map(|status| &status[field]).filter(|value| !value.is_null());
+        value.map(plain).collect::<BTreeSet<String>>().into_iter().collect::<Vec<_>>()
     };
-    let mut wrongs = Vec::new();
+    let mut problems = Vec::new();
     let clusters = values("cluster_id");
     if clusters.len() > 1 {
         let detail =
             format!("the nodes belong to {} clusters: {}", clusters.len(), clusters.join(", "));
-        wrongs.push((detail, "wipe the nodes of the wrong cluster, and restart them with the full seed list"));
+        problems.push((
+            detail,
+            "wipe the nodes of the wrong cluster, and restart them with the full seed list",
+        ));
     }
     let leaders = values("leader");
     if clusters.len() == 1 && leaders.len() > 1 {
-        let detail = format!("the nodes report {} different leaders: {}", leaders.len(), leaders.join(", "));
-        wrongs.push((detail, "run diagnose again; if this persists, check the network between the nodes"));
+        let detail =
+            format!("the nodes report {} different leaders: {}", leaders.len(), leaders.join(", "));
+        problems.push((
+            detail,
+            "run diagnose again; if this persists, check the network between the nodes",
+        ));
     }
-    wrongs
+    problems
 }
 
 #[cfg(test)]
@@ -84,16 +96,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn cluster_problems_are_reported() {
         let good = json!({"registered": true, "leader": "a", "cluster_id": "1",
             "nodes": [{"node_id": "a", "state": "healthy", "down_since": null}],
             "partitions": {"leaderless": 0}, "clock_off": null});
-        assert_eq!(wrongs(&good), []);
-        assert_eq!(differences(&[good.clone(), good.clone()]), []);
+        assert_eq!(find_problems(&good), []);
+        assert_eq!(find_disagreements(&[good.clone(), good.clone()]), []);
         let changed = |path: &str, value: Value| {
             let mut status = good.clone();
             *status.pointer_mut(path).expect("a field") = value;
-            wrongs(&status).into_iter().map(|(detail, _)| detail).collect::<Vec<_>>()
+            find_problems(&status).into_iter().map(|(detail, _)| detail).collect::<Vec<_>>()
         };
         assert_eq!(changed("/leader", Value::Null), ["nobody leads the cluster"]);
         assert_eq!(changed("/registered", json!(false)), ["the node belongs to no cluster yet"]);
@@ -104,7 +116,7 @@ mod tests {
         let other = |field: &str| {
             let mut other = good.clone();
             other[field] = json!("other");
-            differences(&[good.clone(), other]).len()
+            find_disagreements(&[good.clone(), other]).len()
         };
         assert_eq!((other("cluster_id"), other("leader")), (1, 1));
     }

@@ -11,11 +11,11 @@ use clap::Args;
 use serde_json::{Value, json};
 use sprawl_server::duration;
 
-use self::log::Place;
-use self::sample::Sample;
-use crate::client::{Client, Patient};
+use crate::client::{Client, RetryingClient};
 use crate::output::Format;
 use crate::{output, random};
+use log::Position;
+use sample::Sample;
 
 /// The most messages in one check.
 const COUNT_MAX: u64 = 100_000;
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
 
 /// The state of one end-to-end check, which runs on a temporary topic.
 struct Check {
-    node: Patient,
+    node: RetryingClient,
     /// The topic; the subscription has the same name.
     name: String,
     samples: Vec<Sample>,
@@ -54,13 +54,13 @@ pub(crate) async fn test(
     arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let run = random::run()?;
+    let run = random::run_id()?;
     let name = format!("sprawlctl-test.{run}");
-    let samples = sample::make(&run, usize::try_from(arguments.count)?)?;
+    let samples = sample::generate(&run, usize::try_from(arguments.count)?)?;
     let Arguments { patience, silence, .. } = arguments;
-    let (node, steps) = (client.patient(patience), Vec::new());
+    let (node, steps) = (client.with_retries(patience), Vec::new());
     let mut check = Check { node, name, samples, silence, format, steps };
-    let checked = check.steps().await;
+    let checked = check.run_steps().await;
     if format == Format::Json {
         let error = checked.as_ref().err().map(|error| format!("{error:#}"));
         let (ok, name, steps) = (error.is_none(), &check.name, &check.steps);
@@ -70,39 +70,39 @@ pub(crate) async fn test(
     checked?;
     // Only reached on success: after a failure, the topic and subscription stay for inspection.
     let name = &check.name;
-    let made = [format!("/subscriptions/{name}"), format!("/topics/{name}")];
-    client.clean(made.into_iter()).await;
+    let created = [format!("/subscriptions/{name}"), format!("/topics/{name}")];
+    client.clean_up(created.into_iter()).await;
     Ok(true)
 }
 
 impl Check {
-    async fn steps(&mut self) -> anyhow::Result<()> {
+    async fn run_steps(&mut self) -> anyhow::Result<()> {
         let began = Instant::now();
-        let places = self.publish().await?;
-        self.done("published, each acknowledged", places.len(), began)?;
+        let positions = self.publish().await?;
+        self.report_step("published, each acknowledged", positions.len(), began)?;
 
         let began = Instant::now();
-        let again = self.publish_again(&places).await?;
-        self.done("published again, each known as a duplicate", again, began)?;
+        let again = self.publish_again(&positions).await?;
+        self.report_step("published again, each known as a duplicate", again, began)?;
 
         let began = Instant::now();
-        let read = self.read_back(&places).await?;
-        self.done("read back by offset, byte for byte", read, began)?;
+        let read = self.read_back(&positions).await?;
+        self.report_step("read back by offset, byte for byte", read, began)?;
 
         let began = Instant::now();
-        let received = self.receive(&places).await?;
-        self.done("received by a subscription and acknowledged", received, began)?;
+        let received = self.receive(&positions).await?;
+        self.report_step("received by a subscription and acknowledged", received, began)?;
 
         let began = Instant::now();
-        self.silence().await?;
-        self.done("came again after that", 0, began)?;
+        self.expect_no_redelivery().await?;
+        self.report_step("came again after that", 0, began)?;
         match self.format {
             Format::Text => output::line("no messages were lost, duplicated or altered"),
             Format::Json => Ok(()),
         }
     }
 
-    fn done(&mut self, what: &str, messages: usize, began: Instant) -> anyhow::Result<()> {
+    fn report_step(&mut self, what: &str, messages: usize, began: Instant) -> anyhow::Result<()> {
         let seconds = began.elapsed().as_secs_f64();
         if self.format == Format::Text {
             output::line(&format!("ok  {seconds:6.2} s  {messages} messages {what}"))?;
@@ -112,14 +112,18 @@ impl Check {
     }
 
     /// Fails with a one-line error that names the first of `messages`, unless the list is empty.
-    fn none_went(&self, wrong: &str, messages: &[(usize, Option<Place>)]) -> anyhow::Result<()> {
-        let Some((number, place)) = messages.first() else { return Ok(()) };
+    fn ensure_none(
+        &self,
+        problem: &str,
+        messages: &[(usize, Option<Position>)],
+    ) -> anyhow::Result<()> {
+        let Some((number, position)) = messages.first() else { return Ok(()) };
         let id = &self.samples[*number].id;
-        let place = place.map(|place| format!(" ({place})")).unwrap_or_default();
+        let position = position.map(|position| format!(" ({position})")).unwrap_or_default();
         let more = match messages.len() - 1 {
             0 => String::new(),
             more => format!(", and {more} more"),
         };
-        anyhow::bail!("{wrong}: message {id}{place} of topic {}{more}", self.name)
+        anyhow::bail!("{problem}: message {id}{position} of topic {}{more}", self.name)
     }
 }

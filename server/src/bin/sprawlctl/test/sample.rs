@@ -13,7 +13,7 @@ const LARGE_EVERY: usize = 100;
 /// The size of a large payload, in bytes.
 const LARGE_BYTES: usize = 100_000;
 /// Text that a faulty JSON encoder or decoder would alter.
-const AWKWARD: &str = "\"\\/\u{8}\u{c}\n\r\t\0\u{7f} é ß 漢字 🦀 \u{2028} \u{fffd} end";
+const SPECIAL_CHARACTERS: &str = "\"\\/\u{8}\u{c}\n\r\t\0\u{7f} é ß 漢字 🦀 \u{2028} \u{fffd} end";
 
 /// A message to publish and to compare with what the node returns.
 #[derive(Debug)]
@@ -34,11 +34,11 @@ enum Payload {
 }
 
 /// Generates `count` messages whose ids consist of the run id and a sequence number.
-pub(super) fn make(run: &str, count: usize) -> anyhow::Result<Vec<Sample>> {
+pub(super) fn generate(run: &str, count: usize) -> anyhow::Result<Vec<Sample>> {
     let noise = random::bytes(LARGE_BYTES)?;
     let sample = |number: usize| Sample {
         id: format!("{run}-{number}"),
-        payload: Payload::of(number, &noise),
+        payload: Payload::generate(number, &noise),
         key: (number % 2 == 1).then(|| format!("key {} ü", number % 7)),
         headers: match number % 3 {
             0 => Map::new(),
@@ -52,7 +52,7 @@ pub(super) fn make(run: &str, count: usize) -> anyhow::Result<Vec<Sample>> {
 }
 
 impl Payload {
-    fn of(number: usize, noise: &[u8]) -> Self {
+    fn generate(number: usize, noise: &[u8]) -> Self {
         let bytes = match number % LARGE_EVERY {
             0 => noise,
             _ => {
@@ -63,7 +63,7 @@ impl Payload {
         match number % 6 {
             0 => Self::Bytes(bytes.to_vec()),
             1 => Self::Text(String::new()),
-            2 => Self::Text(format!("{AWKWARD} {number}")),
+            2 => Self::Text(format!("{SPECIAL_CHARACTERS} {number}")),
             3 => Self::Json(json!({ "number": number, "list": [null, 1.5, "\n"] })),
             4 => Self::Text(STANDARD.encode(bytes)),
             _ => Self::Json(Value::Null),
@@ -95,7 +95,7 @@ impl Sample {
     }
 
     /// Returns the first field in which `message` differs from this sample, if any.
-    pub(super) fn altered(&self, message: &Value) -> Option<&'static str> {
+    pub(super) fn altered_field(&self, message: &Value) -> Option<&'static str> {
         let payload = match (&message["payload"], &message["payload_base64"]) {
             (Value::String(text), Value::Null) => Some(text.clone().into_bytes()),
             (Value::Null, Value::String(text)) => STANDARD.decode(text).ok(),
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     /// Returns the message as a correct node would.
-    fn given(sample: &Sample) -> Value {
+    fn as_returned(sample: &Sample) -> Value {
         let mut message = sample.body("t");
         let bytes = sample.payload.bytes();
         match String::from_utf8(bytes) {
@@ -132,23 +132,23 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_back_unaltered_is_found_so() {
-        for sample in make("run", 700).expect("samples") {
-            assert_eq!(sample.altered(&given(&sample)), None, "{sample:?}");
+    fn unaltered_messages_match() {
+        for sample in generate("run", 700).expect("samples") {
+            assert_eq!(sample.altered_field(&as_returned(&sample)), None, "{sample:?}");
         }
     }
 
     #[test]
-    fn every_alteration_is_found() {
-        let samples = make("run", 7).expect("samples");
+    fn every_altered_field_is_detected() {
+        let samples = generate("run", 7).expect("samples");
         for sample in &samples {
             for field in ["id", "payload", "key", "headers", "content_type"] {
-                let mut message = given(sample);
+                let mut message = as_returned(sample);
                 if field == "payload" {
                     message["payload_base64"] = Value::Null;
                 }
                 message[field] = json!("other");
-                assert_eq!(sample.altered(&message), Some(field), "{sample:?}");
+                assert_eq!(sample.altered_field(&message), Some(field), "{sample:?}");
             }
         }
     }

@@ -1,0 +1,425 @@
+//! The leader's delivery state for one subscription in one partition.
+
+mod order;
+mod resume;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) use order::LogIndex;
+use order::Scans;
+
+use super::ready::ReadyQueue;
+use crate::broker::log::{Attempt, Cursor, RangeSet, Record};
+use crate::cluster::subscription::Subscription;
+use crate::ids::{Offset, Priority};
+use crate::time::{Time, WallTime};
+use crate::zoo::{Bug, planted};
+
+/// The maximum unacknowledged messages of a subscription in one partition. Retries that wait out a
+/// delay do not count.
+pub const WINDOW_MESSAGES_MAX: usize = 1_000;
+/// The maximum unacknowledged bytes of a subscription in one partition. The last message may exceed
+/// the limit.
+pub const WINDOW_BYTES_MAX: usize = 16 << 20;
+/// The maximum waiting retries of a subscription in one partition. At this limit the subscription
+/// receives no new messages until a retry is due.
+pub const RETRIES_MAX: usize = 1_000_000;
+/// The maximum messages queued ahead of the backlog. Beyond it, a delayed message that becomes due
+/// is delivered in log order.
+pub const READY_MAX: usize = 10_000;
+/// The maximum consecutive high-priority messages that overtake other messages.
+pub const URGENT_RUN_MAX: u32 = 8;
+/// The maximum consecutive messages that overtake low-priority messages.
+pub const NORMAL_RUN_MAX: u32 = 64;
+
+/// Consecutive messages reserved for one delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OffsetRange {
+    pub(crate) from: Offset,
+    pub(crate) count: usize,
+}
+
+impl OffsetRange {
+    pub(crate) fn offsets(self) -> impl Iterator<Item = Offset> {
+        (self.from.0..self.from.0 + self.count as u64).map(Offset)
+    }
+
+    pub(crate) fn contains(self, offset: Offset) -> bool {
+        (self.from.0..self.from.0 + self.count as u64).contains(&offset.0)
+    }
+}
+
+/// The lease of a message that is reserved for a consumer or was sent to one.
+#[derive(Clone, Copy, Debug)]
+struct Lease {
+    deadline: Time,
+    attempt: u32,
+    priority: Priority,
+    bytes: usize,
+    /// False while the message is only reserved and still being read.
+    is_sent: bool,
+}
+
+/// A message that waits for redelivery.
+#[derive(Clone, Copy, Debug)]
+struct ParkedRetry {
+    attempt: u32,
+    priority: Priority,
+    due: WallTime,
+    /// Whether the attempt is committed. Until then the message stays parked, even if it is due.
+    committed: bool,
+    /// Whether the consumer asked to dead-letter the message.
+    rejected: bool,
+}
+
+/// The next step for a parked message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RetryStep {
+    /// The message can be redelivered now.
+    Ready,
+    /// The message waits until this time.
+    Wait(WallTime),
+    /// The message is dead-lettered.
+    DeadLetter,
+}
+
+/// The leased, ready, parked and dead-lettering messages of a subscription, and its log position.
+///
+/// Invariants, checked by [`Subscriber::check`]: (1) no acknowledged message is in any of these
+/// states; (2) no message is in two of them; (3) the window limits hold.
+#[derive(Debug)]
+pub(crate) struct Subscriber {
+    subscription: Arc<Subscription>,
+    /// The committed cursor, plus the acknowledgements that are not yet committed.
+    cursor: Cursor,
+    /// Whether the topic has a dead letter topic.
+    can_dead_letter: bool,
+    scans: Scans,
+    /// The end of the log when this leader took the subscription over from an earlier one.
+    inherited_end: Offset,
+    /// The first message of a read-ahead. Nothing else is leased during that read, because it would
+    /// overtake the surplus messages that the read-ahead releases.
+    read_ahead: Option<Offset>,
+    leases: BTreeMap<Offset, Lease>,
+    leased_bytes: usize,
+    ready: ReadyQueue,
+    parked: BTreeMap<Offset, ParkedRetry>,
+    /// The parked messages without a delay. They count towards the window.
+    retrying: BTreeSet<Offset>,
+    /// Messages that are being dead-lettered, with whether a consumer rejected each.
+    dead_lettering: BTreeMap<Offset, bool>,
+}
+
+impl Subscriber {
+    pub(crate) fn new(
+        subscription: Arc<Subscription>,
+        cursor: Cursor,
+        can_dead_letter: bool,
+    ) -> Self {
+        Self {
+            subscription,
+            cursor,
+            can_dead_letter,
+            scans: Scans::default(),
+            inherited_end: Offset(0),
+            read_ahead: None,
+            leases: BTreeMap::new(),
+            leased_bytes: 0,
+            ready: ReadyQueue::default(),
+            parked: BTreeMap::new(),
+            dead_lettering: BTreeMap::new(),
+            retrying: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+
+    pub(crate) fn subscription(&self) -> &Arc<Subscription> {
+        &self.subscription
+    }
+
+    pub(crate) fn update(&mut self, subscription: &Arc<Subscription>) {
+        if self.subscription.created == subscription.created {
+            self.subscription = subscription.clone();
+        }
+    }
+
+    pub(crate) fn ack_wait(&self) -> Duration {
+        self.subscription.delivery.ack_wait
+    }
+
+    pub(crate) fn leases(&self) -> usize {
+        self.leases.len()
+    }
+
+    /// Whether a message can be delivered now.
+    pub(super) fn has_deliverable(&mut self, log: LogIndex<'_>) -> bool {
+        self.free_slots() > 0 && self.has_candidate(log)
+    }
+
+    /// Whether a limit keeps the subscription from receiving more messages.
+    pub(super) fn is_throttled(&mut self, log: LogIndex<'_>) -> bool {
+        self.has_too_many_retries() || self.free_slots() == 0 && self.has_candidate(log)
+    }
+
+    /// Whether the window has reached its byte limit.
+    pub(crate) fn is_full(&self) -> bool {
+        self.leased_bytes >= WINDOW_BYTES_MAX && !planted(Bug::WindowWithoutBound)
+    }
+
+    /// The number of further messages that may be leased now.
+    pub(super) fn free_slots(&self) -> usize {
+        if self.is_full() || self.read_ahead.is_some_and(|first| self.is_reserved(first)) {
+            return 0;
+        }
+        let tracked = self.leases.len() + self.retrying.len() + self.dead_lettering.len();
+        WINDOW_MESSAGES_MAX.saturating_sub(tracked)
+    }
+
+    /// Whether the message is leased but has not been sent yet.
+    pub(super) fn is_reserved(&self, offset: Offset) -> bool {
+        self.leases.get(&offset).is_some_and(|lease| !lease.is_sent)
+    }
+
+    /// Marks the reservation that starts with this message as a read-ahead.
+    pub(super) fn read_ahead(&mut self, first: Option<Offset>) {
+        self.read_ahead = first;
+    }
+
+    /// Whether a message is leased, ready, parked or being dead-lettered.
+    fn is_tracked(&self, offset: Offset) -> bool {
+        self.leases.contains_key(&offset)
+            || self.ready.contains(offset)
+            || self.parked.contains_key(&offset)
+            || self.dead_lettering.contains_key(&offset)
+    }
+
+    /// Leases the next messages, and returns them as ranges in delivery order.
+    pub(super) fn reserve(
+        &mut self,
+        log: LogIndex<'_>,
+        count_max: usize,
+        now: Time,
+    ) -> Vec<OffsetRange> {
+        let deadline = now + self.ack_wait();
+        let mut ranges: Vec<OffsetRange> = Vec::new();
+        for _ in 0..count_max.min(self.free_slots()) {
+            let Some((offset, priority)) = self.choose(log) else { break };
+            let ready = self.ready.remove(offset);
+            let attempt = ready.map_or_else(|| self.cursor.attempts(offset), |(_, number)| number);
+            let lease = Lease { deadline, attempt, priority, bytes: 0, is_sent: false };
+            self.leases.insert(offset, lease);
+            match ranges.last_mut() {
+                Some(range) if range.from.0 + range.count as u64 == offset.0 => range.count += 1,
+                Some(_) | None => ranges.push(OffsetRange { from: offset, count: 1 }),
+            }
+        }
+        ranges
+    }
+
+    /// Whether a message passes the subscription's filter.
+    pub(crate) fn passes_filter(&self, record: &Record) -> bool {
+        use crate::broker::log::Body;
+        let filter = &self.subscription.delivery.filter;
+        if filter.is_open() {
+            return true;
+        }
+        match record.body() {
+            Ok(Body::Message(draft)) => {
+                let headers = match planted(Bug::HeadersUnread) {
+                    true => &[][..],
+                    false => &draft.envelope.headers,
+                };
+                filter.passes(draft.envelope.key.as_deref(), headers)
+            }
+            // Let an undecodable record through, so that the reader reports the error.
+            Ok(Body::Note(_)) | Err(_) => true,
+        }
+    }
+
+    /// Marks a leased message as sent. Returns its attempt number, or `None` if the lease has
+    /// ended.
+    pub(crate) fn mark_sent(&mut self, offset: Offset, bytes: usize) -> Option<u32> {
+        let lease = self.leases.get_mut(&offset)?;
+        lease.is_sent = true;
+        self.leased_bytes += bytes;
+        self.leased_bytes -= std::mem::replace(&mut lease.bytes, bytes);
+        Some(lease.attempt)
+    }
+
+    /// Ends a lease and makes the message ready with the same attempt number. Returns the deadline
+    /// of the lease.
+    pub(crate) fn release(&mut self, offset: Offset) -> Option<Time> {
+        let lease = self.end_lease(offset)?;
+        self.ready.insert(offset, lease.priority, lease.attempt);
+        Some(lease.deadline)
+    }
+
+    /// Acknowledges a message. Returns the deadline of its lease, if it had one.
+    pub(crate) fn acknowledge(&mut self, offset: Offset) -> Option<Time> {
+        self.cursor.acknowledge(offset);
+        self.ready.remove(offset);
+        self.unpark(offset);
+        self.dead_lettering.remove(&offset);
+        self.end_lease(offset).map(|lease| lease.deadline)
+    }
+
+    /// Moves the deadline of a lease. Returns the old deadline, or `None` if there is no such
+    /// lease.
+    pub(crate) fn extend(&mut self, offset: Offset, attempt: u32, to: Time) -> Option<Time> {
+        let lease = self
+            .leases
+            .get_mut(&offset)
+            .filter(|lease| lease.is_sent && lease.attempt == attempt)?;
+        Some(std::mem::replace(&mut lease.deadline, to))
+    }
+
+    /// Moves the deadline of a message that is still being read. Returns `false` for any other.
+    pub(super) fn extend_reserved(&mut self, offset: Offset, to: Time) -> bool {
+        let lease = self.leases.get_mut(&offset).filter(|lease| !lease.is_sent);
+        lease.map(|lease| lease.deadline = to).is_some()
+    }
+
+    /// Whether this delivery of the message is leased.
+    pub(crate) fn is_leased(&self, offset: Offset, attempt: u32) -> bool {
+        self.leases.get(&offset).is_some_and(|lease| lease.is_sent && lease.attempt == attempt)
+    }
+
+    /// Ends a lease and parks the message. Returns the lease's deadline and the next attempt, which
+    /// must be committed. If `backoff` is `None`, the subscription's backoff applies.
+    pub(crate) fn retry(
+        &mut self,
+        offset: Offset,
+        backoff: Option<Duration>,
+        rejected: bool,
+        now: WallTime,
+    ) -> Option<(Time, Attempt)> {
+        let lease = self.end_lease(offset)?;
+        let delivery = &self.subscription.delivery;
+        let rejected = rejected && self.can_dead_letter;
+        let number = lease.attempt.saturating_add(u32::from(!planted(Bug::AttemptsNotCounted)));
+        let backoff = backoff.unwrap_or_else(|| delivery.pause(number));
+        let after = WallTime(now.0.saturating_add(backoff.as_millis() as u64));
+        let due = if backoff.is_zero() { WallTime(0) } else { after };
+        let (attempt, priority) = (number, lease.priority);
+        let parked = ParkedRetry { attempt, priority, due, committed: false, rejected };
+        self.parked.insert(offset, parked);
+        if backoff.is_zero() {
+            self.retrying.insert(offset);
+        }
+        Some((lease.deadline, Attempt { offset, number, due }))
+    }
+
+    /// Whether attempt `number` exceeds `max_deliver`, so that the message is dead-lettered
+    /// instead.
+    fn exceeds_max_deliver(&self, number: u32) -> bool {
+        self.can_dead_letter && number > self.subscription.delivery.max_deliver
+    }
+
+    /// Returns the next step for a message whose attempt has been committed, or `None` if the
+    /// message is no longer parked for that attempt.
+    pub(crate) fn on_attempt_committed(
+        &mut self,
+        attempt: &Attempt,
+        now: WallTime,
+    ) -> Option<RetryStep> {
+        let &Attempt { offset, number, due } = attempt;
+        let parked = self.parked.get_mut(&offset).filter(|parked| parked.attempt == number)?;
+        parked.committed = true;
+        self.cursor.record_attempt(attempt);
+        let rejected = parked.rejected;
+        if rejected || self.exceeds_max_deliver(number) {
+            self.unpark(offset);
+            self.dead_lettering.insert(offset, rejected);
+            return Some(RetryStep::DeadLetter);
+        }
+        if due > now {
+            return Some(RetryStep::Wait(due));
+        }
+        self.on_retry_due(offset, now);
+        Some(RetryStep::Ready)
+    }
+
+    fn unpark(&mut self, offset: Offset) {
+        self.parked.remove(&offset);
+        self.retrying.remove(&offset);
+    }
+
+    /// Makes a parked message ready, if its attempt is committed and due.
+    pub(crate) fn on_retry_due(&mut self, offset: Offset, now: WallTime) {
+        if let Some(parked) = self.parked.get(&offset).copied()
+            && parked.committed
+            && parked.due <= now
+        {
+            self.unpark(offset);
+            self.ready.insert(offset, parked.priority, parked.attempt);
+        }
+    }
+
+    /// Whether a consumer rejected the message; `None` if it is not being dead-lettered.
+    pub(crate) fn dead_letter_state(&self, offset: Offset) -> Option<bool> {
+        self.dead_lettering.get(&offset).copied()
+    }
+
+    /// Drops the messages below `below`. Returns the deadlines of the leases that this ends.
+    pub(crate) fn trim(&mut self, below: Offset) -> Vec<(Time, Offset)> {
+        self.cursor.acknowledge_range(Offset(0), below);
+        self.retrying = self.retrying.split_off(&below);
+        self.ready.trim(below);
+        self.parked = self.parked.split_off(&below);
+        self.dead_lettering = self.dead_lettering.split_off(&below);
+        let dropped: Vec<Offset> = self.leases.range(..below).map(|(&offset, _)| offset).collect();
+        let end = |offset| self.end_lease(offset).map(|lease| (lease.deadline, offset));
+        dropped.into_iter().filter_map(end).collect()
+    }
+
+    /// Treats removed messages as acknowledged; returns the deadlines of the leases that this ends.
+    pub(crate) fn discard(&mut self, removed: &RangeSet) -> Vec<(Time, Offset)> {
+        removed.iter().for_each(|(first, end)| self.cursor.acknowledge_range(first, end));
+        let tracked =
+            self.leases.keys().chain(self.parked.keys()).chain(self.dead_lettering.keys());
+        let tracked = tracked.copied().chain(self.ready.offsets());
+        let dropped: Vec<Offset> = tracked.filter(|offset| removed.at(*offset).is_some()).collect();
+        dropped.into_iter().filter_map(|offset| Some((self.acknowledge(offset)?, offset))).collect()
+    }
+
+    fn end_lease(&mut self, offset: Offset) -> Option<Lease> {
+        let lease = self.leases.remove(&offset)?;
+        self.leased_bytes -= lease.bytes;
+        Some(lease)
+    }
+
+    /// The deadlines of all leases.
+    pub(crate) fn deadlines(&self) -> impl Iterator<Item = (Time, Offset)> {
+        self.leases.iter().map(|(&offset, lease)| (lease.deadline, offset))
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.leases.len() > WINDOW_MESSAGES_MAX {
+            return Err(format!(
+                "{} leases, the limit is {WINDOW_MESSAGES_MAX}",
+                self.leases.len()
+            ));
+        }
+        let longest = self.leases.values().map(|lease| lease.bytes).max().unwrap_or(0);
+        if self.leased_bytes - longest >= WINDOW_BYTES_MAX && longest > 0 {
+            let bytes = self.leased_bytes;
+            return Err(format!("{bytes} bytes leased, the limit is {WINDOW_BYTES_MAX}"));
+        }
+        let waiting = self.parked.keys().chain(self.dead_lettering.keys()).copied();
+        let tracked = self.leases.keys().copied().chain(self.ready.offsets()).chain(waiting);
+        let mut tracked: Vec<Offset> = tracked.collect();
+        if let Some(offset) = tracked.iter().find(|offset| self.cursor.contains(**offset)) {
+            return Err(format!("message {offset} is acknowledged but still tracked for delivery"));
+        }
+        tracked.sort_unstable();
+        if let Some(pair) = tracked.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(format!("message {} is in two delivery states at once", pair[0]));
+        }
+        self.cursor.check()
+    }
+}

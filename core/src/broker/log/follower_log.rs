@@ -1,0 +1,172 @@
+//! Log operations of a follower: appending the leader's entries, truncating divergent ones, and
+//! applying committed ones.
+
+use super::delta::{DeltaKind, StateDelta};
+use super::entry::{BadEntry, Record};
+use super::id_queue::IdQueue;
+use super::producers::Producers;
+use super::{Replica, Role};
+use crate::ids::{EntryIndex, Epoch};
+
+impl Replica {
+    /// The last entry that is durable on this node.
+    #[must_use]
+    pub fn persisted(&self) -> EntryIndex {
+        self.persisted
+    }
+
+    /// The epoch of the last entry, or 0 if there is none.
+    #[must_use]
+    pub fn last_epoch(&self) -> Epoch {
+        self.last_epoch
+    }
+
+    /// Ends this replica's leadership. Corruption found while leading now takes effect.
+    pub(crate) fn step_down(&mut self) {
+        self.role = Role::Idle;
+        self.pinned_from = None;
+        self.damaged = self.damaged.take().or(self.deferred_corruption.take());
+    }
+
+    /// Appends the leader's next entry in memory; it is not durable here yet.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BadEntry`], and changes nothing, if the entry does not follow the last one.
+    pub(crate) fn append_replicated(&mut self, record: &Record) -> Result<(), BadEntry> {
+        let (index, offset, time) = self.next;
+        let header = record.header();
+        if header.index != index
+            || header.offset != offset
+            || header.time < time
+            || header.epoch < self.last_epoch
+        {
+            let found = format!(
+                "{header:?} does not follow epoch {} and position {:?}",
+                self.last_epoch, self.next
+            );
+            return Err(BadEntry::Malformed(found));
+        }
+        let delta = StateDelta::read(record)?;
+        self.track_uncommitted(&delta);
+        self.next = (index.next(), delta.end(), header.time);
+        self.last_epoch = header.epoch;
+        self.checkpointed.bytes_since += record.len();
+        self.uncommitted.push_back(delta);
+        self.cache.push(record.clone());
+        Ok(())
+    }
+
+    /// Records an uncommitted message's id and sequence number for duplicate checks.
+    fn track_uncommitted(&mut self, delta: &StateDelta) {
+        if let DeltaKind::Message(id, _, sequence) = &delta.kind {
+            if let Some(known) = self.uncommitted_ids.push(*id, delta.offset) {
+                *known = delta.offset;
+            }
+            sequence.iter().for_each(|one| self.uncommitted_sequences.insert(one, delta.offset));
+        }
+    }
+
+    /// Truncates the log after `last`. Returns the bytes freed in the cache.
+    ///
+    /// # Panics
+    ///
+    /// Panics if that would remove a committed entry.
+    pub(crate) fn truncate_after(&mut self, last: EntryIndex) -> usize {
+        assert!(
+            last >= self.commit(),
+            "cannot truncate to entry {last}, below commit {}",
+            self.commit()
+        );
+        let kept = self.uncommitted.partition_point(|delta| delta.index <= last);
+        self.uncommitted.truncate(kept);
+        self.next = (self.state.applied.next(), self.state.end, self.state.time);
+        self.last_epoch = self.state.epoch;
+        if let Some(delta) = self.uncommitted.back() {
+            self.next = (delta.index.next(), delta.end(), delta.time);
+            self.last_epoch = delta.epoch;
+        }
+        self.persisted = self.persisted.min(last);
+        self.rebuild_uncommitted();
+        self.cache.truncate_after(last)
+    }
+
+    /// Rebuilds the ids and sequence numbers of the uncommitted entries from the log.
+    pub(super) fn rebuild_uncommitted(&mut self) {
+        (self.uncommitted_ids, self.uncommitted_sequences) =
+            (IdQueue::default(), Producers::default());
+        let deltas = std::mem::take(&mut self.uncommitted);
+        deltas.iter().for_each(|delta| self.track_uncommitted(delta));
+        self.uncommitted = deltas;
+    }
+
+    /// Applies entries up to `commit`, as far as they are durable on this node. A leader instead
+    /// applies them one by one, to respond to clients.
+    pub fn apply_to(&mut self, commit: EntryIndex) {
+        let commit = commit.min(self.persisted);
+        while self.apply_next(commit).is_some() {}
+    }
+
+    /// The epoch of an entry, if it is known.
+    #[must_use]
+    pub fn epoch_at(&self, index: EntryIndex) -> Option<Epoch> {
+        match index.0.checked_sub(self.commit().0 + 1) {
+            Some(above) => self.uncommitted.get(above as usize).map(|delta| delta.epoch),
+            None => self.state.epochs.at(index),
+        }
+    }
+
+    /// The first entry of each leader epoch in the log, ascending.
+    #[must_use]
+    pub fn epochs(&self) -> Vec<(Epoch, EntryIndex)> {
+        let mut starts = self.state.epochs.to_vec();
+        let mut last = self.state.epoch;
+        let mut at = self.uncommitted.partition_point(|delta| delta.epoch <= last);
+        while let Some(delta) = self.uncommitted.get(at) {
+            starts.push((delta.epoch, delta.index));
+            last = delta.epoch;
+            at = self.uncommitted.partition_point(|delta| delta.epoch <= last);
+        }
+        let surplus = starts.len().saturating_sub(super::EPOCHS_MAX);
+        starts.split_off(surplus)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::broker::log::{Body, Draft, Envelope, Header, Timing, WINDOW_MILLIS_MAX};
+    use crate::ids::{MessageId, Offset, PartitionId};
+    use crate::time::WallTime;
+
+    #[test]
+    fn reused_id_is_still_known_while_uncommitted() {
+        let (partition, epoch) = (PartitionId(7), Epoch(1));
+        let id = |name: &str| name.parse::<MessageId>().expect("an id");
+        let mut replica = Replica::empty(partition);
+        let later = WINDOW_MILLIS_MAX + 2;
+        for (number, time, name) in [(1, 1, "x"), (2, later, "y"), (3, later, "x")] {
+            let (sequence, headers) = (None, Vec::new());
+            let envelope =
+                Envelope { id: id(name), key: None, sequence, content_type: None, headers };
+            let body = Body::Message(Draft { envelope, payload: Bytes::new() });
+            let (index, offset, time) = (EntryIndex(number), Offset(number - 1), WallTime(time));
+            let timing = Timing::default();
+            let header = Header { epoch, index, offset, time, is_message: true, timing };
+            replica
+                .append_replicated(&Record::seal(partition, header, &body))
+                .expect("the entry follows the log");
+        }
+        replica.persist(EntryIndex(3));
+        replica.apply_to(EntryIndex(2));
+        assert!(
+            replica.remembers(id("the uncommitted entry has the id").hash()),
+            "the window has forgotten it, the log has not"
+        );
+        replica.apply_to(EntryIndex(3));
+        assert!(replica.remembers(id("x").hash()));
+        assert_eq!(replica.check(), Ok(()));
+    }
+}

@@ -1,0 +1,584 @@
+//! Tiered storage: the leader uploads committed entries to the object store as segments, and
+//! records each segment in the log. Later it verifies that they still exist and lets replicas evict
+//! them.
+//!
+//! An object is live once a log entry references it, and an entry references only objects of its
+//! own leader epoch. So once its first entry is committed, a leader may delete the unreferenced
+//! objects of earlier epochs: no later entry can reference them.
+//!
+//! The leader also uploads the partition's state whenever the set of segments changes, and before
+//! it deletes any. The partition is restored from that state if everything else is lost.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Partition;
+use crate::broker::context::Context;
+use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
+use crate::broker::log::{CompactionOptions, ControlRecord, DeltaKind, StateDelta};
+use crate::broker::options::ArchiveOptions;
+use crate::broker::replication::needs_restore;
+use crate::broker::status::{ArchiveStatus, TierUsage};
+use crate::cluster::remote::{Origin, RemotePartition, StoreMark};
+use crate::cluster::topic::Tier;
+use crate::ids::{ClusterId, DiskId, EntryIndex};
+use crate::state_machine::DiskSpace;
+use crate::time::{Time, WallTime};
+use crate::zoo::{Bug, planted};
+
+/// The interval at which blocked work is checked again, and the first backoff after a failure.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// The maximum partial segments that a shard uploads per `segment_age`. If more partitions have
+/// one, they take turns and each waits longer.
+const PARTIAL_UPLOADS_MAX: u32 = 60;
+/// Longer than `BACKOFF_MAX`: an object may be lost or corrupt for good, and each attempt reads the
+/// other objects again.
+const COMPACTION_BACKOFF_MAX: Duration = Duration::from_secs(3_600);
+/// A missing node marker is not reported up to this backoff: the node may have just started.
+const MARKER_GRACE: Duration = Duration::from_secs(8);
+/// The maximum state uploads in flight per shard.
+const STATE_UPLOADS_MAX: usize = 8;
+/// The local retention of archived entries of a topic that is pinned to memory or disk.
+const FOREVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
+
+const TOO_MANY_SEGMENTS: &str = "the partition has the maximum number of segments in the object \
+     store; reduce its retention or raise --segment-size";
+
+/// An object store operation in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Put,
+    Sweep,
+    UploadState(UploadedState),
+    Restore(Origin),
+    /// Verifies segments before local eviction, in the store with this marker.
+    Verify(Option<StoreMark>),
+    /// Compacts by key, or merges small segments.
+    Compact {
+        by_key: bool,
+    },
+    /// Deletes the output of a compaction by key that was disabled while it ran.
+    Discard,
+    /// Deletes the segments that were retired up to this time.
+    Remove(WallTime),
+}
+
+/// A copy of the partition's state in the object store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct UploadedState {
+    /// The version of the segment list in that state.
+    version: u64,
+    origin: Origin,
+    store: Option<StoreMark>,
+}
+
+/// The archive's version, the local log start, and whether compaction by key is enabled.
+type CompactionInputs = (u64, EntryIndex, bool);
+
+/// Exponential backoff for a failed operation, starting at `POLL_INTERVAL`.
+#[derive(Debug, Default)]
+struct ArchiveBackoff {
+    not_before: Time,
+    delay: Duration,
+    /// The error of the last attempt.
+    problem: Option<String>,
+}
+
+impl ArchiveBackoff {
+    fn record(&mut self, result: Result<(), String>, now: Time, backoff_max: Duration) {
+        let longer = (2 * self.delay).max(POLL_INTERVAL).min(backoff_max);
+        self.delay = if result.is_ok() { Duration::ZERO } else { longer };
+        (self.not_before, self.problem) = (now + self.delay, result.err());
+    }
+}
+
+/// The leader's archiving progress and schedule.
+#[derive(Debug, Default)]
+pub(super) struct ArchiveState {
+    /// The operation in flight, with its id.
+    in_flight: Option<(u64, Operation)>,
+    /// The time of the first committed message that is not archived.
+    waiting_since: Option<WallTime>,
+    /// The last control record about the archive, committed or not.
+    last_record: EntryIndex,
+    /// Whether the unreferenced objects of earlier leader epochs have been deleted.
+    is_swept: bool,
+    /// The inputs for which the last check found nothing to compact.
+    compacted: Option<CompactionInputs>,
+    /// The state last uploaded in this leader epoch.
+    uploaded_state: Option<UploadedState>,
+    /// The reserved upload slots for a partial segment: normal and urgent.
+    upload_slots: [Option<Time>; 2],
+    /// Held during a state upload, to count towards `STATE_UPLOADS_MAX`.
+    upload_permit: Option<Arc<()>>,
+    check_at: Option<Time>,
+    /// Separate backoffs for compaction, verification and all other operations, so that failures of
+    /// one kind do not hold up the others.
+    compactions: ArchiveBackoff,
+    releases: ArchiveBackoff,
+    others: ArchiveBackoff,
+}
+
+impl ArchiveState {
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.check_at
+    }
+
+    pub(super) fn on_entry_committed(&mut self, delta: &StateDelta) {
+        if matches!(delta.kind, DeltaKind::Message(..)) {
+            self.waiting_since.get_or_insert(delta.time);
+        }
+    }
+}
+
+fn plus(time: WallTime, duration: Duration) -> WallTime {
+    WallTime(time.0.saturating_add(duration.as_millis() as u64))
+}
+
+fn minus(time: WallTime, duration: Duration) -> WallTime {
+    WallTime(time.0.saturating_sub(duration.as_millis() as u64))
+}
+
+impl Partition {
+    /// Finds the oldest unarchived message, when a leader starts serving or a segment is recorded.
+    pub(super) fn update_unarchived(&mut self) {
+        let state = &self.replica.state;
+        let next = self.replica.next_archived();
+        let is_behind = state.archive.end().max(state.start) < state.end;
+        self.archiving.waiting_since = state.time_index.time_at(next).filter(|_| is_behind);
+    }
+
+    /// Whether the disk of any replica is full. The metadata reports this for followers, which can
+    /// free space only when all replicas evict.
+    fn needs_space(&self, ctx: &Context<'_>) -> bool {
+        let is_full = |disk: &DiskId| ctx.resources.view.is_full(*disk);
+        ctx.resources.disk == DiskSpace::Full
+            || !planted(Bug::FullFollowersForgotten) && self.view.replicas.iter().any(is_full)
+    }
+
+    /// The age at which a partial segment is uploaded, and whether the upload is urgent. It is
+    /// urgent, and much sooner, when a disk needs space.
+    fn upload_age(&self, options: &ArchiveOptions, ctx: &Context<'_>) -> (Duration, bool) {
+        match self.needs_space(ctx) {
+            true => (options.segment_age / PARTIAL_UPLOADS_MAX, true),
+            false => (options.segment_age, false),
+        }
+    }
+
+    /// The time for which archived entries stay on local disks.
+    fn local_retention(&self, options: ArchiveOptions, ctx: &Context<'_>) -> Duration {
+        match self.view.config.pinned {
+            _ if self.needs_space(ctx) => Duration::ZERO,
+            Some(Tier::Cloud) => Duration::ZERO,
+            Some(Tier::Memory | Tier::Disk) => FOREVER,
+            None => options.keep,
+        }
+    }
+
+    /// The archived state to restore the partition from, if this node leads and has yet to load it.
+    fn pending_restore(&self) -> Option<Origin> {
+        let leads = self.view.led_by() == Some(self.replication.me().0);
+        self.view.origin.filter(|_| leads && needs_restore(&self.view, &self.replica))
+    }
+
+    /// Whether the uploaded state is missing or lists other segments than the current ones.
+    fn needs_state_upload(&self, ctx: &Context<'_>) -> bool {
+        let version = self.replica.state.archive.version();
+        let is_uploaded = self.archiving.uploaded_state.is_some_and(|uploaded| {
+            let is_newest = uploaded.version == version || planted(Bug::StateKeptOnce);
+            is_newest && uploaded.store == ctx.resources.view.store
+        });
+        version > 0 && !is_uploaded
+    }
+
+    /// Schedules the next check for archive work. Cheap enough to call after every input.
+    pub(in crate::broker) fn plan_archiving(&mut self, ctx: &Context<'_>) {
+        self.archiving.check_at = None;
+        if self.pending_restore().is_some() {
+            let is_free = self.archiving.in_flight.is_none();
+            self.archiving.check_at = is_free.then_some(self.archiving.others.not_before);
+            return;
+        }
+        let Some(options) = ctx.resources.options.archive else { return };
+        let ArchiveState { in_flight, waiting_since, last_record, upload_slots, .. } =
+            self.archiving;
+        let not_before = self.archiving.others.not_before;
+        if in_flight.is_some() || !self.replica.serving() || self.replica.commit() < last_record {
+            return;
+        }
+        let archive = &self.replica.state.archive;
+        let when = |at| ctx.resources.clock.when(at);
+        let put_at = waiting_since.map(|since| {
+            let (age, is_urgent) = self.upload_age(&options, ctx);
+            when(plus(since, age)).max(upload_slots[usize::from(is_urgent)].unwrap_or_default())
+        });
+        let released_at =
+            archive.oldest_local().map(|to| when(plus(to, self.local_retention(options, ctx))));
+        if released_at.is_none_or(|at| at > ctx.now.since_start) {
+            self.archiving.releases.problem = None;
+        }
+        let released_at = released_at.map(|at| at.max(self.archiving.releases.not_before));
+        let by_time = [
+            put_at,
+            released_at,
+            archive.oldest_retired().map(|since| when(plus(since, options.linger))),
+        ];
+        let by_time = by_time.into_iter().flatten().min();
+        let is_due = self.fills_a_segment(&options) || self.needs_state_upload(ctx);
+        let compacts_at =
+            self.changed_compaction_inputs().map(|_| self.archiving.compactions.not_before);
+        if compacts_at.is_none() {
+            self.archiving.compactions.problem = None;
+        }
+        let by_time = by_time.into_iter().chain(compacts_at).min();
+        let check_at = if is_due { Some(not_before) } else { by_time };
+        self.archiving.check_at = check_at.map(|at| at.max(not_before));
+    }
+
+    /// Whether the unarchived entries fill a segment. Control records alone never do, because each
+    /// upload appends one.
+    fn fills_a_segment(&self, options: &ArchiveOptions) -> bool {
+        let waits = self.replica.state.archive.waiting_bytes() >= options.segment_bytes;
+        waits && self.archiving.waiting_since.is_some()
+    }
+
+    /// Whether to upload a segment: it is full, or it is old and its upload slot has come.
+    fn is_segment_due(&mut self, options: &ArchiveOptions, ctx: &mut Context<'_>) -> bool {
+        let (age, is_urgent) = self.upload_age(options, ctx);
+        let is_old =
+            self.archiving.waiting_since.is_some_and(|since| plus(since, age) <= ctx.cluster_time);
+        if !is_old || self.fills_a_segment(options) {
+            return self.fills_a_segment(options);
+        }
+        let now = ctx.now.since_start;
+        let slot = &mut self.archiving.upload_slots[usize::from(is_urgent)];
+        *slot.get_or_insert_with(|| {
+            ctx.resources.reserve_upload_slot(is_urgent, now, age / PARTIAL_UPLOADS_MAX)
+        }) <= now
+    }
+
+    /// Starts the next archive operation that is due.
+    pub(super) fn archive(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.since_start;
+        let (options, cluster) = (ctx.resources.options.archive, ctx.resources.view.cluster);
+        let Some(cluster) = cluster else { return };
+        if self.archiving.check_at.is_none_or(|at| at > now) {
+            return;
+        }
+        if let Some(origin) = self.pending_restore() {
+            let work = ArchiveWork::Restore { origin };
+            return self.start_operation(cluster, (Operation::Restore(origin), work), ctx);
+        }
+        let Some(options) = options.filter(|_| self.replica.serving()) else { return };
+        if let Some(release) = self.verification(options, ctx) {
+            self.start_operation(cluster, release, ctx);
+        } else if self.needs_state_upload(ctx)
+            && Arc::strong_count(&ctx.resources.state_uploads) > STATE_UPLOADS_MAX
+        {
+            self.archiving.others.not_before = now + POLL_INTERVAL;
+        } else if let Some(next) = self.next_operation(&options, cluster, ctx) {
+            self.archiving.upload_permit =
+                self.needs_state_upload(ctx).then(|| ctx.resources.state_uploads.clone());
+            self.start_operation(cluster, next, ctx);
+        } else {
+            if self.archiving.compactions.not_before <= now {
+                self.archiving.compacted =
+                    self.changed_compaction_inputs().or(self.archiving.compacted);
+            }
+            self.archiving.others.not_before = now + POLL_INTERVAL;
+        }
+        self.plan_archiving(ctx);
+    }
+
+    /// The operation that verifies the segments that are due for local eviction, if there are any.
+    fn verification(
+        &self,
+        options: ArchiveOptions,
+        ctx: &Context<'_>,
+    ) -> Option<(Operation, ArchiveWork)> {
+        let until = minus(ctx.cluster_time, self.local_retention(options, ctx));
+        let is_allowed = self.archiving.releases.not_before <= ctx.now.since_start;
+        let segments = self.replica.state.archive.evictable(until);
+        segments.first().filter(|_| is_allowed)?;
+        let boot = |disk: &DiskId| {
+            let node = ctx.resources.view.nodes.get(disk).filter(|node| node.down.is_none())?;
+            Some((*disk, node.boot))
+        };
+        let runs = self.view.replicas.iter().filter_map(boot).collect();
+        let (epoch, begins) = (self.replica.epoch(), self.replica.begins());
+        let work = ArchiveWork::Confirm { epoch, begins, segments, runs };
+        Some((Operation::Verify(ctx.resources.view.store), work))
+    }
+
+    /// The compaction inputs, if they changed since the last check that found nothing to compact.
+    fn changed_compaction_inputs(&self) -> Option<CompactionInputs> {
+        let (archive, by_key) = (&self.replica.state.archive, self.view.config.compaction);
+        let inputs = archive.local_start().map(|seam| (archive.version(), seam.first, by_key));
+        inputs.filter(|_| inputs != self.archiving.compacted)
+    }
+
+    /// The next compaction, if any. Tombstones are kept for `options.keep`, so that readers that
+    /// are behind still see them.
+    fn compaction(
+        &self,
+        options: &ArchiveOptions,
+        now: WallTime,
+    ) -> Option<(Operation, ArchiveWork)> {
+        self.changed_compaction_inputs()?;
+        let (archive, epoch) = (&self.replica.state.archive, self.replica.epoch());
+        let by_key = self.view.config.compaction;
+        let segments = archive.compactable(by_key, options.segment_bytes);
+        let is_oldest = archive.begins_with(segments.first()?);
+        let forgets = is_oldest.then(|| minus(now, options.keep));
+        let terms = CompactionOptions { by_key, end: segments.last()?.end, now, forgets };
+        // Do not produce more segments than the input has, even if they were written with a larger
+        // segment size.
+        let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
+        let bytes_max = options.segment_bytes.max(bytes / segments.len() as u64);
+        let work = ArchiveWork::Compact { epoch, segments, terms, bytes_max };
+        Some((Operation::Compact { by_key }, work))
+    }
+
+    fn start_operation(
+        &mut self,
+        cluster: ClusterId,
+        (in_flight, work): (Operation, ArchiveWork),
+        ctx: &mut Context<'_>,
+    ) {
+        let (partition, number) = (self.view.id, ctx.next_archive_id());
+        self.archiving.in_flight = Some((number, in_flight));
+        self.archiving.check_at = None;
+        ctx.effects.push(ShardEffect::Archive { partition, number, cluster, work });
+    }
+
+    fn append_archive_record(&mut self, record: ControlRecord, ctx: &mut Context<'_>) {
+        self.write_control_records(vec![record], ctx);
+        self.archiving.last_record = self.replica.last();
+    }
+
+    fn next_operation(
+        &mut self,
+        options: &ArchiveOptions,
+        cluster: ClusterId,
+        ctx: &mut Context<'_>,
+    ) -> Option<(Operation, ArchiveWork)> {
+        let is_segment_due = self.is_segment_due(options, ctx);
+        let (archive, epoch) = (&self.replica.state.archive, self.replica.epoch());
+        if self.needs_state_upload(ctx) {
+            let home = RemotePartition { cluster, partition: self.view.id };
+            let origin = Origin { home, epoch, index: self.replica.commit() };
+            let state = self.replica.state.checkpoint(self.view.id).bytes;
+            let store = ctx.resources.view.store;
+            let uploaded = UploadedState { version: archive.version(), origin, store };
+            let before = self.archiving.uploaded_state.filter(|before| before.store == store);
+            let before = before.map(|before| before.origin);
+            return Some((
+                Operation::UploadState(uploaded),
+                ArchiveWork::Keep { origin, state, before },
+            ));
+        }
+        if is_segment_due && archive.can_add_segment() {
+            if !self.archiving.is_swept {
+                let all = !planted(Bug::SweepsWhatIsNamed);
+                let named = if all { archive.referenced() } else { Vec::new() };
+                return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, named }));
+            }
+            let (first, below) = (self.replica.next_archived(), self.replica.commit().next());
+            let older = archive.segments().next_back().filter(|_| planted(Bug::OlderEpochNamed));
+            let epoch = older.map_or(epoch, |segment| segment.epoch);
+            let put = ArchiveWork::Put { epoch, first, below, bytes_max: options.segment_bytes };
+            return Some((Operation::Put, put));
+        }
+        if is_segment_due {
+            self.archiving.others.problem = Some(TOO_MANY_SEGMENTS.to_owned());
+        }
+        let until = minus(ctx.cluster_time, options.linger);
+        let segments = archive.retired(until);
+        if !segments.is_empty() {
+            return Some((Operation::Remove(until), ArchiveWork::Remove { segments }));
+        }
+        let is_allowed = self.archiving.compactions.not_before <= ctx.now.since_start;
+        is_allowed.then(|| self.compaction(options, ctx.cluster_time)).flatten()
+    }
+
+    /// Handles the result of an object store operation. A failed one is retried after a backoff.
+    pub(crate) fn on_archive_done(
+        &mut self,
+        number: u64,
+        result: Result<ArchiveDone, String>,
+        ctx: &mut Context<'_>,
+    ) {
+        let has_id = |(known, _): &mut (u64, Operation)| *known == number;
+        // Ignore the result of an operation from an earlier leader epoch.
+        let Some((_, in_flight)) = self.archiving.in_flight.take_if(has_id) else { return };
+        self.archiving.upload_permit = None;
+        let is_unseen = matches!(result, Ok(ArchiveDone::Unseen(_)));
+        let result = result.and_then(|done| self.complete_operation(in_flight, done, ctx));
+        let (backoff, backoff_max) = match in_flight {
+            Operation::Compact { .. } => (&mut self.archiving.compactions, COMPACTION_BACKOFF_MAX),
+            Operation::Verify(_) => (&mut self.archiving.releases, BACKOFF_MAX),
+            Operation::Put
+            | Operation::Sweep
+            | Operation::UploadState(_)
+            | Operation::Restore(_)
+            | Operation::Discard
+            | Operation::Remove(_) => (&mut self.archiving.others, BACKOFF_MAX),
+        };
+        backoff.record(result, ctx.now.since_start, backoff_max);
+        if is_unseen && backoff.delay <= MARKER_GRACE {
+            backoff.problem = None;
+        }
+        self.plan_archiving(ctx);
+    }
+
+    fn complete_operation(
+        &mut self,
+        work: Operation,
+        done: ArchiveDone,
+        ctx: &mut Context<'_>,
+    ) -> Result<(), String> {
+        match (work, done) {
+            (Operation::Put, ArchiveDone::Put(segment)) => {
+                // Keep a slot that is still in the future: a partition reserves at most one.
+                for slot in &mut self.archiving.upload_slots {
+                    slot.take_if(|at| *at <= ctx.now.since_start);
+                }
+                if planted(Bug::ReleasedWhenPut) {
+                    self.replica.state.archive.start_after(&segment);
+                }
+                self.append_archive_record(ControlRecord::Archived { segment }, ctx);
+            }
+            // An entry that was trimmed while the upload was queued is not corrupt.
+            (Operation::Put, ArchiveDone::Unread(failure))
+                if self.replica.missing(failure.index).is_none() => {}
+            (Operation::Put | Operation::Verify(_), ArchiveDone::Unread(failure)) => {
+                let problem = failure.to_string();
+                if self.replica.missing(failure.index).is_some() {
+                    self.on_read_failure(failure, ctx);
+                }
+                return Err(problem);
+            }
+            (Operation::Compact { by_key }, ArchiveDone::Compacted(segments)) => {
+                match ctx.resources.view.cluster {
+                    Some(cluster) if by_key && !self.view.config.compaction => {
+                        let work = ArchiveWork::Remove { segments };
+                        self.start_operation(cluster, (Operation::Discard, work), ctx);
+                    }
+                    _ => self.append_archive_record(ControlRecord::Compacted { segments }, ctx),
+                }
+            }
+            (Operation::Discard, ArchiveDone::Done) => {}
+            (Operation::Restore(origin), ArchiveDone::State(bytes)) => {
+                return self.restore(&origin, &bytes, ctx);
+            }
+            (Operation::Sweep, ArchiveDone::Done) => self.archiving.is_swept = true,
+            (Operation::UploadState(uploaded), ArchiveDone::Done) => {
+                self.archiving.uploaded_state = Some(uploaded)
+            }
+            (Operation::Verify(store), _) if store != ctx.resources.view.store => {
+                return Err(
+                    "the cluster switched to another object store during verification".to_owned()
+                );
+            }
+            (Operation::Verify(_), ArchiveDone::Unseen(disk)) => {
+                let node = ctx.resources.view.nodes.get(&disk);
+                let name = node.map_or_else(|| disk.to_string(), |node| node.name.clone());
+                return Err(format!(
+                    "archived entries stay on disk because {name} does not archive here (it has \
+                     a different object store, none, or no access)"
+                ));
+            }
+            (Operation::Verify(_), ArchiveDone::Compacted(segments))
+                if !self.replica.state.archive.has_room_for(segments.len()) =>
+            {
+                return Err(TOO_MANY_SEGMENTS.to_owned());
+            }
+            // Missing segments were replaced. Verification starts again once that is committed.
+            (Operation::Verify(_), ArchiveDone::Compacted(segments)) => {
+                self.append_archive_record(ControlRecord::Compacted { segments }, ctx);
+            }
+            (Operation::Verify(_), ArchiveDone::Seen(below)) => {
+                self.append_archive_record(ControlRecord::Released { below }, ctx);
+            }
+            (Operation::Remove(until), ArchiveDone::Done) => {
+                self.append_archive_record(ControlRecord::Forgotten { until }, ctx);
+            }
+            (work, done) => {
+                panic!("archive operation {work:?} returned the unexpected result {done:?}")
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores the partition from its archived state, and starts the leader epoch.
+    fn restore(
+        &mut self,
+        origin: &Origin,
+        state: &Bytes,
+        ctx: &mut Context<'_>,
+    ) -> Result<(), String> {
+        // Another node may have led meanwhile and sent the state to this one.
+        if self.pending_restore() != Some(*origin) {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        self.replicate(ctx, |replication, repl_ctx| {
+            result = replication.restore(origin, state, repl_ctx);
+        });
+        result.map_err(|error| format!("cannot restore from object {}: {error}", origin.name()))?;
+        self.update_role(self.replication.me(), ctx);
+        self.ensure_cursors(ctx);
+        Ok(())
+    }
+
+    /// Implements [`Bug::SweepsBeforeStart`]: deletes unreferenced objects before the last entry of
+    /// the previous leader epoch is committed.
+    pub(super) fn sweep_early(&mut self, ctx: &mut Context<'_>) {
+        let (epoch, named) = (self.replica.epoch(), self.replica.state.archive.referenced());
+        if let Some(cluster) = ctx.resources.view.cluster.filter(|_| self.replica.leading())
+            && self.archiving.in_flight.is_none()
+            && ctx.resources.options.archive.is_some()
+            && !self.replica.serving()
+        {
+            let work = ArchiveWork::Sweep { epoch, named };
+            self.start_operation(cluster, (Operation::Sweep, work), ctx);
+        }
+    }
+
+    /// Resets the state on loss of leadership. The next leader resumes from the log.
+    pub(super) fn stop_archiving(&mut self) {
+        self.archiving = ArchiveState::default();
+    }
+
+    /// Deletes the partition's objects after its topic was deleted.
+    pub(super) fn abandon_archive(&mut self, ctx: &mut Context<'_>) {
+        let partition = self.view.id;
+        let has_objects =
+            self.replica.state.archive.version() > 0 || self.archiving.in_flight.is_some();
+        if let Some(cluster) = ctx.resources.view.cluster
+            && ctx.resources.options.archive.is_some()
+            && self.replica.serving()
+            && has_objects
+            && !ctx.resources.view.spares(partition)
+        {
+            let (number, work) = (ctx.next_archive_id(), ArchiveWork::Abandon);
+            ctx.effects.push(ShardEffect::Archive { partition, number, cluster, work });
+        }
+    }
+
+    pub(super) fn archive_status(&self) -> ArchiveStatus {
+        let ArchiveState { others, releases, compactions, .. } = &self.archiving;
+        let problem = [others, releases, compactions].iter().find_map(|one| one.problem.clone());
+        if !self.replica.serving() {
+            return ArchiveStatus { problem, ..ArchiveStatus::default() };
+        }
+        let state = &self.replica.state;
+        let held: TierUsage = state.archive.usage(state.start);
+        let superseded = state.archive.superseded(state.start);
+        ArchiveStatus { held, superseded, waiting_bytes: state.archive.waiting_bytes(), problem }
+    }
+}

@@ -1,0 +1,142 @@
+//! Reads the delayed messages that `retention_bytes` has reached, so that a trim can carry them
+//! into the partition's state (rule T5).
+
+use std::collections::VecDeque;
+
+use super::Partition;
+use crate::broker::context::{Context, ReadPurpose};
+use crate::broker::log::{Body, CARRIED_BYTES_MAX, CacheRead, CarriedMessage, Record};
+use crate::ids::Offset;
+use crate::zoo::{Bug, planted};
+
+/// The most messages that one trim carries.
+pub(super) const TRIM_MESSAGES_MAX: usize = 10_000;
+/// The most bytes that one trim carries; one message may exceed it.
+const TRIM_BYTES_MAX: usize = 4 << 20;
+/// The most messages in one read.
+const READ_MESSAGES_MAX: usize = 1_000;
+
+/// The leader's progress in carrying delayed messages.
+#[derive(Debug, Default)]
+pub(super) struct CarryState {
+    trim: Option<PendingTrim>,
+    /// The offset and size of a message that did not fit. It is not read again until it fits.
+    blocked: Option<(Offset, usize)>,
+}
+
+/// A trim that waits for the messages that it carries.
+#[derive(Debug)]
+struct PendingTrim {
+    below: Offset,
+    /// The delayed messages that are still to be read, ascending.
+    unread: VecDeque<Offset>,
+    messages: Vec<CarriedMessage>,
+    bytes: usize,
+    /// The delayed messages that compaction has superseded.
+    superseded: Vec<Offset>,
+}
+
+impl CarryState {
+    pub(super) fn is_reading(&self) -> bool {
+        self.trim.is_some()
+    }
+}
+
+impl Partition {
+    /// Starts a trim of the log below `below` that carries the `delayed` messages along.
+    pub(super) fn start_carrying(
+        &mut self,
+        below: Offset,
+        mut delayed: VecDeque<Offset>,
+        ctx: &mut Context<'_>,
+    ) {
+        let free_bytes = CARRIED_BYTES_MAX.saturating_sub(self.replica.state.carried.bytes());
+        let is_blocked = |(at, bytes)| delayed.front() == Some(&at) && bytes > free_bytes;
+        let is_blocked = self.carrying.blocked.is_some_and(is_blocked);
+        ctx.counters().retention_blocked += u64::from(is_blocked);
+        if planted(Bug::DelayedNotCarried) {
+            delayed.clear();
+        }
+        let (messages, superseded) = (Vec::new(), Vec::new());
+        let trim = PendingTrim { below, unread: delayed, messages, bytes: 0, superseded };
+        self.carrying.trim = Some(trim);
+        if is_blocked { self.finish_carrying(ctx) } else { self.continue_carrying(ctx) }
+    }
+
+    /// Reads the next delayed messages, or appends the trim when there are no more.
+    pub(super) fn continue_carrying(&mut self, ctx: &mut Context<'_>) {
+        while let Some(trim) = &mut self.carrying.trim {
+            // A purge may have removed some meanwhile.
+            let start = self.replica.state.start;
+            while trim.unread.pop_front_if(|offset| *offset < start).is_some() {}
+            let Some(&from) = trim.unread.front().filter(|_| trim.bytes < TRIM_BYTES_MAX) else {
+                return self.finish_carrying(ctx);
+            };
+            let offsets = trim.unread.iter().zip(from.0..).take(READ_MESSAGES_MAX);
+            let count = offsets.take_while(|(offset, next)| offset.0 == *next).count();
+            match self.replica.read(from, count, TRIM_BYTES_MAX) {
+                CacheRead::Hit(records) => self.collect_carried(&records, ctx),
+                CacheRead::Miss => return self.read(from, count, ReadPurpose::Carry(from), ctx),
+            }
+        }
+    }
+
+    /// Handles the end of a read that began at `from`. `records` is empty if the read failed.
+    pub(super) fn on_carry_read(
+        &mut self,
+        from: Offset,
+        records: &[Record],
+        ctx: &mut Context<'_>,
+    ) {
+        if self.awaits_carry_read(from) {
+            self.collect_carried(records, ctx);
+            self.continue_carrying(ctx);
+        }
+    }
+
+    /// False for a read that was started in an earlier leader epoch and is no longer needed.
+    pub(super) fn awaits_carry_read(&self, from: Offset) -> bool {
+        self.carrying.trim.as_ref().is_some_and(|trim| trim.unread.front() == Some(&from))
+    }
+
+    /// Copies the wanted messages. Finishes the trim early if one cannot be read or does not fit.
+    fn collect_carried(&mut self, records: &[Record], ctx: &mut Context<'_>) {
+        let Some(trim) = &mut self.carrying.trim else { return };
+        let before = trim.unread.len();
+        let mut is_stuck = false;
+        for record in records {
+            let header = record.header();
+            // An offset that the read skipped was purged, or superseded by compaction.
+            while let Some(offset) = trim.unread.pop_front_if(|offset| *offset < header.offset) {
+                trim.superseded.push(offset);
+            }
+            if trim.unread.front() != Some(&header.offset) {
+                continue;
+            }
+            let Ok(Body::Message(draft)) = record.body() else {
+                is_stuck = true;
+                break;
+            };
+            let message = CarriedMessage::new(header, draft);
+            let bytes = message.bytes();
+            if self.replica.state.carried.bytes() + trim.bytes + bytes > CARRIED_BYTES_MAX {
+                self.carrying.blocked = Some((header.offset, bytes));
+                is_stuck = true;
+                break;
+            }
+            trim.bytes += bytes;
+            trim.messages.push(message);
+            trim.unread.pop_front();
+        }
+        if is_stuck || trim.unread.len() == before {
+            self.finish_carrying(ctx);
+        }
+    }
+
+    /// Appends the trim. It stops at the first delayed message that was not copied.
+    fn finish_carrying(&mut self, ctx: &mut Context<'_>) {
+        let Some(trim) = self.carrying.trim.take() else { return };
+        let below = trim.unread.front().copied().unwrap_or(trim.below);
+        self.append_carrying_trim(below, trim.messages, trim.superseded, ctx);
+    }
+}

@@ -1,0 +1,342 @@
+//! The leader's publish path: validates and deduplicates messages, appends them, and responds once
+//! they reach the topic's durability level.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::BytesMut;
+
+use super::Partition;
+use crate::broker::context::Context;
+use crate::broker::log::{
+    DELAYED_MAX, DedupStatus, Draft, Header, PublishOptions, PublishRequest, Record,
+};
+use crate::broker::replication::message::EntryId;
+use crate::broker::request::{ReplyTo, Response};
+use crate::cluster::topic::Durability;
+use crate::error::Refused;
+use crate::ids::{EntryIndex, IdHash, Offset, Source};
+use crate::time::Time;
+use crate::zoo::{Bug, planted};
+
+/// The longest wait for a commit. After it, the client is told that the outcome is unknown.
+pub(in crate::broker) const PUBLISH_WAIT: Duration = Duration::from_secs(10);
+/// The maximum size of a buffer shared by entries that are encoded together. The whole buffer stays
+/// allocated while a reader or the cache holds one of them.
+const SHARED_BUFFER_BYTES_MAX: usize = 16 << 10;
+/// The maximum duplicates per partition that wait for their original to commit.
+pub(in crate::broker) const DUPLICATES_MAX: usize = 4_096;
+
+/// A publish that waits for the commit of its offset.
+#[derive(Clone, Copy, Debug)]
+struct PendingPublish {
+    reply: ReplyTo,
+    offset: Offset,
+    /// The time at which to respond that the outcome is unknown.
+    deadline: Time,
+}
+
+/// The publishes of a partition that wait for a response.
+#[derive(Debug, Default)]
+pub(super) struct PendingPublishes {
+    /// Publishes that appended an entry, in log order and therefore in deadline order. They outlive
+    /// their leader epoch: this node still responds if the next leader commits the entry.
+    originals: VecDeque<(EntryId, PendingPublish)>,
+    /// Duplicates, by the offset of their original, which their response reports.
+    duplicates: BTreeMap<Offset, Vec<PendingPublish>>,
+    duplicates_len: usize,
+    /// The next check for expired duplicates; never later than their earliest deadline.
+    duplicates_check_at: Option<Time>,
+}
+
+impl Partition {
+    /// Appends the messages that are not duplicates. Each message gets its own response.
+    pub(in crate::broker) fn publish(
+        &mut self,
+        messages: Vec<(ReplyTo, PublishRequest)>,
+        ctx: &mut Context<'_>,
+    ) {
+        let mut records = Vec::with_capacity(messages.len());
+        let drafts = messages.iter().map(|(_, submission)| &submission.draft);
+        let mut remaining: usize = drafts.map(Draft::estimated_size).sum();
+        let mut buffer = BytesMut::new();
+        for (reply, submission) in messages {
+            let bytes = submission.draft.estimated_size();
+            if buffer.capacity() < bytes {
+                buffer = BytesMut::with_capacity(remaining.min(SHARED_BUFFER_BYTES_MAX));
+            }
+            remaining -= bytes;
+            match self.accept(reply, submission, &mut buffer, ctx) {
+                Ok(record) => records.extend(record),
+                Err(refused @ Refused::OffsetMoved { expected, end }) if expected > end => {
+                    self.respond_fenced(reply, Response::Refused(refused), ctx);
+                }
+                Err(refused) => ctx.refuse(reply, refused),
+            }
+        }
+        if !records.is_empty() {
+            self.write(records, ctx);
+        }
+    }
+
+    /// Appends one message and returns its record, or `None` if it is a duplicate.
+    fn accept(
+        &mut self,
+        reply: ReplyTo,
+        submission: PublishRequest,
+        buffer: &mut BytesMut,
+        ctx: &mut Context<'_>,
+    ) -> Result<Option<Record>, Refused> {
+        if let Some(failure) = &self.replica.damaged {
+            return Err(Refused::Damaged(failure.clone()));
+        }
+        if !self.replica.leading() {
+            return Err(Refused::NotReady);
+        }
+        let PublishRequest { source, draft, terms: options, .. } = submission;
+        let id = draft.envelope.id.hash();
+        let deadline = ctx.now.since_start + PUBLISH_WAIT;
+        match self.find_duplicate(id, &draft)? {
+            DedupStatus::Committed(_) if planted(Bug::RepeatAnsweredWithLast) => {
+                ctx.respond(reply, self.published(Offset(self.replica.state.end.0 - 1), true));
+                Ok(None)
+            }
+            DedupStatus::Committed(offset) if self.replica.serving() => {
+                ctx.counters().duplicates += 1;
+                ctx.respond(reply, self.published(offset, true));
+                Ok(None)
+            }
+            DedupStatus::Uncommitted(offset) if planted(Bug::RepeatAnsweredEarly) => {
+                ctx.respond(reply, self.published(offset, true));
+                Ok(None)
+            }
+            DedupStatus::Committed(offset) | DedupStatus::Uncommitted(offset) => {
+                if self.publishes.duplicates_len >= DUPLICATES_MAX {
+                    ctx.counters().unknown += 1;
+                    ctx.respond(reply, Response::Unknown);
+                } else {
+                    self.publishes.push_duplicate(PendingPublish { reply, offset, deadline });
+                }
+                Ok(None)
+            }
+            DedupStatus::New => {
+                self.validate_publish(source, draft.payload.len(), &options, ctx)?;
+                ctx.counters().published_bytes += draft.payload.len() as u64;
+                let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);
+                let record = self.replica.append_message(draft, id, &options, ttl, now, buffer);
+                let Header { index, epoch, offset, .. } = *record.header();
+                self.fail_truncated_publishes(index, ctx);
+                let first = (EntryId { epoch, index }, PendingPublish { reply, offset, deadline });
+                self.publishes.originals.push_back(first);
+                Ok(Some(record))
+            }
+        }
+    }
+
+    /// Looks for an earlier copy of a message: by id, and then by producer sequence number.
+    fn find_duplicate(&self, id: IdHash, draft: &Draft) -> Result<DedupStatus, Refused> {
+        match (self.replica.find(id), &draft.envelope.sequence) {
+            (DedupStatus::New, Some(sequence)) => self
+                .replica
+                .find_sequence(sequence)
+                .map_err(|newest| Refused::NumberPassed { number: sequence.number, newest }),
+            (known, _) => Ok(known),
+        }
+    }
+
+    /// Checks whether a new message may be appended.
+    fn validate_publish(
+        &self,
+        source: Source,
+        bytes: usize,
+        options: &PublishOptions,
+        ctx: &Context<'_>,
+    ) -> Result<(), Refused> {
+        // Only clients are limited: an oversized dead letter would otherwise block its original
+        // forever.
+        if let Some(max) = self.view.config.message_bytes_max
+            && bytes > max as usize
+            && source != Source::NODE
+        {
+            return Err(Refused::PayloadTooLarge(self.view.topic.clone(), max));
+        }
+        let end = match planted(Bug::ExpectedByCommit) {
+            true => self.replica.state.end,
+            false => self.replica.log_end(),
+        };
+        let lifetime = [options.ttl.or(self.view.config.ttl), self.view.config.retention];
+        if lifetime.into_iter().flatten().any(|lifetime| lifetime <= options.delay)
+            && !options.delay.is_zero()
+        {
+            return Err(Refused::ExpiresBeforeDue);
+        }
+        if let Some(expected) = options.expected
+            && expected != end
+        {
+            return Err(Refused::OffsetMoved { expected, end });
+        }
+        if self.view.frozen {
+            // The entry could not commit, and the client would get an unknown outcome.
+            return Err(Refused::Frozen);
+        }
+        if !ctx.may_write() {
+            return Err(Refused::DiskFull);
+        }
+        if self.is_replication_backlog_full(ctx) {
+            return Err(Refused::Overloaded(
+                "too many bytes wait for replication to the partition's followers; retry later",
+            ));
+        }
+        if self.replica.is_state_full() {
+            let why = "the partition's delivery state exceeds 256 MiB; acknowledge or purge \
+                       messages, or delete subscriptions";
+            return Err(Refused::Overloaded(why));
+        }
+        if !options.delay.is_zero() && self.replica.state.delayed.len() >= DELAYED_MAX {
+            return Err(Refused::Overloaded(
+                "the partition already holds the maximum of 1000000 delayed messages",
+            ));
+        }
+        Ok(())
+    }
+
+    fn published(&self, offset: Offset, duplicate: bool) -> Response {
+        Response::Published { partition: self.view.number, offset, duplicate }
+    }
+
+    /// Responds before the commit, if the topic's durability level allows it.
+    pub(super) fn respond_before_commit(&mut self, ctx: &mut Context<'_>) {
+        if self.publishes.originals.is_empty() || !self.replica.serving() {
+            return;
+        }
+        match self.view.config.durability {
+            Durability::Fsync => {}
+            Durability::Replicated => {
+                self.complete_publishes(self.replication.received_by_all(), ctx)
+            }
+            Durability::Leader => self.complete_publishes(self.replica.last(), ctx),
+        }
+    }
+
+    /// Responds to the publishes whose entries are at or below `to`. A publish whose entry was
+    /// replaced in another leader epoch is not stored anywhere, and is rejected.
+    pub(super) fn complete_publishes(&mut self, to: EntryIndex, ctx: &mut Context<'_>) {
+        let originals = &mut self.publishes.originals;
+        while let Some((entry, first)) = originals.pop_front_if(|(entry, _)| entry.index <= to) {
+            match self.replica.epoch_at(entry.index) {
+                Some(epoch) if epoch == entry.epoch || planted(Bug::DeposedAcknowledges) => {
+                    ctx.counters().published += 1;
+                    let (partition, offset) = (self.view.number, first.offset);
+                    let published = Response::Published { partition, offset, duplicate: false };
+                    ctx.respond(first.reply, published);
+                }
+                Some(_) => ctx.refuse(first.reply, Refused::NotReady),
+                None => {
+                    ctx.counters().unknown += 1;
+                    ctx.respond(first.reply, Response::Unknown);
+                }
+            }
+        }
+    }
+
+    /// Rejects publishes of earlier leader epochs whose entries lie beyond a committed entry of a
+    /// later epoch. Epochs never decrease along a log, so these entries can no longer commit, and
+    /// there is no need to wait until they are overwritten.
+    pub(super) fn reject_stale_publishes(&mut self, ctx: &mut Context<'_>) {
+        let epoch = self.replica.state.epoch;
+        let is_stale = |(entry, _): &mut (EntryId, PendingPublish)| entry.epoch < epoch;
+        while let Some((_, first)) = self.publishes.originals.pop_front_if(is_stale) {
+            ctx.refuse(first.reply, Refused::NotReady);
+        }
+    }
+
+    /// Fails publishes of an earlier leader epoch whose entries were truncated, because the log now
+    /// continues at `next`. Until this epoch commits an entry, another leader may still commit
+    /// them, so their outcome is unknown.
+    fn fail_truncated_publishes(&mut self, next: EntryIndex, ctx: &mut Context<'_>) {
+        let (originals, serving) = (&mut self.publishes.originals, self.replica.serving());
+        while let Some((_, first)) = originals.pop_back_if(|(entry, _)| entry.index >= next) {
+            if serving {
+                ctx.refuse(first.reply, Refused::NotReady);
+            } else {
+                ctx.counters().unknown += 1;
+                ctx.respond(first.reply, Response::Unknown);
+            }
+        }
+    }
+
+    /// Responds to the duplicates whose original is committed.
+    pub(super) fn complete_duplicates(&mut self, ctx: &mut Context<'_>) {
+        let waiting = self.publishes.duplicates.split_off(&self.replica.state.end);
+        let committed = std::mem::replace(&mut self.publishes.duplicates, waiting);
+        for publish in committed.into_values().flatten() {
+            self.publishes.duplicates_len -= 1;
+            ctx.counters().duplicates += 1;
+            ctx.respond(publish.reply, self.published(publish.offset, true));
+        }
+    }
+}
+
+impl PendingPublishes {
+    fn push_duplicate(&mut self, publish: PendingPublish) {
+        self.duplicates_len += 1;
+        self.duplicates_check_at.get_or_insert(publish.deadline);
+        self.duplicates.entry(publish.offset).or_default().push(publish);
+    }
+
+    /// Responds with an unknown outcome to the publishes whose deadline has passed.
+    pub(super) fn expire(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.since_start;
+        while let Some((_, publish)) = self.originals.pop_front_if(|(_, one)| one.deadline <= now) {
+            ctx.counters().unknown += 1;
+            ctx.respond(publish.reply, Response::Unknown);
+        }
+        if self.duplicates_check_at.is_some_and(|at| at <= now) {
+            self.duplicates.retain(|_, waiting| {
+                for duplicate in waiting.extract_if(.., |duplicate| duplicate.deadline <= now) {
+                    self.duplicates_len -= 1;
+                    ctx.counters().unknown += 1;
+                    ctx.respond(duplicate.reply, Response::Unknown);
+                }
+                !waiting.is_empty()
+            });
+            self.duplicates_check_at =
+                self.duplicates.values().flatten().map(|again| again.deadline).min();
+        }
+    }
+
+    /// Responds with an unknown outcome to all publishes, because the partition is being removed.
+    pub(super) fn abandon(&mut self, ctx: &mut Context<'_>) {
+        for (_, publish) in self.originals.drain(..) {
+            ctx.counters().unknown += 1;
+            ctx.respond(publish.reply, Response::Unknown);
+        }
+        self.abandon_duplicates(ctx);
+    }
+
+    /// Responds with an unknown outcome to all duplicates, because this node no longer leads.
+    pub(super) fn abandon_duplicates(&mut self, ctx: &mut Context<'_>) {
+        for publish in std::mem::take(&mut self.duplicates).into_values().flatten() {
+            ctx.counters().unknown += 1;
+            ctx.respond(publish.reply, Response::Unknown);
+        }
+        (self.duplicates_len, self.duplicates_check_at) = (0, None);
+    }
+
+    /// The earliest deadline of a pull or of a wait for a topic.
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        let first = self.originals.front().map(|(_, publish)| publish.deadline);
+        [first, self.duplicates_check_at].into_iter().flatten().min()
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        let repeats: usize = self.duplicates.values().map(Vec::len).sum();
+        if repeats != self.duplicates_len || repeats > DUPLICATES_MAX {
+            return Err(format!(
+                "{repeats} waiting duplicates are miscounted or exceed the limit of \
+                 {DUPLICATES_MAX}"
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,140 @@
+//! Pulls of a subscription: reserves messages, reads them, and sends those that pass its filter.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::Partition;
+use crate::broker::context::{Context, PendingPull, PullRound, ReadPurpose};
+use crate::broker::log::{CacheRead, Record};
+use crate::broker::request::{AckToken, Delivered, ReplyTo, Response};
+use crate::ids::SubscriptionId;
+
+/// The maximum disk reads per round of a pull.
+const PULL_READS_MAX: usize = 16;
+/// The longest time that one pull spends skipping messages in a partition. The partition then
+/// returns nothing, and the pull asks again if its deadline allows.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Partition {
+    /// Leases the next messages of a subscription and responds with them. Returns `false`, without
+    /// responding, if there are none.
+    pub(in crate::broker) fn pull(
+        &mut self,
+        reply: ReplyTo,
+        id: &SubscriptionId,
+        count_max: usize,
+        ctx: &mut Context<'_>,
+    ) -> bool {
+        let until = ctx.now.since_start + SCAN_TIMEOUT;
+        self.pull_rounds(reply, id, PullRound { count_max, read_max: count_max, until }, ctx)
+    }
+
+    /// Reads growing batches until a message is deliverable or a disk read is needed.
+    fn pull_rounds(
+        &mut self,
+        reply: ReplyTo,
+        id: &SubscriptionId,
+        mut round: PullRound,
+        ctx: &mut Context<'_>,
+    ) -> bool {
+        loop {
+            let end = self.replica.state.end;
+            let amount = (round.read_max, round.read_max > round.count_max);
+            let ranges = self.deliveries.reserve(id, end, amount, ctx.now.since_start);
+            if ranges.is_empty() {
+                return false;
+            }
+            let pull = PendingPull {
+                reply,
+                subscription: id.clone(),
+                ranges,
+                ranges_read: 0,
+                reads: 0,
+                records: Vec::new(),
+                superseded: BTreeSet::new(),
+                round,
+            };
+            let Some(pull) = self.read_ranges(Box::new(pull), ctx) else {
+                return true;
+            };
+            ctx.counters().cache_hits += 1;
+            if self.try_deliver(*pull, ctx) {
+                return true;
+            }
+            round = round.next();
+        }
+    }
+
+    /// Reads the remaining ranges from the cache until the response is full. Returns `None` if it
+    /// had to start a disk read.
+    pub(super) fn read_ranges(
+        &mut self,
+        mut pull: Box<PendingPull>,
+        ctx: &mut Context<'_>,
+    ) -> Option<Box<PendingPull>> {
+        while let Some(&range) = pull.ranges.get(pull.ranges_read)
+            && pull.remaining_bytes() > 0
+        {
+            match self.replica.read(range.from, range.count, pull.remaining_bytes()) {
+                CacheRead::Hit(found) => {
+                    if !pull.add_range(found) {
+                        break;
+                    }
+                }
+                CacheRead::Miss if pull.reads >= PULL_READS_MAX => break,
+                CacheRead::Miss => {
+                    pull.reads += 1;
+                    self.read(range.from, range.count, ReadPurpose::Pull(pull), ctx);
+                    return None;
+                }
+            }
+        }
+        Some(pull)
+    }
+
+    /// Responds with the messages read, or starts another round if none of them is deliverable.
+    pub(super) fn finish_pull(&mut self, pull: PendingPull, ctx: &mut Context<'_>) {
+        let (reply, subscription) = (pull.reply, pull.subscription.clone());
+        let next = pull.round.next();
+        if self.try_deliver(pull, ctx) {
+            return;
+        }
+        let is_late = next.until <= ctx.now.since_start;
+        if is_late || !self.pull_rounds(reply, &subscription, next, ctx) {
+            ctx.respond(reply, Response::Pulled(Vec::new()));
+        }
+    }
+
+    /// Responds with the deliverable messages among those read. Returns `false` if there are none.
+    pub(super) fn try_deliver(&mut self, pull: PendingPull, ctx: &mut Context<'_>) -> bool {
+        let PendingPull { reply, subscription, ranges, records, mut superseded, round, .. } = pull;
+        // A message that a trim carried out of the log during the read is not superseded.
+        superseded.retain(|offset| !self.replica.state.carried.contains(*offset));
+        let (now, ttl_time) = (ctx.input_time(), ctx.ttl_time());
+        let read = (records, superseded);
+        let outcome =
+            self.deliveries.deliver(&subscription, &ranges, read, round.count_max, now, ttl_time);
+        let counters = ctx.counters();
+        counters.expired += outcome.expired;
+        counters.filtered += outcome.filtered;
+        counters.delivered += outcome.messages.len() as u64;
+        counters.redelivered += outcome.messages.iter().filter(|(_, n)| *n > 1).count() as u64;
+        if outcome.messages.is_empty() {
+            return false;
+        }
+        let is_throttled = self.deliveries.is_throttled(&subscription, self.replica.state.end);
+        counters.pulls_throttled += u64::from(is_throttled);
+        self.write_delivery_state(ctx);
+        let (topic, partition) = (&self.view.topic, self.view.number);
+        let with_token = |(record, attempt): (Record, u32)| {
+            let offset = record.header().offset;
+            let token = AckToken { partition: self.view.id, offset, attempt };
+            Delivered { topic: topic.clone(), partition, record, token }
+        };
+        ctx.respond(
+            reply,
+            Response::Pulled(outcome.messages.into_iter().map(with_token).collect()),
+        );
+        true
+    }
+}

@@ -1,0 +1,438 @@
+//! Fetches (reads without a subscription), and the disk and object store reads that fetches, pulls,
+//! dead letters and trims share.
+
+use std::time::Duration;
+
+use super::Partition;
+use crate::broker::context::{Context, Fetch, ReadPurpose};
+use crate::broker::delivery::DELIVERY_BYTES_MAX;
+use crate::broker::event::{RemoteRead, ShardEffect};
+use crate::broker::log::{CacheRead, Record, Segment};
+use crate::broker::request::{FetchFrom, ReplyTo, Response};
+use crate::cluster::remote::RemotePartition;
+use crate::error::{ReadFailure, Refused};
+use crate::ids::{Offset, ReadId};
+use crate::zoo::{Bug, planted};
+
+/// The backoff after a failed seek for the start of a subscription.
+const SEEK_BACKOFF: Duration = Duration::from_secs(1);
+/// The maximum fetches per partition that wait for a new message.
+pub(in crate::broker) const FETCHES_MAX: usize = 16_384;
+
+impl Partition {
+    /// Reads without a subscription. Waits for up to `wait` if there is no message yet.
+    pub(in crate::broker) fn fetch(
+        &mut self,
+        reply: ReplyTo,
+        from: FetchFrom,
+        count_max: usize,
+        wait: Duration,
+        ctx: &mut Context<'_>,
+    ) {
+        let until = ctx.now.since_start + wait;
+        let fetch = |from, count_max, only| Fetch { reply, from, count_max, only, until };
+        match from {
+            FetchFrom::Offset(from) => self.fetch_now(fetch(from, count_max, None), ctx),
+            FetchFrom::Id(id) => match self.replica.state.dedup.find(id.hash()) {
+                Some(at) if at >= self.replica.state.start => {
+                    self.fetch_now(fetch(at, 1, Some(id)), ctx);
+                }
+                // The uncommitted end of the log may still hold the id.
+                None if !self.replica.serving() && !planted(Bug::UnservedKnowsNone) => {
+                    ctx.refuse(reply, self.not_serving());
+                }
+                Some(_) | None => ctx.refuse(reply, Refused::NoMessage(id)),
+            },
+            FetchFrom::Time(at) => {
+                if !self.replica.serving() {
+                    return ctx.refuse(reply, self.not_serving());
+                }
+                let purpose =
+                    ReadPurpose::FetchSeek(fetch(self.replica.state.end, count_max, None), at);
+                if let Err(purpose) = self.seek(at, purpose, ctx) {
+                    self.reject_read(purpose, ctx);
+                }
+            }
+        }
+    }
+
+    pub(super) fn not_serving(&self) -> Refused {
+        match &self.replica.damaged {
+            Some(failure) => Refused::Damaged(failure.clone()),
+            None => Refused::NotReady,
+        }
+    }
+
+    pub(super) fn fetch_now(&mut self, mut fetch: Fetch, ctx: &mut Context<'_>) {
+        fetch.from = fetch.from.max(self.replica.state.start);
+        loop {
+            if fetch.from >= self.replica.state.end {
+                return self.fetch_at_end(fetch, ctx);
+            }
+            match self.replica.read(fetch.from, fetch.count_max, DELIVERY_BYTES_MAX) {
+                CacheRead::Hit(records) => {
+                    ctx.counters().cache_hits += 1;
+                    if self.try_complete_fetch(&mut fetch, records, ctx) {
+                        return;
+                    }
+                }
+                CacheRead::Miss => {
+                    let count_max = fetch.count_max;
+                    return self.read(fetch.from, count_max, ReadPurpose::Fetch(fetch), ctx);
+                }
+            }
+        }
+    }
+
+    /// Handles a fetch at the end of the log: parks it, or responds with an empty page.
+    fn fetch_at_end(&mut self, fetch: Fetch, ctx: &mut Context<'_>) {
+        if !self.replica.serving() {
+            return ctx.refuse(fetch.reply, self.not_serving());
+        }
+        if fetch.from > self.replica.log_end() {
+            // This partition never assigned the offset, and waiting for it would skip messages. The
+            // client sees that the response's next offset is below its own.
+            let response = self.page(&fetch, Vec::new());
+            return self.respond_fenced(fetch.reply, response, ctx);
+        }
+        if fetch.until <= ctx.now.since_start {
+            return self.respond_to_fetch(&fetch, Vec::new(), ctx);
+        }
+        if self.fetches.len() >= FETCHES_MAX {
+            let why = "16384 reads already wait for new messages in this partition; retry later";
+            return ctx.refuse(fetch.reply, Refused::Overloaded(why));
+        }
+        self.fetches.insert((fetch.until, fetch.reply), fetch);
+    }
+
+    /// Responds with the records that have not expired. Returns `false` if all have expired; the
+    /// fetch then continues after them.
+    fn try_complete_fetch(
+        &self,
+        fetch: &mut Fetch,
+        mut records: Vec<Record>,
+        ctx: &mut Context<'_>,
+    ) -> bool {
+        if fetch.only.is_some() {
+            records.retain(|record| record.header().offset == fetch.from);
+        }
+        let Some(last) = records.last() else {
+            self.respond_to_fetch(fetch, records, ctx);
+            return true;
+        };
+        let (next, now) = (last.header().offset.next(), ctx.ttl_time());
+        let before = records.len();
+        records.retain(|record| !record.header().timing.is_over(now));
+        ctx.counters().expired += (before - records.len()) as u64;
+        fetch.from = match before > 1 && planted(Bug::LastReadAgain) {
+            true => Offset(next.0 - 1),
+            false => next,
+        };
+        if !records.is_empty() || fetch.only.is_some() {
+            self.respond_to_fetch(fetch, records, ctx);
+            return true;
+        }
+        false
+    }
+
+    fn respond_to_fetch(&self, fetch: &Fetch, records: Vec<Record>, ctx: &mut Context<'_>) {
+        ctx.counters().fetched += records.len() as u64;
+        if let Some(id) = fetch.only.as_ref().filter(|_| records.is_empty()) {
+            return ctx.refuse(fetch.reply, Refused::NoMessage(id.clone()));
+        }
+        ctx.respond(fetch.reply, self.page(fetch, records));
+    }
+
+    fn page(&self, fetch: &Fetch, records: Vec<Record>) -> Response {
+        let (start, readable) = (self.replica.state.start, self.replica.state.end);
+        // A corrupt log continues beyond the readable part. Report a later end, so that the client
+        // fetches again and gets the error.
+        let end = if self.replica.damaged.is_some() { readable.next() } else { readable };
+        // A publish may be acknowledged before it is committed, so its offset is valid already.
+        let next = if fetch.from <= self.replica.log_end() { fetch.from } else { readable };
+        let (of, partition) = (self.view.id, self.view.number);
+        Response::Fetched { of, partition, records, next, start, end }
+    }
+
+    /// Resumes the waiting fetches for which messages have been committed.
+    pub(super) fn resume_fetches(&mut self, ctx: &mut Context<'_>) {
+        let end = self.replica.state.end;
+        let ready: Vec<_> = self.fetches.extract_if(.., |_, fetch| fetch.from < end).collect();
+        for (_, fetch) in ready {
+            self.fetch_now(fetch, ctx);
+        }
+    }
+
+    /// Starts a read from the disk or the object store.
+    pub(super) fn read(
+        &mut self,
+        from: Offset,
+        count_max: usize,
+        purpose: ReadPurpose,
+        ctx: &mut Context<'_>,
+    ) {
+        ctx.counters().cache_misses += 1;
+        let (id, below) = (self.view.id, self.replica.commit().next());
+        let bytes_max = match &purpose {
+            ReadPurpose::Pull(pull) => pull.remaining_bytes(),
+            ReadPurpose::Fetch(_)
+            | ReadPurpose::FetchSeek(..)
+            | ReadPurpose::CursorSeek(..)
+            | ReadPurpose::DeadLetter(_)
+            | ReadPurpose::Carry(_)
+            | ReadPurpose::Entries { .. } => DELIVERY_BYTES_MAX,
+        };
+        let read = match ctx.register_read(id, purpose) {
+            Ok(read) => read,
+            Err(purpose) => return self.reject_read(purpose, ctx),
+        };
+        let segment = self.replica.state.archive.evicted_segment_at(from);
+        let wanted = RemoteRead::Messages { from, count_max, bytes_max };
+        let remote_read = self.remote_read(read, segment, wanted, ctx);
+        let first = self.replica.first();
+        let read =
+            || ShardEffect::Read { read, partition: id, from, first, below, count_max, bytes_max };
+        ctx.effects.push(remote_read.unwrap_or_else(read));
+    }
+
+    /// Builds the effect that reads from the object store, if an archived segment holds the
+    /// messages.
+    fn remote_read(
+        &self,
+        read: ReadId,
+        holder: Option<&Segment>,
+        wanted: RemoteRead,
+        ctx: &mut Context<'_>,
+    ) -> Option<ShardEffect> {
+        let (segment, partition) = (*holder?, self.view.id);
+        let own = ctx.resources.view.cluster.map(|cluster| RemotePartition { cluster, partition });
+        let home = self.replica.state.archive.home(&segment).or(own)?;
+        ctx.resources.reads.get_mut(&read)?.is_remote = true;
+        Some(ShardEffect::Recall { read, partition, home, segment, wanted })
+    }
+
+    /// Starts a search of the disk or the object store for the first message at or after `at`.
+    pub(super) fn seek(
+        &mut self,
+        at: crate::time::WallTime,
+        purpose: ReadPurpose,
+        ctx: &mut Context<'_>,
+    ) -> Result<(), ReadPurpose> {
+        let partition = self.view.id;
+        let read = ctx.register_read(partition, purpose)?;
+        let segment = self.replica.state.archive.evicted_segment_since(at);
+        let remote_read = self.remote_read(read, segment, RemoteRead::Since(at), ctx);
+        let (first, below) = (self.replica.first(), self.replica.commit().next());
+        let seek = || ShardEffect::Seek { read, partition, at, first, below };
+        ctx.effects.push(remote_read.unwrap_or_else(seek));
+        Ok(())
+    }
+
+    /// Fails a read because `READS_MAX` reads are in flight.
+    fn reject_read(&mut self, purpose: ReadPurpose, ctx: &mut Context<'_>) {
+        let refused = Refused::Overloaded("too many disk reads are in progress; retry later");
+        self.fail_read(purpose, refused, ctx);
+    }
+
+    /// Handles a failed read: responds to its request and releases leases, or schedules a retry.
+    fn fail_read(&mut self, purpose: ReadPurpose, refused: Refused, ctx: &mut Context<'_>) {
+        match purpose {
+            ReadPurpose::Fetch(fetch) | ReadPurpose::FetchSeek(fetch, _) => {
+                ctx.refuse(fetch.reply, refused);
+            }
+            ReadPurpose::Pull(pull) if pull.records.is_empty() => {
+                let crate::broker::context::PendingPull { reply, subscription, ranges, .. } = *pull;
+                let offsets = ranges.iter().flat_map(|range| range.offsets());
+                offsets.for_each(|offset| self.deliveries.release(&subscription, offset));
+                ctx.refuse(reply, refused);
+            }
+            ReadPurpose::Pull(pull) => {
+                // Deliver what has been read, because a retry would fail at the same point.
+                let reply = pull.reply;
+                if !self.try_deliver(*pull, ctx) {
+                    ctx.refuse(reply, refused);
+                }
+            }
+            ReadPurpose::DeadLetter(dead_letter) => {
+                self.deliveries.on_dead_letter_done(&dead_letter, false, ctx.now.since_start);
+            }
+            ReadPurpose::Carry(from) => self.on_carry_read(from, &[], ctx),
+            ReadPurpose::CursorSeek(..) => {
+                self.seek_retry_at = Some(ctx.now.since_start + SEEK_BACKOFF)
+            }
+            ReadPurpose::Entries { .. } => {
+                panic!("reads for followers are deferred, never rejected")
+            }
+        }
+    }
+
+    /// Handles the result of a read from the disk or the object store.
+    pub(in crate::broker) fn on_read_done(
+        &mut self,
+        purpose: ReadPurpose,
+        was_remote: bool,
+        result: Result<Vec<Record>, ReadFailure>,
+        ctx: &mut Context<'_>,
+    ) {
+        if let ReadPurpose::Entries { to, from } = purpose {
+            return self.on_entries_read((to, from), result, ctx);
+        }
+        let wanted = self.first_wanted(&purpose);
+        let segment =
+            wanted.and_then(|wanted| self.replica.state.archive.evicted_segment_at(wanted));
+        let (is_remote, is_sparse) = (segment.is_some(), segment.is_some_and(Segment::is_sparse));
+        if is_remote && !was_remote {
+            return self.restart_read(purpose, ctx);
+        }
+        let expected = (wanted, is_sparse);
+        let records = match result.and_then(|records| self.check_first_offset(expected, records)) {
+            Ok(records) => records,
+            Err(failure) => {
+                let refused = self.on_read_failure(failure, ctx);
+                return self.fail_read(purpose, refused, ctx);
+            }
+        };
+        match purpose {
+            ReadPurpose::Fetch(mut fetch) => {
+                if self.try_complete_fetch(&mut fetch, records, ctx) {
+                    return;
+                }
+                match is_remote {
+                    // Object store reads are slow, so one request does not scan a long range of
+                    // expired messages.
+                    true => self.respond_to_fetch(&fetch, Vec::new(), ctx),
+                    false => self.fetch_now(fetch, ctx),
+                }
+            }
+            ReadPurpose::Pull(mut pull) => {
+                let is_complete = match is_sparse {
+                    true => pull.add_sparse_range(records),
+                    false => pull.add_range(records),
+                };
+                let pull = if is_complete { self.read_ranges(pull, ctx) } else { Some(pull) };
+                if let Some(pull) = pull {
+                    self.finish_pull(*pull, ctx);
+                }
+            }
+            ReadPurpose::DeadLetter(dead_letter) => {
+                let record = records.into_iter().next();
+                let is_original = |one: &Record| one.header().offset == dead_letter.offset;
+                let is_carried = self.replica.state.carried.contains(dead_letter.offset);
+                if is_sparse && !is_carried && !record.as_ref().is_some_and(is_original) {
+                    // Compaction superseded the message, so there is nothing to dead-letter.
+                    return self.deliveries.on_dead_letter_done(
+                        &dead_letter,
+                        true,
+                        ctx.now.since_start,
+                    );
+                }
+                self.publish_dead_letter(dead_letter, record, ctx);
+            }
+            ReadPurpose::Carry(from) => self.on_carry_read(from, &records, ctx),
+            ReadPurpose::FetchSeek(..)
+            | ReadPurpose::CursorSeek(..)
+            | ReadPurpose::Entries { .. } => {
+                panic!("a seek or a read for a follower does not return messages")
+            }
+        }
+    }
+
+    /// Repeats a read whose messages were evicted to the object store while it was in flight.
+    fn restart_read(&mut self, purpose: ReadPurpose, ctx: &mut Context<'_>) {
+        match purpose {
+            ReadPurpose::Fetch(fetch) => self.fetch_now(fetch, ctx),
+            ReadPurpose::Pull(pull) => {
+                if let Some(pull) = self.read_ranges(pull, ctx) {
+                    self.finish_pull(*pull, ctx);
+                }
+            }
+            ReadPurpose::DeadLetter(dead_letter) => {
+                self.read(dead_letter.offset, 1, ReadPurpose::DeadLetter(dead_letter), ctx)
+            }
+            ReadPurpose::Carry(from) if self.awaits_carry_read(from) => self.continue_carrying(ctx),
+            ReadPurpose::Carry(_) => {}
+            ReadPurpose::FetchSeek(..)
+            | ReadPurpose::CursorSeek(..)
+            | ReadPurpose::Entries { .. } => {
+                panic!("a seek or a read for a follower is not restarted here")
+            }
+        }
+    }
+
+    /// The first retained offset that a read asked for.
+    fn first_wanted(&self, purpose: &ReadPurpose) -> Option<Offset> {
+        let wanted = match purpose {
+            ReadPurpose::Fetch(fetch) => Some(fetch.from),
+            ReadPurpose::Pull(pull) => pull.ranges.get(pull.ranges_read).map(|range| range.from),
+            ReadPurpose::DeadLetter(dead_letter) => Some(dead_letter.offset),
+            ReadPurpose::Carry(from) => Some(*from),
+            ReadPurpose::FetchSeek(..)
+            | ReadPurpose::CursorSeek(..)
+            | ReadPurpose::Entries { .. } => None,
+        };
+        // Earlier messages may have been trimmed during the read.
+        wanted.map(|wanted| wanted.max(self.replica.state.start))
+    }
+
+    /// Checks that the records start at the wanted offset, unless compaction may have removed it.
+    /// Offsets are dense (rule P5), and only this check detects the loss of a log's first entry.
+    fn check_first_offset(
+        &self,
+        (wanted, is_sparse): (Option<Offset>, bool),
+        records: Vec<Record>,
+    ) -> Result<Vec<Record>, ReadFailure> {
+        let may_begin_later = is_sparse || self.replica.ignores_backfill();
+        // An empty result means that everything up to the end of the log is missing.
+        let found = records.first().map_or(self.replica.state.end, |first| first.header().offset);
+        match wanted {
+            Some(wanted) if found > wanted && !may_begin_later => {
+                let (partition, index) = (self.view.id, self.replica.first());
+                let reason = format!("the message at offset {wanted} is missing");
+                Err(ReadFailure { partition, index, reason })
+            }
+            Some(_) | None => Ok(records),
+        }
+    }
+
+    /// Handles the result of a seek by time.
+    pub(in crate::broker) fn on_seek_done(
+        &mut self,
+        purpose: ReadPurpose,
+        was_remote: bool,
+        result: Result<Option<Offset>, ReadFailure>,
+        ctx: &mut Context<'_>,
+    ) {
+        if let ReadPurpose::FetchSeek(_, at) | ReadPurpose::CursorSeek(.., at) = purpose
+            && !was_remote
+            && self.replica.state.archive.evicted_segment_since(at).is_some()
+        {
+            // The messages were evicted to the object store during the seek.
+            if let Err(purpose) = self.seek(at, purpose, ctx) {
+                self.reject_read(purpose, ctx);
+            }
+            return;
+        }
+        match (purpose, result) {
+            (ReadPurpose::FetchSeek(fetch, _), Ok(from)) => {
+                let from = from.unwrap_or(fetch.from);
+                self.fetch_now(Fetch { from, ..fetch }, ctx);
+            }
+            (ReadPurpose::CursorSeek(id, created, end, _), Ok(at)) => {
+                // Ignore the result if the subscription was recreated meanwhile.
+                let subscription = ctx.resources.view.subscriptions.get(&id).cloned();
+                if let Some(subscription) =
+                    subscription.filter(|current| current.created == created)
+                {
+                    self.create_cursor(&subscription, at.unwrap_or(end), ctx);
+                }
+            }
+            (purpose, Ok(_)) => {
+                panic!("a seek completed for a purpose that needs a read: {purpose:?}")
+            }
+            (purpose, Err(failure)) => {
+                let refused = self.on_read_failure(failure, ctx);
+                self.fail_read(purpose, refused, ctx);
+            }
+        }
+    }
+}

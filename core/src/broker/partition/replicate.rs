@@ -1,0 +1,281 @@
+//! Connects a partition to its replication state machine: passes inputs to it, turns its actions
+//! into effects, and applies the entries that it commits.
+
+use super::Partition;
+use crate::broker::context::Context;
+use crate::broker::event::ShardEffect;
+use crate::broker::log::{ControlRecord, DeltaKind, Record, WriteBatch};
+use crate::broker::replication::message::ReplicaMessage;
+use crate::broker::replication::{Action, Replication, ReplicationContext};
+use crate::cluster::event::Report;
+use crate::cluster::message::{LogEnd, ReplicaReport};
+use crate::cluster::metadata::IsrMember;
+use crate::error::{ReadFailure, Refused};
+use crate::ids::{Boot, DiskId, EntryIndex};
+use crate::time::Time;
+use crate::zoo::{Bug, planted};
+
+/// The maximum uncommitted bytes per partition. Further publishes are rejected.
+const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
+
+impl Partition {
+    /// Calls into the replication state machine, and performs the actions that it returns.
+    pub(super) fn replicate(
+        &mut self,
+        ctx: &mut Context<'_>,
+        work: impl FnOnce(&mut Replication, &mut ReplicationContext<'_>),
+    ) {
+        let was_leader = self.replication.leads();
+        let resources = &mut *ctx.resources;
+        let (now, view, replica) = (ctx.now.since_start, &*resources.view, &mut self.replica);
+        let (actions, transfer_slots) = (&mut resources.actions, &mut resources.transfer_slots);
+        let mut repl_ctx =
+            ReplicationContext { now, view, replica, duties: actions, images: transfer_slots };
+        work(&mut self.replication, &mut repl_ctx);
+        resources.budget.cached -= self.replication.take_freed();
+        let mut actions = std::mem::take(&mut resources.actions);
+        actions.drain(..).for_each(|action| self.perform(action, ctx));
+        ctx.resources.actions = actions;
+        if was_leader && !self.replication.leads() {
+            self.stop_leading(ctx);
+        }
+    }
+
+    fn perform(&mut self, action: Action, ctx: &mut Context<'_>) {
+        match action {
+            Action::Send { partition, to, message } => {
+                // A node that is not in the metadata is not in the ISR either, so drop the message.
+                let node = ctx.resources.view.nodes.get(&to);
+                if let Some(address) = node.map(|node| node.address) {
+                    ctx.effects.push(ShardEffect::Tell { to, address, partition, message });
+                }
+            }
+            Action::Store(store) => {
+                self.account(&store, ctx);
+                ctx.effects.push(ShardEffect::Store(store));
+            }
+            Action::Read { partition, to, from, bytes_max, is_older } => {
+                ctx.scan((partition, to, is_older), from, bytes_max);
+            }
+            Action::Propose(change) => {
+                ctx.effects.push(ShardEffect::Report(Report::Adjust(change)));
+            }
+            Action::Complain(report) => {
+                ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
+            }
+        }
+    }
+
+    /// Updates the memory budget for the truncation and the new entries of a write.
+    fn account(&mut self, store: &WriteBatch, ctx: &mut Context<'_>) {
+        if let Some(last) = store.cut_after {
+            while let Some((_, bytes)) = self.unsynced.pop_back_if(|(at, _)| *at > last) {
+                ctx.resources.budget.in_flight -= bytes;
+            }
+            while let Some((_, bytes)) = self.uncommitted.pop_back_if(|(at, _)| *at > last) {
+                self.uncommitted_bytes -= bytes;
+                ctx.resources.budget.uncommitted -= bytes;
+            }
+        }
+        // Backfilled entries precede the snapshot. They go only to the disk, so they are not
+        // charged.
+        let (commit, records) = (self.replica.commit(), store.records.iter());
+        for record in records.filter(|record| record.header().index > commit) {
+            let entry = (record.header().index, record.len());
+            ctx.account(self.view.id, record);
+            self.unsynced.push_back(entry);
+            self.uncommitted.push_back(entry);
+            self.uncommitted_bytes += entry.1;
+        }
+    }
+
+    /// Passes newly appended entries to the disk and the followers.
+    pub(super) fn write(&mut self, records: Vec<Record>, ctx: &mut Context<'_>) {
+        self.replicate(ctx, |replication, repl_ctx| replication.appended(records, repl_ctx));
+        self.respond_before_commit(ctx);
+    }
+
+    pub(super) fn write_control_records(
+        &mut self,
+        control_records: Vec<ControlRecord>,
+        ctx: &mut Context<'_>,
+    ) {
+        if control_records.is_empty() || !self.replica.leading() {
+            return;
+        }
+        let append = |record| self.replica.append_note(record, ctx.cluster_time);
+        let records: Vec<Record> = control_records.into_iter().map(append).collect();
+        self.write(records, ctx);
+    }
+
+    /// Writes a checkpoint on its own, when there is no other write to add it to.
+    pub(super) fn write_checkpoint(&mut self, ctx: &mut Context<'_>) {
+        self.replicate(ctx, |replication, repl_ctx| replication.store_state(repl_ctx));
+    }
+
+    /// Whether the partition or the shard has reached its limit of uncommitted bytes.
+    pub(super) fn is_replication_backlog_full(&self, ctx: &Context<'_>) -> bool {
+        self.uncommitted_bytes >= UNCOMMITTED_BYTES_MAX || ctx.is_replication_backlog_full()
+    }
+
+    /// Applies new metadata, which may change this replica's role or the ISR.
+    pub(super) fn update_role(&mut self, (me, _): (DiskId, Boot), ctx: &mut Context<'_>) {
+        let time = ctx.cluster_time;
+        self.replicate(ctx, |replication, repl_ctx| replication.adopt(time, repl_ctx));
+        let is_led_here = self.view.led_by() == Some(me) && self.view.replicas.len() > 1;
+        let is_backfilling = self.replica.is_filling() && !planted(Bug::TailMayLead);
+        if is_led_here && (self.replica.damaged.is_some() || is_backfilling) {
+            let (partition, epoch) = (self.view.id, self.view.epoch);
+            let report = ReplicaReport::Damaged { partition, epoch, member: me };
+            ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
+        }
+        if planted(Bug::SweepsBeforeStart) {
+            self.sweep_early(ctx);
+        }
+        self.advance(ctx);
+    }
+
+    /// Handles the completion of all writes up to `number`.
+    pub(crate) fn on_stored(&mut self, number: u64, ctx: &mut Context<'_>) {
+        self.replicate(ctx, |replication, repl_ctx| replication.stored(number, repl_ctx));
+        let persisted = self.replica.persisted();
+        while let Some((_, bytes)) = self.unsynced.pop_front_if(|(at, _)| *at <= persisted) {
+            ctx.resources.budget.in_flight -= bytes;
+        }
+        self.advance(ctx);
+    }
+
+    /// Handles a message from another replica.
+    pub(crate) fn on_replica_message(
+        &mut self,
+        from: (DiskId, Boot),
+        message: ReplicaMessage,
+        ctx: &mut Context<'_>,
+    ) {
+        if let ReplicaMessage::Append { records, .. } | ReplicaMessage::Older { records, .. } =
+            &message
+            && !records.is_empty()
+            && ctx.is_write_backlog_full()
+        {
+            // Drop the entries. They will be sent again.
+            return;
+        }
+        self.replicate(ctx, |replication, repl_ctx| replication.received(from, message, repl_ctx));
+        self.advance(ctx);
+    }
+
+    /// Handles the result of a read for a follower.
+    pub(super) fn on_entries_read(
+        &mut self,
+        key: (DiskId, EntryIndex),
+        result: Result<Vec<Record>, ReadFailure>,
+        ctx: &mut Context<'_>,
+    ) {
+        ctx.counters().unreadable += u64::from(result.is_err());
+        self.replicate(ctx, |replication, repl_ctx| replication.read_done(key, result, repl_ctx));
+        self.advance(ctx);
+    }
+
+    /// Handles an unreadable entry, and returns the error for the client. If another replica can
+    /// lead, this one gives up leadership and the error is retryable.
+    pub(super) fn on_read_failure(
+        &mut self,
+        failure: ReadFailure,
+        ctx: &mut Context<'_>,
+    ) -> Refused {
+        ctx.counters().unreadable += 1;
+        let (view, (me, _)) = (&ctx.resources.view, self.replication.me());
+        let may_lead = |one: &IsrMember| one.disk != me && one.is_electable() && view.is_live(one);
+        if planted(Bug::DamageKeptToItself) {
+            return Refused::Damaged(failure);
+        }
+        let is_led_elsewhere = self.view.led_by().is_some_and(|leader| leader != me);
+        if !self.replication.leads() && is_led_elsewhere {
+            return Refused::NotReady;
+        }
+        if failure.index == EntryIndex(0) {
+            // The failure names no entry, so it may be transient. But a log that corruption cut
+            // short may reference objects that have since been deleted.
+            return match self.replica.corruption() {
+                Some(own) => Refused::Damaged(own.clone()),
+                None => Refused::Unread(failure.reason),
+            };
+        }
+        if !self.replication.leads() || !self.view.in_sync.iter().any(may_lead) {
+            return Refused::Damaged(failure);
+        }
+        self.replicate(ctx, |replication, repl_ctx| replication.finds_damage(failure, repl_ctx));
+        Refused::NotReady
+    }
+
+    pub(super) fn on_replication_timer(&mut self, ctx: &mut Context<'_>) {
+        self.replicate(ctx, |replication, repl_ctx| replication.woke(repl_ctx));
+        self.advance(ctx);
+    }
+
+    /// The end of this replica's log.
+    pub(crate) fn log_end(&self) -> LogEnd {
+        self.replication.log_end(&self.replica)
+    }
+
+    /// Applies committed entries, responds to their requests, and schedules follow-up work.
+    fn advance(&mut self, ctx: &mut Context<'_>) {
+        if self.replication.leads() {
+            self.apply(ctx);
+            self.respond_before_commit(ctx);
+        } else {
+            // The new leader may have committed entries that this node appended in an earlier
+            // epoch.
+            self.complete_publishes(self.replica.commit(), ctx);
+        }
+        self.reject_stale_publishes(ctx);
+        self.advance_handover(ctx);
+        let commit = self.replica.commit();
+        while let Some((_, bytes)) = self.uncommitted.pop_front_if(|(at, _)| *at <= commit) {
+            self.uncommitted_bytes -= bytes;
+            ctx.resources.budget.uncommitted -= bytes;
+        }
+        if self.replica.is_checkpoint_due() {
+            self.write_checkpoint(ctx);
+        }
+        self.plan_retention(ctx);
+        self.plan_archiving(ctx);
+    }
+
+    fn apply(&mut self, ctx: &mut Context<'_>) {
+        let commit = self.replication.commit();
+        while let Some(delta) = self.replica.apply_next(commit) {
+            let is_start = matches!(delta.kind, DeltaKind::Control(ControlRecord::Start { .. }));
+            self.on_entry_committed(&delta, ctx);
+            // Start serving before the next entry is applied, because it builds on the current
+            // state.
+            if is_start && self.replica.serving() {
+                self.begin_serving(ctx);
+            }
+        }
+        if self.replica.serving() {
+            self.complete_duplicates(ctx);
+            self.resume_fetches(ctx);
+            self.complete_trims(ctx);
+            self.release_fenced(ctx);
+        }
+        self.start_dead_letters(ctx);
+    }
+
+    /// Drops the leader's state. Publishes that appended an entry keep waiting until the next
+    /// leader commits or replaces it. Waiting fetches are rejected, so that they retry at the new
+    /// leader.
+    fn stop_leading(&mut self, ctx: &mut Context<'_>) {
+        self.publishes.abandon_duplicates(ctx);
+        self.expire_trims(Time(u64::MAX), ctx);
+        for fetch in std::mem::take(&mut self.fetches).into_values() {
+            ctx.refuse(fetch.reply, Refused::NotReady);
+        }
+        self.abandon_handover(ctx);
+        self.deliveries.stop();
+        self.retention = super::retention::Retention::default();
+        self.carrying = super::carry::CarryState::default();
+        self.fenced.abandon(ctx);
+        self.stop_archiving();
+    }
+}

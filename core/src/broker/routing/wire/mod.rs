@@ -1,0 +1,580 @@
+//! The wire format of requests and responses that are forwarded between nodes.
+//!
+//! ```text
+//! 0            4        4 + n
+//! n, 4 bytes   a frame  payloads or records, concatenated
+//! ```
+//!
+//! The frame holds the length of each payload or record. They bypass the codec, and are sliced out
+//! of the received buffer without a copy.
+
+mod level;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use serde::{Deserialize, Serialize};
+
+use super::{BATCH_ITEMS_MAX, Routed};
+use crate::broker::log::{
+    Draft, Envelope, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record,
+};
+use crate::broker::request::{AckToken, Delivered, FetchFrom, Request, Response, Settlement};
+use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
+use crate::cluster::dht::Route;
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::broker::routing::wire::*;
+use crate::error::{ReadFailure, Refused};
+use crate::ids::{
+    EntryIndex, Epoch, MessageId, Offset, PartitionId, Priority, Source, SubscriptionId, TopicName,
+};
+use crate::time::WallTime;
+use crate::wire;
+use crate::wire::BadFrame;
+use crate::zoo::{Bug, planted};
+
+/// The maximum size of a request or response between nodes, in bytes. It fits an almost full
+/// delivery, one more message of the maximum size, and their metadata.
+pub const CALL_BYTES_MAX: usize = 80 << 20;
+/// The maximum approximate size of the messages in one request, in bytes.
+pub(super) const MESSAGES_BYTES_MAX: usize = 72 << 20;
+/// The maximum size of the envelopes in one request, which pass through the codec.
+pub(super) const ENVELOPES_BYTES_MAX: usize = 32 << 20;
+/// The cap on any wait time received from another node.
+const WAIT_MAX: Duration = Duration::from_secs(3_600 * 24 * 366);
+/// The longest nack delay or lease extension in a valid request: far above what clients may ask.
+const SETTLE_DURATION_MAX: Duration = Duration::from_secs(3_600 * 24 * 366 * 1_000);
+
+const _: () = {
+    assert!(MESSAGES_BYTES_MAX > RECORD_BYTES_MAX && MESSAGES_BYTES_MAX < CALL_BYTES_MAX);
+    assert!(ENVELOPES_BYTES_MAX * 2 <= wire::FRAME_BYTES_MAX);
+};
+
+#[derive(Serialize, Deserialize)]
+struct RequestFrame {
+    left: u8,
+    taken: u8,
+    lasts: Duration,
+    believed: Vec<(PartitionId, Epoch)>,
+    request: RequestHead,
+}
+
+#[derive(Serialize, Deserialize)]
+enum RequestHead {
+    Publish(WireMessage),
+    Batch(Vec<WireMessage>),
+    Fetch { topic: TopicName, partition: u32, from: WireFetchFrom, count_max: u32, wait: Duration },
+    Trim { topic: TopicName, partition: u32, below: Offset },
+    Pull { subscription: SubscriptionId, count_max: u32 },
+    Settle { subscription: SubscriptionId, tokens: Vec<WireToken>, verdict: WireSettlement },
+    Await { subscription: SubscriptionId, lasts: Duration },
+}
+
+/// A message without its payload.
+#[derive(Serialize, Deserialize)]
+struct WireMessage {
+    /// An opaque number that identifies the client's address.
+    source: u64,
+    topic: TopicName,
+    envelope: Envelope,
+    ttl: Option<Duration>,
+    delay: Duration,
+    priority: u8,
+    expected: Option<Offset>,
+    payload_bytes: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+enum WireFetchFrom {
+    Offset(Offset),
+    Time(WallTime),
+    Id(MessageId),
+}
+
+#[derive(Serialize, Deserialize)]
+struct WireToken {
+    partition: PartitionId,
+    offset: Offset,
+    attempt: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+enum WireSettlement {
+    Ack,
+    Nack { delay: Option<Duration>, dead_letter: bool },
+    Extend { by: Option<Duration> },
+    Release,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ResponseFrame {
+    routes: Vec<(TopicName, u32, Route)>,
+    response: ResponseHead,
+}
+
+#[derive(Serialize, Deserialize)]
+enum ResponseHead {
+    Published { partition: u32, offset: Offset, duplicate: bool },
+    Batch(Vec<WireOutcome>),
+    Fetched { of: PartitionId, number: u32, records: Vec<u32>, place: (Offset, Offset, Offset) },
+    Trimmed { start: Offset },
+    Pulled(Vec<WireDelivery>),
+    Settled { count: u32, expired: Vec<WireToken> },
+    Available(bool),
+    Refused(WireError),
+    Unknown,
+}
+
+/// The outcome of one message of a batch.
+#[derive(Serialize, Deserialize)]
+enum WireOutcome {
+    Published { partition: u32, offset: Offset, duplicate: bool },
+    Refused(WireError),
+    Unknown,
+}
+
+#[derive(Serialize, Deserialize)]
+struct WireDelivery {
+    topic: TopicName,
+    partition: u32,
+    token: WireToken,
+    record_bytes: u32,
+}
+
+/// The wire form of `Refused`.
+#[derive(Serialize, Deserialize)]
+enum WireError {
+    Topic(TopicName),
+    Partition(TopicName, u32),
+    Subscription(SubscriptionId),
+    OffsetMoved(Offset, Offset),
+    NumberPassed(u64, u64),
+    PayloadTooLarge(TopicName, u32),
+    TooLargeToForward,
+    ExpiresBeforeDue,
+    Message(MessageId),
+    Overloaded,
+    OverShare(Duration),
+    Busy(Duration),
+    NotReady,
+    DiskFull,
+    Frozen,
+    Damaged(PartitionId, EntryIndex, String),
+    Unread(String),
+}
+
+/// The unread bytes after a frame.
+struct Payloads(Bytes);
+
+impl Payloads {
+    fn take(&mut self, bytes: u32) -> Result<Bytes, BadFrame> {
+        let bytes = bytes as usize;
+        if bytes > self.0.len() {
+            return Err(malformed("the body is shorter than its declared lengths"));
+        }
+        Ok(self.0.split_to(bytes))
+    }
+}
+
+fn malformed(reason: &str) -> BadFrame {
+    BadFrame::Malformed(reason.to_owned())
+}
+
+fn encode_frame<T: Serialize>(head: &T, rest: &[&Bytes]) -> Bytes {
+    let mut bytes = vec![0; 4];
+    wire::encode_into(head, &mut bytes);
+    let length = u32::try_from(bytes.len() - 4).expect("a frame is shorter than 4 GiB");
+    bytes[..4].copy_from_slice(&length.to_le_bytes());
+    bytes.reserve_exact(rest.iter().map(|part| part.len()).sum());
+    rest.iter().for_each(|part| bytes.put_slice(part));
+    bytes.into()
+}
+
+fn decode_frame<T: serde::de::DeserializeOwned>(
+    mut bytes: Bytes,
+) -> Result<(T, Payloads), BadFrame> {
+    if bytes.len() < 4 {
+        return Err(BadFrame::Empty);
+    }
+    let mut rest = Payloads(bytes.split_off(4));
+    let head = rest.take(bytes.get_u32_le())?;
+    Ok((wire::decode(&head)?, rest))
+}
+
+/// Encodes a request to another node.
+///
+/// # Panics
+///
+/// Panics on `Request::Describe`, which is never forwarded.
+#[must_use]
+pub fn encode_request(peer_request: &PeerRequest) -> Bytes {
+    let (head, rest) = split_request(peer_request);
+    encode_frame(&head, &rest)
+}
+
+/// Splits a request into its frame and the payloads that follow it.
+fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
+    let PeerRequest { hops, lasts, believed, request } = peer_request;
+    let mut rest = Vec::new();
+    let request = match &**request {
+        Request::Publish(submission) => RequestHead::Publish(split_message(submission, &mut rest)),
+        Request::PublishBatch(items, _) => {
+            RequestHead::Batch(items.iter().map(|item| split_message(item, &mut rest)).collect())
+        }
+        Request::Fetch { topic, partition, from, count_max, wait } => {
+            let from = match from {
+                FetchFrom::Offset(offset) => WireFetchFrom::Offset(*offset),
+                FetchFrom::Time(at) => WireFetchFrom::Time(*at),
+                FetchFrom::Id(id) => WireFetchFrom::Id(id.clone()),
+            };
+            let (topic, partition, wait) = (topic.clone(), *partition, *wait);
+            RequestHead::Fetch {
+                topic,
+                partition,
+                from,
+                count_max: saturating_u32(*count_max),
+                wait,
+            }
+        }
+        Request::Trim { topic, partition, below } => {
+            RequestHead::Trim { topic: topic.clone(), partition: *partition, below: *below }
+        }
+        Request::Pull { subscription, count_max, wait: _ } => {
+            let (subscription, count_max) = (subscription.clone(), saturating_u32(*count_max));
+            RequestHead::Pull { subscription, count_max }
+        }
+        Request::Settle { subscription, tokens, verdict } => {
+            let verdict = match *verdict {
+                Settlement::Ack => WireSettlement::Ack,
+                Settlement::Nack { delay, dead_letter } => {
+                    WireSettlement::Nack { delay, dead_letter }
+                }
+                Settlement::Extend { by } => WireSettlement::Extend { by },
+                Settlement::Release => WireSettlement::Release,
+            };
+            let tokens = tokens.iter().map(WireToken::of).collect();
+            RequestHead::Settle { subscription: subscription.clone(), tokens, verdict }
+        }
+        Request::Await { subscription, lasts } => {
+            RequestHead::Await { subscription: subscription.clone(), lasts: *lasts }
+        }
+        Request::Describe => panic!("a describe request is never forwarded"),
+    };
+    let (left, taken, lasts, believed) = (hops.left, hops.taken, *lasts, believed.clone());
+    (RequestFrame { left, taken, lasts, believed, request }, rest)
+}
+
+/// Decodes a request from another node. Never panics, whatever the input.
+///
+/// # Errors
+///
+/// [`BadFrame`] if the bytes are not a valid request.
+pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
+    let (RequestFrame { left, taken, lasts, believed, request }, mut rest) = decode_frame(bytes)?;
+    let request = match request {
+        RequestHead::Publish(parcel) => Request::Publish(parcel.decode(&mut rest)?),
+        RequestHead::Batch(messages) if messages.len() > BATCH_ITEMS_MAX => {
+            return Err(malformed("the batch has too many messages"));
+        }
+        RequestHead::Batch(messages) => {
+            let items = messages.into_iter().map(|parcel| parcel.decode(&mut rest));
+            Request::PublishBatch(items.collect::<Result<_, _>>()?, Routed::default())
+        }
+        RequestHead::Fetch { topic, partition, from, count_max, wait } => {
+            let from = match from {
+                WireFetchFrom::Offset(offset) => FetchFrom::Offset(offset),
+                WireFetchFrom::Time(at) => FetchFrom::Time(at),
+                WireFetchFrom::Id(id) => FetchFrom::Id(id),
+            };
+            let (count_max, wait) = (count_max as usize, wait.min(WAIT_MAX));
+            Request::Fetch { topic, partition, from, count_max, wait }
+        }
+        RequestHead::Trim { topic, partition, below } => Request::Trim { topic, partition, below },
+        RequestHead::Pull { subscription, count_max } => {
+            Request::Pull { subscription, count_max: count_max as usize, wait: Duration::ZERO }
+        }
+        RequestHead::Settle { subscription, tokens, verdict } => {
+            let verdict = match verdict {
+                WireSettlement::Ack => Settlement::Ack,
+                WireSettlement::Nack { delay, dead_letter } => {
+                    Settlement::Nack { delay: check_settle_duration(delay)?, dead_letter }
+                }
+                WireSettlement::Extend { by } => {
+                    Settlement::Extend { by: check_settle_duration(by)? }
+                }
+                WireSettlement::Release => Settlement::Release,
+            };
+            let tokens = tokens.into_iter().map(WireToken::decode).collect();
+            Request::Settle { subscription, tokens, verdict }
+        }
+        RequestHead::Await { subscription, lasts } => {
+            Request::Await { subscription, lasts: cap_wait(lasts) }
+        }
+    };
+    let (hops, request) = (Hops { left, taken }, Arc::new(request));
+    Ok(PeerRequest { hops, lasts: cap_wait(lasts), believed, request })
+}
+
+fn cap_wait(duration: Duration) -> Duration {
+    duration.min(WAIT_MAX)
+}
+
+fn check_settle_duration(duration: Option<Duration>) -> Result<Option<Duration>, BadFrame> {
+    if duration.is_some_and(|duration| duration > SETTLE_DURATION_MAX) {
+        return Err(malformed("the nack delay or lease extension exceeds 1000 years"));
+    }
+    Ok(duration)
+}
+
+fn saturating_u32(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>) -> WireMessage {
+    let PublishRequest { source, topic, draft: Draft { envelope, payload }, terms } = submission;
+    let PublishOptions { ttl, delay, priority, expected } = *terms;
+    let ttl = ttl.filter(|_| !planted(Bug::ForwardDropsTtl));
+    let delay = if planted(Bug::ForwardDropsDelay) { Duration::ZERO } else { delay };
+    let priority = if planted(Bug::ForwardDropsPriority) { Priority::NORMAL } else { priority };
+    rest.push(payload);
+    WireMessage {
+        source: source.0,
+        topic: topic.clone(),
+        envelope: envelope.clone(),
+        ttl,
+        delay,
+        priority: priority.number(),
+        expected,
+        payload_bytes: saturating_u32(payload.len()),
+    }
+}
+
+impl WireMessage {
+    fn decode(self, rest: &mut Payloads) -> Result<PublishRequest, BadFrame> {
+        let Self { source, topic, envelope, ttl, delay, priority, expected, payload_bytes } = self;
+        let draft = Draft { envelope, payload: rest.take(payload_bytes)? };
+        if draft.estimated_size() > RECORD_BYTES_MAX {
+            return Err(malformed("a message exceeds the maximum record size"));
+        }
+        let priority =
+            Priority::new(priority).ok_or_else(|| malformed("the priority is out of range"))?;
+        let source = Source(source);
+        Ok(PublishRequest {
+            source,
+            topic,
+            draft,
+            terms: PublishOptions { ttl, delay, priority, expected },
+        })
+    }
+}
+
+impl WireToken {
+    fn of(token: &AckToken) -> Self {
+        let AckToken { partition, offset, attempt } = *token;
+        Self { partition, offset, attempt }
+    }
+
+    fn decode(self) -> AckToken {
+        let Self { partition, offset, attempt } = self;
+        AckToken { partition, offset, attempt }
+    }
+}
+
+/// Encodes a response to another node.
+///
+/// # Panics
+///
+/// Panics on `Response::Described`, which is never forwarded.
+#[must_use]
+pub fn encode_response(peer_response: &PeerResponse) -> Bytes {
+    let (head, rest) = split_response(peer_response);
+    encode_frame(&head, &rest)
+}
+
+/// Splits a response into its frame and the records that follow it.
+fn split_response(peer_response: &PeerResponse) -> (ResponseFrame, Vec<&Bytes>) {
+    let mut rest = Vec::new();
+    let response = match &peer_response.response {
+        &Response::Published { partition, offset, duplicate } => {
+            ResponseHead::Published { partition, offset, duplicate }
+        }
+        Response::Batch(outcomes) => ResponseHead::Batch(outcomes.iter().map(outcome).collect()),
+        Response::Fetched { of, partition, records, next, start, end } => {
+            rest.extend(records.iter().map(Record::bytes));
+            let records = records.iter().map(|record| saturating_u32(record.len())).collect();
+            let (of, number, place) = (*of, *partition, (*next, *start, *end));
+            ResponseHead::Fetched { of, number, records, place }
+        }
+        Response::Trimmed { start } => ResponseHead::Trimmed { start: *start },
+        Response::Pulled(messages) => {
+            rest.extend(messages.iter().map(|message| message.record.bytes()));
+            let leased = |message: &Delivered| WireDelivery {
+                topic: message.topic.clone(),
+                partition: message.partition,
+                token: WireToken::of(&message.token),
+                record_bytes: saturating_u32(message.record.len()),
+            };
+            ResponseHead::Pulled(messages.iter().map(leased).collect())
+        }
+        Response::Settled { count, expired } => {
+            let expired = expired.iter().map(WireToken::of).collect();
+            ResponseHead::Settled { count: *count, expired }
+        }
+        Response::Available(some) => ResponseHead::Available(*some),
+        Response::Refused(refused) => ResponseHead::Refused(WireError::of(refused)),
+        Response::Unknown => ResponseHead::Unknown,
+        Response::Described(_) => panic!("a describe response is never forwarded"),
+    };
+    let route = |hint: &RouteHint| (hint.topic.clone(), hint.number, hint.route.clone());
+    (ResponseFrame { routes: peer_response.routes.iter().map(route).collect(), response }, rest)
+}
+
+/// Decodes a response from another node, and validates its records like those read from disk. Never
+/// panics, whatever the input.
+///
+/// # Errors
+///
+/// [`BadFrame`] if the bytes are not a valid response.
+pub fn decode_response(bytes: Bytes) -> Result<PeerResponse, BadFrame> {
+    let (ResponseFrame { routes, response }, mut rest) = decode_frame(bytes)?;
+    let response = match response {
+        ResponseHead::Published { partition, offset, duplicate } => {
+            Response::Published { partition, offset, duplicate }
+        }
+        ResponseHead::Batch(outcomes) => {
+            Response::Batch(outcomes.into_iter().map(WireOutcome::decode).collect())
+        }
+        ResponseHead::Fetched { of, number, records, place: (next, start, end) } => {
+            let records = records.into_iter().map(|bytes| decode_record(of, rest.take(bytes)?));
+            let records = records.collect::<Result<_, _>>()?;
+            Response::Fetched { of, partition: number, records, next, start, end }
+        }
+        ResponseHead::Trimmed { start } => Response::Trimmed { start },
+        ResponseHead::Pulled(leased) => {
+            let open = |WireDelivery { topic, partition, token, record_bytes }: WireDelivery| {
+                let token = token.decode();
+                let record = decode_record(token.partition, rest.take(record_bytes)?)?;
+                Ok(Delivered { topic, partition, record, token })
+            };
+            Response::Pulled(leased.into_iter().map(open).collect::<Result<_, BadFrame>>()?)
+        }
+        ResponseHead::Settled { count, expired } => Response::Settled {
+            count,
+            expired: expired.into_iter().map(WireToken::decode).collect(),
+        },
+        ResponseHead::Available(some) => Response::Available(some),
+        ResponseHead::Refused(error) => Response::Refused(error.decode()),
+        ResponseHead::Unknown => Response::Unknown,
+    };
+    let hint = |(topic, number, route)| RouteHint { topic, number, route };
+    Ok(PeerResponse { routes: routes.into_iter().map(hint).collect(), response })
+}
+
+fn decode_record(partition: PartitionId, bytes: Bytes) -> Result<Record, BadFrame> {
+    let record = Record::open(partition, bytes);
+    let record = record.map_err(|error| BadFrame::Malformed(error.to_string()))?;
+    match record.body() {
+        Ok(crate::broker::log::Body::Message(_)) => Ok(record),
+        Ok(crate::broker::log::Body::Note(_)) => {
+            Err(malformed("expected a message, found a control record"))
+        }
+        Err(error) => Err(BadFrame::Malformed(error.to_string())),
+    }
+}
+
+fn outcome(response: &Response) -> WireOutcome {
+    match response {
+        &Response::Published { partition, offset, duplicate } => {
+            WireOutcome::Published { partition, offset, duplicate }
+        }
+        Response::Refused(refused) => WireOutcome::Refused(WireError::of(refused)),
+        Response::Batch(_)
+        | Response::Fetched { .. }
+        | Response::Trimmed { .. }
+        | Response::Pulled(_)
+        | Response::Settled { .. }
+        | Response::Available(_)
+        | Response::Described(_)
+        | Response::Unknown => WireOutcome::Unknown,
+    }
+}
+
+impl WireOutcome {
+    fn decode(self) -> Response {
+        match self {
+            Self::Published { partition, offset, duplicate } => {
+                Response::Published { partition, offset, duplicate }
+            }
+            Self::Refused(error) => Response::Refused(error.decode()),
+            Self::Unknown => Response::Unknown,
+        }
+    }
+}
+
+impl WireError {
+    fn of(refused: &Refused) -> Self {
+        match refused {
+            Refused::NoTopic(topic) => Self::Topic(topic.clone()),
+            Refused::NoPartition(topic, number) => Self::Partition(topic.clone(), *number),
+            Refused::NoSubscription(id) => Self::Subscription(id.clone()),
+            Refused::OffsetMoved { expected, end } => Self::OffsetMoved(*expected, *end),
+            Refused::NumberPassed { number, newest } => Self::NumberPassed(*number, *newest),
+            Refused::PayloadTooLarge(topic, max) => Self::PayloadTooLarge(topic.clone(), *max),
+            Refused::TooLargeToForward => Self::TooLargeToForward,
+            Refused::ExpiresBeforeDue => Self::ExpiresBeforeDue,
+            Refused::NoMessage(id) => Self::Message(id.clone()),
+            Refused::Overloaded(_) => Self::Overloaded,
+            Refused::OverShare { retry_after } => Self::OverShare(*retry_after),
+            Refused::Busy { retry_after } => Self::Busy(*retry_after),
+            // Only the control plane returns the errors after `NotReady`, so they have no wire
+            // form.
+            Refused::NotReady
+            | Refused::SubscriptionDiffers(..)
+            | Refused::AutoCreateDisabled(_)
+            | Refused::TooManyTopics(_)
+            | Refused::TooManySubscriptions(_)
+            | Refused::MinInSyncAboveReplication { .. }
+            | Refused::PartitionsFixed(..)
+            | Refused::TopicExists(_)
+            | Refused::Changed(_)
+            | Refused::NoNode(_)
+            | Refused::FeatureLevel { .. }
+            | Refused::Settings(_)
+            | Refused::LastNode => Self::NotReady,
+            Refused::DiskFull => Self::DiskFull,
+            Refused::Frozen => Self::Frozen,
+            Refused::Unread(why) => Self::Unread(why.clone()),
+            Refused::Damaged(ReadFailure { partition, index, reason }) => {
+                Self::Damaged(*partition, *index, reason.clone())
+            }
+        }
+    }
+
+    fn decode(self) -> Refused {
+        match self {
+            Self::Topic(topic) => Refused::NoTopic(topic),
+            Self::Partition(topic, number) => Refused::NoPartition(topic, number),
+            Self::Subscription(id) => Refused::NoSubscription(id),
+            Self::OffsetMoved(expected, end) => Refused::OffsetMoved { expected, end },
+            Self::NumberPassed(number, newest) => Refused::NumberPassed { number, newest },
+            Self::PayloadTooLarge(topic, max) => Refused::PayloadTooLarge(topic, max),
+            Self::TooLargeToForward => Refused::TooLargeToForward,
+            Self::ExpiresBeforeDue => Refused::ExpiresBeforeDue,
+            Self::Message(id) => Refused::NoMessage(id),
+            Self::Overloaded => {
+                Refused::Overloaded("the node that leads the partition is overloaded; retry later")
+            }
+            Self::OverShare(duration) => Refused::OverShare { retry_after: cap_wait(duration) },
+            Self::Busy(duration) => Refused::Busy { retry_after: cap_wait(duration) },
+            Self::NotReady => Refused::NotReady,
+            Self::DiskFull => Refused::DiskFull,
+            Self::Frozen => Refused::Frozen,
+            Self::Unread(why) => Refused::Unread(why),
+            Self::Damaged(partition, index, reason) => {
+                Refused::Damaged(ReadFailure { partition, index, reason })
+            }
+        }
+    }
+}

@@ -1,0 +1,438 @@
+//! Client requests that change the metadata. Each is either rejected, or proposed and completed
+//! when the change commits.
+
+use std::time::Duration;
+
+use super::Control;
+use crate::cluster::event::{
+    ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
+};
+use crate::cluster::metadata::{Change, Partition, Requester, RestoredTopic};
+use crate::cluster::pattern::TopicPattern;
+use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
+use crate::cluster::topic::{ConfigPatch, KeyRange, TopicConfig};
+use crate::error::Refused;
+use crate::ids::{RequestId, SubscriptionId, TopicName};
+use crate::level::Versioned as _;
+use crate::state_machine::DiskSpace;
+use crate::time::{Now, Time};
+use crate::zoo::{Bug, planted};
+
+/// The time for which a subscribe request waits for its cursors before its outcome is reported as
+/// unknown.
+pub const SUBSCRIBE_WAIT: Duration = Duration::from_secs(10);
+/// The maximum number of pending subscribe requests.
+pub const SUBSCRIBES_MAX: usize = 4_096;
+/// The maximum number of pending automatic topic creations.
+pub const CREATIONS_MAX: usize = 16_384;
+/// The time for which a request waits for its change to commit before its outcome is reported as
+/// unknown.
+pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
+/// The maximum number of requests that wait for a change to commit.
+pub const CHANGES_MAX: usize = 4_096;
+/// The maximum number of requests that wait for this boot's registration.
+pub const DEFERRED_REQUESTS_MAX: usize = 4_096;
+
+/// A subscribe request that waits until every partition has committed its start offset.
+#[derive(Debug)]
+pub(super) struct PendingSubscribe {
+    pub(super) subscription: SubscriptionId,
+    pub(super) topics: Vec<TopicPattern>,
+    /// The requested delivery settings.
+    pub(super) delivery: DeliveryPatch,
+    /// The time at which the outcome is reported as unknown.
+    pub(super) deadline: Time,
+    /// The time of the next query to the partition leaders.
+    pub(super) query_at: Time,
+}
+
+impl PendingSubscribe {
+    /// Names the part in which an existing subscription differs from this request, if any.
+    fn mismatch(&self, found: &Subscription) -> Option<&'static str> {
+        if found.topics != self.topics {
+            Some("topics")
+        } else if self.delivery.filter.is_none() && !found.delivery.filter.is_open() {
+            // Other omitted settings keep their values, but an unexpected filter would drop
+            // messages.
+            Some("delivery settings: it has a filter, and this request has none")
+        } else if self.delivery.over(&found.delivery) != found.delivery {
+            Some("delivery settings")
+        } else {
+            None
+        }
+    }
+}
+
+/// A request that waits for its change to commit.
+#[derive(Debug)]
+pub(super) struct PendingChange {
+    pub(super) change: Change,
+    /// The time at which the outcome is reported as unknown.
+    pub(super) deadline: Time,
+}
+
+/// A request with its arrival time. It is queued if this boot is not registered yet.
+#[derive(Debug)]
+pub(super) struct ReceivedRequest {
+    pub(super) id: RequestId,
+    pub(super) request: ControlRequest,
+    /// The arrival time.
+    pub(super) received_at: Time,
+}
+
+impl ReceivedRequest {
+    /// Returns the time at which the request is rejected if it is still queued.
+    pub(super) fn deadline(&self) -> Time {
+        self.received_at + CHANGE_WAIT
+    }
+}
+
+impl Control {
+    /// Handles a client's request. Most requests are queued until this boot is registered.
+    pub(super) fn on_request(
+        &mut self,
+        id: RequestId,
+        request: ControlRequest,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        let since = now.since_start;
+        let early = matches!(request, ControlRequest::Status | ControlRequest::Farewell);
+        if self.registered() || early {
+            self.serve(ReceivedRequest { id, request, received_at: since }, now, effects);
+        } else if self.deferred.len() < DEFERRED_REQUESTS_MAX {
+            self.deferred.push_back(ReceivedRequest { id, request, received_at: since });
+        } else {
+            reject(
+                id,
+                Refused::Overloaded("too many requests are waiting for the node to start"),
+                effects,
+            );
+        }
+    }
+
+    /// Serves the requests that were queued before this boot was registered.
+    pub(super) fn serve_deferred(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        for early in std::mem::take(&mut self.deferred) {
+            self.serve(early, now, effects);
+        }
+    }
+
+    fn serve(&mut self, asked: ReceivedRequest, now: Now, effects: &mut Vec<ControlEffect>) {
+        let ReceivedRequest { id, request, received_at: since } = asked;
+        let refused = match request {
+            ControlRequest::Subscribe { id: subscription, topics, from, delivery } => {
+                let (deadline, ask_at) = (since + SUBSCRIBE_WAIT, since);
+                let asked = delivery;
+                let requested = PendingSubscribe {
+                    subscription,
+                    topics,
+                    delivery: asked,
+                    deadline,
+                    query_at: ask_at,
+                };
+                self.subscribe(id, requested, from, now, effects)
+            }
+            ControlRequest::Unsubscribe { id: subscription } => {
+                match self.view.unsubscription(&subscription, None, self.requester(id)) {
+                    Some(change) => self.propose_change(id, change, since, effects),
+                    None => Some(Refused::NoSubscription(subscription)),
+                }
+            }
+            ControlRequest::ConfigureTopic { name, patch, reset } => {
+                let refused = self.config_error(&name, &patch, reset);
+                refused.or_else(|| self.check_topics([name.clone()]).err()).or_else(|| {
+                    self.propose_change(
+                        id,
+                        Change::ConfigureTopic { name, patch, reset },
+                        since,
+                        effects,
+                    )
+                })
+            }
+            ControlRequest::RestoreTopic(topic) => {
+                let refused = self.restore_conflict(&topic);
+                refused.or_else(|| self.check_restore(&topic).err()).or_else(|| {
+                    let change = Change::RestoreTopic { topic, at: self.clock.at(now) };
+                    self.propose_change(id, change, since, effects)
+                })
+            }
+            ControlRequest::UpdateSubscription { id: subscription, patch } => {
+                match self.view.update_of(&subscription, patch, self.clock.at(now)) {
+                    Some(change) => self.propose_change(id, change, since, effects),
+                    None => Some(Refused::NoSubscription(subscription)),
+                }
+            }
+            ControlRequest::Regain { topic, partitions } => {
+                self.propose_change(id, Change::Regain { topic, partitions }, since, effects)
+            }
+            ControlRequest::Archive { store, instead_of } => {
+                self.propose_change(id, Change::Archive { store, instead_of }, since, effects)
+            }
+            ControlRequest::Set(updates) => match self.view.validate_settings(&updates) {
+                Ok(()) => self.propose_change(id, Change::Set { updates }, since, effects),
+                Err(error) => Some(Refused::Settings(error)),
+            },
+            ControlRequest::Rebalance => self.rebalance(id, now, effects),
+            ControlRequest::Farewell => {
+                self.start_shutdown(id, now, effects);
+                None
+            }
+            ControlRequest::Status => {
+                let response = ControlResponse::Status(self.status(now));
+                effects.push(ControlEffect::Reply { id, response });
+                None
+            }
+            ControlRequest::Decommission { disk, how } => {
+                if self.view.nodes.contains_key(&disk) {
+                    self.propose_change(id, Change::Decommission { disk, how }, since, effects)
+                } else {
+                    Some(Refused::NoNode(disk))
+                }
+            }
+            ControlRequest::DeleteTopic { name } => {
+                match self.view.deletion(&name, self.requester(id)) {
+                    Some(change) => self.propose_change(id, change, since, effects),
+                    None => Some(Refused::NoTopic(name)),
+                }
+            }
+        };
+        if let Some(refused) = refused {
+            reject(id, refused, effects);
+        }
+    }
+
+    fn config_error(&self, name: &TopicName, patch: &ConfigPatch, reset: bool) -> Option<Refused> {
+        if let Some((min_in_sync, replication)) = self.view.min_in_sync_conflict(name, patch, reset)
+        {
+            return Some(Refused::MinInSyncAboveReplication { min_in_sync, replication });
+        }
+        let existing = self.view.topics.get(name)?.config.partitions;
+        let fixed = patch.partitions.is_some_and(|requested| requested != existing);
+        fixed.then(|| Refused::PartitionsFixed(name.clone(), existing))
+    }
+
+    /// Returns an error if a different topic has the name. A topic restored from the same
+    /// checkpoints counts as the same topic.
+    fn restore_conflict(&self, topic: &RestoredTopic) -> Option<Refused> {
+        let RestoredTopic { name, origins, .. } = topic;
+        let existing = &self.view.topics.get(name)?.partitions;
+        let origin = |range: &KeyRange| self.view.partitions.get(&range.partition)?.origin;
+        let differs = !existing.iter().map(origin).eq(origins.iter().copied());
+        let is_new = origins.iter().all(Option::is_none);
+        (differs || is_new).then(|| Refused::TopicExists(name.clone()))
+    }
+
+    /// Proposes a change. The client gets its response when the change commits.
+    fn propose_change(
+        &mut self,
+        id: RequestId,
+        change: Change,
+        since: Time,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<Refused> {
+        let (needed, current) = (change.level(), self.view.level);
+        if needed > current {
+            return Some(Refused::FeatureLevel { needed, current });
+        }
+        // Changes that free disk space are allowed on a full disk.
+        let frees_space = matches!(
+            change,
+            Change::DeleteTopic { .. }
+                | Change::Unsubscribe { .. }
+                | Change::Decommission { .. }
+                | Change::Archive { .. }
+        );
+        if self.space == DiskSpace::Full && !frees_space {
+            return Some(Refused::DiskFull);
+        }
+        if self.pending_changes.len() >= CHANGES_MAX {
+            return Some(Refused::Overloaded("too many metadata changes are waiting to commit"));
+        }
+        effects.push(ControlEffect::Propose(change.clone()));
+        if planted(Bug::ChangeAnsweredEarly) {
+            effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
+            return None;
+        }
+        let deadline = since + CHANGE_WAIT;
+        self.pending_changes.insert(id, PendingChange { change, deadline });
+        self.deadlines.insert((deadline, id));
+        None
+    }
+
+    fn subscribe(
+        &mut self,
+        id: RequestId,
+        mut requested: PendingSubscribe,
+        from: StartFrom,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<Refused> {
+        requested.topics.sort();
+        requested.topics.dedup();
+        if let Some(known) = self.view.subscriptions.get(&requested.subscription) {
+            if let Some(what) = requested.mismatch(known) {
+                return Some(Refused::SubscriptionDiffers(requested.subscription, what));
+            }
+            self.record_use(requested.subscription.clone(), now);
+        } else {
+            if let Err(error) = self.check_subscribe(&requested) {
+                return Some(error);
+            }
+            if self.space == DiskSpace::Full {
+                return Some(Refused::DiskFull);
+            }
+            if self.pending_subscribes.len() >= SUBSCRIBES_MAX {
+                return Some(Refused::Overloaded("too many subscriptions are being created"));
+            }
+            let (delivery, at) =
+                (requested.delivery.over(&Delivery::default()), self.clock.at(now));
+            let (id, topics) = (requested.subscription.clone(), requested.topics.clone());
+            let change = Change::Subscribe { id, topics, from, delivery, at };
+            effects.push(ControlEffect::Propose(change));
+        }
+        self.deadlines.insert((requested.deadline, id));
+        self.pending_subscribes.insert(id, requested);
+        self.complete_subscribes(effects);
+        self.query_starts(now, effects);
+        None
+    }
+
+    /// Responds to the clients whose subscription has a fixed start in each of its partitions (S1).
+    pub(super) fn complete_subscribes(&mut self, effects: &mut Vec<ControlEffect>) {
+        let (view, fixed) = (&self.view, &self.committed_starts);
+        let is_ready = |pending: &PendingSubscribe| {
+            let Some(found) = view.subscriptions.get(&pending.subscription) else {
+                return false;
+            };
+            let is_fixed = |partition: &Partition| {
+                fixed.has(found, partition.id)
+                    || !view.is_up(partition.leader) && start_is_time_independent(found, partition)
+            };
+            pending.mismatch(found).is_some()
+                || view.has_started(found)
+                || view.partitions_of(found).all(|partition| is_fixed(partition))
+        };
+        let ready: Vec<_> =
+            self.pending_subscribes.extract_if(.., |_, pending| is_ready(pending)).collect();
+        for (id, pending) in ready {
+            self.deadlines.remove(&(pending.deadline, id));
+            // Two clients may have raced to create the id with different settings. The loser is
+            // rejected.
+            let found = self.view.subscriptions.get(&pending.subscription);
+            let differs = found.and_then(|found| pending.mismatch(found));
+            if differs.is_none() && self.space == DiskSpace::Free {
+                let started = found.and_then(|found| self.view.record_start(found));
+                effects.extend(started.map(ControlEffect::Propose));
+            }
+            let PendingSubscribe { subscription, topics, .. } = pending;
+            let error = differs.map(|what| Refused::SubscriptionDiffers(subscription, what));
+            let response =
+                error.map_or(ControlResponse::Subscribed { topics }, ControlResponse::Refused);
+            effects.push(ControlEffect::Reply { id, response });
+        }
+    }
+
+    /// Identifies the request in a deletion. Otherwise an earlier, identical deletion by another
+    /// client, followed by a re-creation, would be mistaken for this request's outcome.
+    fn requester(&self, id: RequestId) -> Option<Requester> {
+        Some((self.registration.disk, self.registration.boot, id))
+    }
+
+    /// Returns the response for a committed change, which may have lost a race with another one.
+    pub(super) fn outcome(&self, change: &Change) -> ControlResponse {
+        if let Change::DeleteTopic { name, .. } = change
+            && self.view.topics.contains_key(name)
+        {
+            return ControlResponse::Refused(Refused::Changed(name.to_string()));
+        }
+        if let Change::Unsubscribe { id, .. } = change
+            && self.view.subscriptions.contains_key(id)
+        {
+            return ControlResponse::Refused(Refused::Changed(id.to_string()));
+        }
+        if let Change::Regain { topic, partitions } = change
+            && partitions.iter().any(|(id, _)| self.view.heir(*id).is_none())
+        {
+            return ControlResponse::Refused(Refused::Changed(topic.to_string()));
+        }
+        if let Change::ConfigureTopic { name, patch, reset } = change
+            && let Some(refused) = self.config_error(name, patch, *reset)
+        {
+            return ControlResponse::Refused(refused);
+        }
+        if let Change::UpdateSubscription { id, created, .. } = change {
+            return match self.view.subscriptions.get(id) {
+                Some(existing) if existing.created == *created => ControlResponse::Done,
+                Some(_) => ControlResponse::Refused(Refused::Changed(id.to_string())),
+                None => ControlResponse::Refused(Refused::NoSubscription(id.clone())),
+            };
+        }
+        if let Change::RestoreTopic { topic, .. } = change
+            && topic.origins.iter().any(Option::is_some)
+            && let Some(refused) = self.restore_conflict(topic)
+        {
+            return ControlResponse::Refused(refused);
+        }
+        if let Change::Decommission { disk, .. } = change
+            && self.view.nodes.get(disk).is_some_and(|node| node.leaving.is_none())
+        {
+            return ControlResponse::Refused(Refused::LastNode);
+        }
+        if let Change::Set { updates } = change
+            && let Err(error) = self.view.validate_settings(updates)
+        {
+            return ControlResponse::Refused(Refused::Settings(error));
+        }
+        ControlResponse::Done
+    }
+
+    pub(super) fn on_shard_report(
+        &mut self,
+        report: Report,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        match report {
+            Report::TopicWanted(name) => self.on_topic_wanted(name, effects),
+            Report::InternalTopicWanted(name) => self.create_default_topic(name, effects),
+            Report::CursorFixed { subscription, created, partition } => {
+                self.committed_starts.record(&subscription, created, partition);
+                self.notify_remote_waiters(&subscription, effects);
+                self.complete_subscribes(effects);
+            }
+            Report::Used(subscription) => self.record_use(subscription, now),
+            Report::Adjust(isr_change) => self.queue_isr_change(isr_change),
+            Report::Complaint(complaint) => self.forward_report(complaint, effects),
+            Report::LogEnds { asker, ends } => self.on_shard_log_ends(asker, ends, now, effects),
+        }
+    }
+
+    fn status(&self, now: Now) -> ControlStatus {
+        let mut raft = self.controller.status().clone();
+        raft.leader = raft.leader.filter(|_| self.has_controller(now));
+        ControlStatus {
+            is_registered: self.registered(),
+            acts: self.controller.is_active(&self.view, now),
+            raft,
+            time: self.clock.at(now),
+            clock_off: self.clock.off(now),
+            sessions: self.controller.session_statuses(now),
+            ignored: self.ignored,
+        }
+    }
+}
+
+/// Returns whether a subscription's start in a partition is independent of when the leader fixes
+/// it. Only "latest" depends on that, and only in a partition that is older than the subscription.
+fn start_is_time_independent(subscription: &Subscription, partition: &Partition) -> bool {
+    subscription.from != StartFrom::Latest || partition.created >= subscription.created
+}
+
+pub(super) fn reject(id: RequestId, error: Refused, effects: &mut Vec<ControlEffect>) {
+    effects.push(ControlEffect::Reply { id, response: ControlResponse::Refused(error) });
+}
+
+pub(super) fn propose_default_topic(name: TopicName) -> ControlEffect {
+    ControlEffect::Propose(Change::CreateTopic { name, config: TopicConfig::default() })
+}

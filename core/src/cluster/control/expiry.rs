@@ -1,0 +1,95 @@
+//! Subscription expiry: periodically records the use of subscriptions in the metadata, and deletes
+//! those that have been idle for too long.
+
+use std::time::Duration;
+
+use super::Control;
+use crate::cluster::event::ControlEffect;
+use crate::cluster::metadata::Change;
+use crate::ids::SubscriptionId;
+use crate::time::Now;
+
+/// The maximum interval between sweeps for expired subscriptions.
+const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
+/// The minimum interval between sweeps.
+const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The maximum number of uses recorded in one change.
+const USES_PER_CHANGE_MAX: usize = 1_000;
+/// Use is recorded with a resolution of the subscription's lifetime divided by this number.
+const LIFETIME_PARTS: u32 = 8;
+
+impl Control {
+    /// Schedules the next sweep, so that several fall within the shortest lifetime of any
+    /// subscription.
+    pub(super) fn schedule_sweep(&mut self) {
+        let Some(shortest) = self.view.shortest_lifetime() else {
+            self.sweep_at = None;
+            return;
+        };
+        let interval = shortest / LIFETIME_PARTS;
+        let interval = interval.clamp(SWEEP_INTERVAL_MIN, SWEEP_INTERVAL_MAX);
+        let at = self.now + interval;
+        self.sweep_at = Some(self.sweep_at.map_or(at, |before| before.min(at)));
+    }
+
+    /// Records a local use of a subscription. If the use in the metadata is old, the next sweep is
+    /// brought forward, because the controller expires subscriptions by the metadata.
+    pub(super) fn record_use(&mut self, id: SubscriptionId, now: Now) {
+        let at = self.clock.at(now);
+        let subscription = self.view.subscriptions.get(&id);
+        if subscription.is_some_and(|subscription| {
+            at.0 > subscription.used.0 + resolution_ms(subscription.delivery.expires)
+        }) {
+            let soon = self.now + SWEEP_INTERVAL_MIN;
+            self.sweep_at = self.sweep_at.map(|before| before.min(soon));
+        }
+        self.last_used.insert(id, at);
+    }
+
+    /// Proposes to record recent uses and to delete expired subscriptions.
+    pub(super) fn sweep(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        let at = self.clock.at(now);
+        // Another node may know of a use that it has not recorded yet. Only the controller deletes,
+        // and only after a grace period, because no use can be recorded while there is no Raft
+        // leader.
+        let is_controller = self.controller.is_active(&self.view, now);
+        self.expiring_since = is_controller.then(|| self.expiring_since.unwrap_or(at));
+        let grace = if self.view.nodes.len() > 1 { 2 } else { 0 };
+        let view = self.view.clone();
+        // Uses that the metadata have recorded need no further attention.
+        self.last_used
+            .retain(|id, at| view.subscriptions.get(id).is_some_and(|held| *at > held.used));
+        let used_here = self.last_used.keys().filter_map(|id| view.subscriptions.get(id));
+        let idle = view.expired_by(at).filter(|held| !self.last_used.contains_key(&held.id));
+        let (mut used, mut expired) = (Vec::new(), Vec::new());
+        for subscription in used_here.chain(idle) {
+            let Some(lifetime) = subscription.delivery.lifetime() else { continue };
+            let id = &subscription.id;
+            let last_used = self.last_used.get(id).copied().unwrap_or(subscription.used);
+            let part = resolution_ms(lifetime);
+            if last_used.0 + lifetime.as_millis() as u64 + grace * part < at.0 {
+                if self.expiring_since.is_some_and(|since| since.0 + 2 * part <= at.0) {
+                    expired.push((id.clone(), last_used));
+                }
+            } else if last_used.0 > subscription.used.0 + part {
+                used.push(id.clone());
+            }
+        }
+        for part in used.chunks(USES_PER_CHANGE_MAX) {
+            let subscriptions = part.to_vec();
+            effects.push(ControlEffect::Propose(Change::Used { subscriptions, at }));
+        }
+        for (id, since) in expired {
+            effects.extend(
+                self.view.unsubscription(&id, Some(since), None).map(ControlEffect::Propose),
+            );
+        }
+        self.sweep_at = None;
+        self.schedule_sweep();
+    }
+}
+
+/// Returns the resolution at which use is recorded for this lifetime, in milliseconds.
+fn resolution_ms(expires: Duration) -> u64 {
+    (expires / LIFETIME_PARTS).as_millis() as u64
+}

@@ -1,0 +1,160 @@
+//! Heartbeats from each node to every voter, and the cluster time that the responses carry.
+
+use std::time::Duration;
+
+use super::Control;
+use crate::cluster::controller::TICK;
+use crate::cluster::event::{ControlEffect, Halt};
+use crate::cluster::message::{ControlMessage, Heartbeat, HeartbeatResponse, RegistrationStatus};
+use crate::ids::{Boot, DiskId};
+use crate::state_machine::DiskSpace;
+use crate::time::{Now, Time};
+use crate::zoo::{Bug, planted};
+
+/// The interval between a node's heartbeats to every voter.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// The maximum round trip of a heartbeat whose clock readings are still used.
+const RESPONSE_AGE_MAX: Duration = Duration::from_secs(2);
+/// The time for which a node assumes an active controller after one last responded.
+const CONTROLLER_SEEN_AGE_MAX: Duration = Duration::from_secs(3);
+/// The interval between corrections of cluster time.
+const CORRECTION_INTERVAL: Duration = Duration::from_secs(1);
+/// The smallest difference that is corrected, in microseconds. Network latency is about as
+/// uncertain.
+const DIFFERENCE_MIN: u64 = 1_000;
+
+impl Control {
+    /// Returns the disk ids of the voters, sorted.
+    pub(super) fn voters(&self) -> Vec<DiskId> {
+        let voters = self.controller.status().voters.iter();
+        let mut disks: Vec<DiskId> = voters.filter_map(|id| self.view.disk_of(*id)).collect();
+        disks.sort_unstable();
+        disks
+    }
+
+    /// Returns the tick interval, or `None` on a single node with nothing to do.
+    pub(super) fn tick_interval(&self) -> Option<Duration> {
+        let alone = self.view.nodes.len() == 1 && self.voters() == [self.registration.disk];
+        let is_idle = self.creating.is_empty() && !self.controller.is_busy();
+        if alone && self.registered() && is_idle {
+            None
+        } else if self.controller.status().is_leader_ready {
+            Some(TICK)
+        } else {
+            Some(HEARTBEAT_INTERVAL)
+        }
+    }
+
+    /// Sends a heartbeat to every voter if one is due. Heartbeats of an unregistered boot do not
+    /// count for liveness, but the responses supply cluster time.
+    pub(super) fn send_heartbeats(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        let is_known = self.view.nodes.contains_key(&self.registration.disk);
+        if now.since_start < self.heartbeat_at || !is_known || self.shutdown.is_some() {
+            return;
+        }
+        self.heartbeat_at = now.since_start + HEARTBEAT_INTERVAL;
+        let (sent, applied) = (now.since_start.0, self.view.version);
+        let is_full = self.space == DiskSpace::Full;
+        for to in self.voters().into_iter().filter(|voter| *voter != self.registration.disk) {
+            let heartbeat = Heartbeat { sent, wall: now.wall, applied, is_full };
+            let message = ControlMessage::Heartbeat(heartbeat);
+            effects.push(ControlEffect::Send { to, run: None, message });
+        }
+    }
+
+    /// Handles a heartbeat. The response names the registered boot, so that a superseded boot
+    /// halts.
+    pub(super) fn on_heartbeat(
+        &mut self,
+        from: (DiskId, Boot),
+        heartbeat: &Heartbeat,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        if !self.controller.on_heartbeat(from, heartbeat, now) {
+            self.ignored += 1;
+        }
+        let known = match self.view.nodes.get(&from.0) {
+            Some(node) => RegistrationStatus::Run(node.boot),
+            None if self.view.retired.contains_key(&from.0) => RegistrationStatus::Retired,
+            None => RegistrationStatus::Unknown,
+        };
+        let (time, is_controller) =
+            (self.known_time(now), self.controller.is_active(&self.view, now));
+        let (sent, reached) = (heartbeat.sent, self.clocks.reached(now.since_start));
+        let response =
+            HeartbeatResponse { sent, wall: now.wall, time, reached, known, acts: is_controller };
+        let message = ControlMessage::HeartbeatAnswer(response);
+        effects.push(ControlEffect::Send { to: from.0, run: Some(from.1), message });
+    }
+
+    /// Handles a voter's response to a heartbeat.
+    pub(super) fn on_heartbeat_response(
+        &mut self,
+        from: DiskId,
+        response: &HeartbeatResponse,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        let mine = self.registration.boot;
+        match response.known {
+            RegistrationStatus::Run(known) if known > mine => {
+                return self.halt(Halt::Outdated { mine, known }, effects);
+            }
+            RegistrationStatus::Retired => return self.halt(Halt::Retired, effects),
+            RegistrationStatus::Unknown if planted(Bug::UnknownTakenForRetired) => {
+                return self.halt(Halt::Retired, effects);
+            }
+            RegistrationStatus::Run(_) | RegistrationStatus::Unknown => {}
+        }
+        let sent = Time(response.sent);
+        let is_invalid = sent > now.since_start || now.since_start.since(sent) > RESPONSE_AGE_MAX;
+        if is_invalid || !self.voters().contains(&from) {
+            self.ignored += 1;
+            return;
+        }
+        self.clocks.answered(from, (sent, now.since_start), response.wall, response.time);
+        self.clocks.reaches(now.since_start, response.reached);
+        if response.acts {
+            self.controller_seen_at = self.controller_seen_at.max(Some(sent));
+        }
+    }
+
+    /// Returns whether this node is, or has recently heard from, the active controller.
+    pub(super) fn has_controller(&self, now: Now) -> bool {
+        let is_fresh = |at: Time| now.since_start.since(at) <= CONTROLLER_SEEN_AGE_MAX;
+        self.controller.is_active(&self.view, now) || self.controller_seen_at.is_some_and(is_fresh)
+    }
+
+    /// Returns cluster time in microseconds, if this boot knows it.
+    pub(super) fn known_time(&self, now: Now) -> Option<u64> {
+        self.registered().then(|| self.clock.micros_at(now.since_start))
+    }
+
+    /// Slews cluster time towards the voters' clocks. Before this boot starts serving the clock is
+    /// unused, so it is stepped instead.
+    pub(super) fn correct_time(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        let is_used = self.registered();
+        // The time in the registration response is authoritative.
+        let is_set_by_join = !is_used && self.joining.has_time();
+        if is_set_by_join || is_used && now.since_start < self.correct_at {
+            return;
+        }
+        let local = self.clock.micros_at(now.since_start);
+        let voters = self.voters();
+        let target = match is_used {
+            true => self.clocks.target(now, self.registration.disk, &voters, local),
+            false => self.clocks.beginning(now, self.registration.disk, &voters),
+        };
+        let Some(target) = target.filter(|target| target.abs_diff(local) >= DIFFERENCE_MIN) else {
+            return;
+        };
+        self.correct_at = now.since_start + CORRECTION_INTERVAL;
+        if is_used {
+            self.clock.slew(now.since_start, target);
+        } else {
+            self.clock.set(now.since_start, target);
+        }
+        effects.push(ControlEffect::Tell(self.clock));
+    }
+}

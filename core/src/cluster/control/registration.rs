@@ -1,0 +1,345 @@
+//! Registration of this boot: by bootstrapping the cluster, as the Raft leader, or through another
+//! node. Also halts a boot that was superseded or retired.
+
+use std::time::Duration;
+
+use super::Control;
+use super::admin::propose_default_topic;
+use crate::cluster::controller::{
+    JoinOutcome, JoinRequester, is_registered, outcome_if_registered,
+};
+use crate::cluster::event::{ControlEffect, Halt};
+use crate::cluster::liveness::Liveness;
+use crate::cluster::message::{ControlMessage, JoinError, JoinResponse, Joined};
+use crate::cluster::metadata::{Change, NODES_MAX, Registration};
+use crate::ids::{Boot, ClusterId, DiskId};
+use crate::time::{Now, Time};
+
+/// The interval between registration attempts.
+pub const JOIN_INTERVAL: Duration = Duration::from_millis(500);
+/// The time for which a node retries after being rejected because a conflicting node appears to be
+/// alive. The session of a killed process lasts 1.5 s.
+pub const REFUSAL_PATIENCE: Duration = Duration::from_secs(3);
+/// The time to wait for all voters' clocks before starting with those of a majority.
+const CLOCKS_WAIT: Duration = Duration::from_secs(2);
+/// The delay before retrying an accepted registration that does not appear in the metadata.
+const JOINED_WAIT: Duration = Duration::from_secs(5);
+
+/// The progress of this boot's registration.
+#[derive(Debug, Default)]
+pub(super) struct PendingRegistration {
+    /// The time of the next attempt.
+    attempt_at: Time,
+    /// The number of attempts so far, which selects the next node to contact.
+    attempts: usize,
+    /// The time of the first transient rejection.
+    rejected_since: Option<Time>,
+    /// The time at which the wait for cluster time began.
+    time_wait_since: Option<Time>,
+    /// Whether cluster time is known.
+    has_time: bool,
+    /// Whether this boot has started serving.
+    serving: bool,
+    /// Whether the driver was notified of the registration.
+    joined: bool,
+}
+
+impl PendingRegistration {
+    pub(super) fn has_time(&self) -> bool {
+        self.has_time
+    }
+}
+
+impl Control {
+    /// Returns whether this boot is registered and knows cluster time. Until then it serves no
+    /// requests, and publishes no view that would activate the shards.
+    pub(super) fn registered(&self) -> bool {
+        self.joining.serving && is_registered(&self.view, &self.registration)
+    }
+
+    /// Starts serving once the metadata shows this boot as registered and cluster time is known.
+    /// Returns whether this call started it.
+    pub(super) fn try_start(&mut self, now: Now, effects: &mut Vec<ControlEffect>) -> bool {
+        if self.joining.serving || !is_registered(&self.view, &self.registration) {
+            return false;
+        }
+        if !self.joining.has_time {
+            self.correct_time(now, effects);
+            self.joining.has_time = self.knows_time(now);
+        }
+        self.joining.serving = self.joining.has_time;
+        if self.joining.serving {
+            self.start_serving(now, effects);
+        }
+        self.joining.serving
+    }
+
+    /// Attempts to register if an attempt is due.
+    pub(super) fn try_register(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        if self.registered() || now.since_start < self.joining.attempt_at {
+            return;
+        }
+        if self.controller.is_active(&self.view, now) {
+            self.register_as_leader(now, effects);
+        } else {
+            self.send_join_request(now, effects);
+        }
+    }
+
+    fn register_as_leader(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        if !self.knows_time(now) {
+            return;
+        }
+        self.joining.attempt_at = now.since_start + JOIN_INTERVAL;
+        let Some(cluster) = self.view.cluster else {
+            if let Some(cluster) = self.bootstrap_cluster {
+                effects.push(ControlEffect::Decide(Change::Found { cluster }));
+                effects.push(ControlEffect::Decide(Change::Register(self.registration.clone())));
+            }
+            return;
+        };
+        let time = self.known_time(now);
+        let (view, registration) = (self.view.clone(), self.registration.clone());
+        let at = (&*view, now, time);
+        let outcome =
+            self.controller.join(&registration, Some(cluster), JoinRequester::Me, at, effects);
+        if let Some(outcome) = outcome {
+            self.on_join_outcome(outcome, now, effects);
+        }
+    }
+
+    /// Returns whether cluster time can be determined: a voter has reported it, all voters have
+    /// reported their clocks, or a majority has and `CLOCKS_WAIT` has passed.
+    fn knows_time(&mut self, now: Now) -> bool {
+        let since = *self.joining.time_wait_since.get_or_insert(now.since_start);
+        let has_waited = now.since_start.since(since) >= CLOCKS_WAIT;
+        let (me, voters) = (self.registration.disk, self.voters());
+        let is_known = !self.controller.status().voters.is_empty();
+        self.clocks.told(now.since_start).is_some()
+            || is_known && self.clocks.suffice(me, &voters)
+            || has_waited && self.clocks.beginning(now, me, &voters).is_some()
+    }
+
+    /// Sends a join request to the leader or to one of the other nodes in rotation.
+    fn send_join_request(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        let me = self.registration.disk;
+        let leader = self.controller.status().leader.and_then(|id| self.view.disk_of(id));
+        let known = self.view.nodes.keys().copied();
+        let live = self.liveness.0.iter().filter(|(_, liveness)| **liveness != Liveness::Failed);
+        let mut others: Vec<DiskId> = known.chain(live.map(|(disk, _)| *disk)).collect();
+        others.retain(|other| *other != me);
+        others.sort_unstable();
+        others.dedup();
+        others.truncate(NODES_MAX);
+        let attempt = self.joining.attempts;
+        self.joining.attempts += 1;
+        // Every second attempt bypasses the known leader, which may be down.
+        let leader = leader.filter(|leader| *leader != me && attempt.is_multiple_of(2));
+        let first = me.0 as usize % others.len().max(1);
+        let other = others.get((first + attempt) % others.len().max(1)).copied();
+        if let Some(to) = leader.or(other) {
+            let (registration, cluster, via) = (self.registration.clone(), self.view.cluster, None);
+            effects.push(ControlEffect::Send {
+                to,
+                run: None,
+                message: ControlMessage::Join { said: registration, cluster, via },
+            });
+            self.joining.attempt_at = now.since_start + JOIN_INTERVAL;
+        }
+    }
+
+    /// Handles another node's join request: decides it here or forwards it to the leader.
+    pub(super) fn on_join_request(
+        &mut self,
+        from: (DiskId, Boot),
+        registration: Registration,
+        (cluster, via): (Option<ClusterId>, Option<DiskId>),
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        let (time, view) = (self.known_time(now), self.view.clone());
+        let requester = JoinRequester::Other(from.0, from.1);
+        if let Some(outcome) = outcome_if_registered(&view, &registration, time) {
+            return self.respond_to_join(
+                requester,
+                (registration.disk, registration.boot),
+                outcome,
+                now,
+                effects,
+            );
+        }
+        let mine = &self.registration;
+        if registration.disk == mine.disk
+            && (registration.boot, registration.run) != (mine.boot, mine.run)
+        {
+            // The request uses this node's disk id, and this process is evidently still running.
+            let copied = JoinOutcome::Refused(JoinError::Copied(mine.address));
+            return self.respond_to_join(
+                requester,
+                (registration.disk, registration.boot),
+                copied,
+                now,
+                effects,
+            );
+        }
+        if self.controller.is_active(&self.view, now) {
+            let at = (&*view, now, time);
+            if let Some(outcome) =
+                self.controller.join(&registration, cluster, requester, at, effects)
+            {
+                self.respond_to_join(
+                    requester,
+                    (registration.disk, registration.boot),
+                    outcome,
+                    now,
+                    effects,
+                );
+            }
+            return;
+        }
+        let leader = self.controller.status().leader.and_then(|id| self.view.disk_of(id));
+        let message =
+            match leader.filter(|leader| *leader != self.registration.disk && via.is_none()) {
+                Some(to) => {
+                    let via = Some(self.registration.disk);
+                    let message = ControlMessage::Join { said: registration, cluster, via };
+                    return effects.push(ControlEffect::Send { to, run: None, message });
+                }
+                None => ControlMessage::JoinAnswer {
+                    disk: registration.disk,
+                    boot: registration.boot,
+                    answer: JoinResponse::Elsewhere,
+                },
+            };
+        effects.push(ControlEffect::Send { to: from.0, run: Some(from.1), message });
+    }
+
+    /// Responds to the pending join requests that the latest view has decided.
+    pub(super) fn complete_joins(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        let time = self.known_time(now);
+        for (disk, boot, requester, outcome) in self.controller.take_decided_joins(&self.view, time)
+        {
+            self.respond_to_join(requester, (disk, boot), outcome, now, effects);
+        }
+    }
+
+    fn respond_to_join(
+        &mut self,
+        requester: JoinRequester,
+        (disk, boot): (DiskId, Boot),
+        outcome: JoinOutcome,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        let (to, run) = match requester {
+            JoinRequester::Me => return self.on_join_outcome(outcome, now, effects),
+            JoinRequester::Other(to, run) => (to, Some(run)),
+        };
+        let response = match outcome {
+            JoinOutcome::Joined(joined) => JoinResponse::Joined(joined),
+            JoinOutcome::Refused(error) => JoinResponse::Refused(error),
+            JoinOutcome::Retry => JoinResponse::Elsewhere,
+        };
+        let message = ControlMessage::JoinAnswer { disk, boot, answer: response };
+        effects.push(ControlEffect::Send { to, run, message });
+    }
+
+    /// Handles a join response for this node, or relays it to the node whose request was forwarded.
+    pub(super) fn on_join_response(
+        &mut self,
+        (disk, boot): (DiskId, Boot),
+        response: JoinResponse,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        if disk != self.registration.disk {
+            let message = ControlMessage::JoinAnswer { disk, boot, answer: response };
+            let run = Some(boot);
+            return effects.push(ControlEffect::Send { to: disk, run, message });
+        }
+        if boot != self.registration.boot || self.registered() && self.joining.joined {
+            return;
+        }
+        match response {
+            JoinResponse::Joined(joined) => {
+                self.on_join_outcome(JoinOutcome::Joined(joined), now, effects)
+            }
+            JoinResponse::Refused(reason) => {
+                self.on_join_outcome(JoinOutcome::Refused(reason), now, effects)
+            }
+            JoinResponse::Elsewhere => {}
+        }
+    }
+
+    fn on_join_outcome(
+        &mut self,
+        outcome: JoinOutcome,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) {
+        match outcome {
+            JoinOutcome::Joined(joined) => self.on_joined(joined, now, effects),
+            JoinOutcome::Refused(error) => self.on_join_rejected(error, now, effects),
+            JoinOutcome::Retry => {}
+        }
+    }
+
+    fn on_joined(&mut self, joined: Joined, now: Now, effects: &mut Vec<ControlEffect>) {
+        // A disk id gets one Raft id for life. A different one means that the cluster has lost
+        // changes which this node considers committed.
+        let known = self.view.nodes.get(&self.registration.disk);
+        if known.is_some_and(|known| known.id != joined.node) {
+            return self.halt(Halt::Forgotten, effects);
+        }
+        self.joining.rejected_since = None;
+        self.joining.attempt_at = now.since_start + JOINED_WAIT;
+        if let Some(time) = joined.time.filter(|_| !self.joining.serving) {
+            self.clock.set(now.since_start, time);
+            effects.push(ControlEffect::Tell(self.clock));
+            self.joining.has_time = true;
+            self.start_if_time_known(now, effects);
+        }
+        if !self.joining.joined {
+            self.joining.joined = true;
+            effects.push(ControlEffect::Joined(joined));
+        }
+    }
+
+    fn on_join_rejected(&mut self, reason: JoinError, now: Now, effects: &mut Vec<ControlEffect>) {
+        let since = *self.joining.rejected_since.get_or_insert(now.since_start);
+        if !reason.may_pass() || now.since_start.since(since) >= REFUSAL_PATIENCE {
+            self.halt(Halt::Refused(reason), effects);
+        }
+    }
+
+    /// Notifies the driver of the registration, whether or not a join response has arrived, and
+    /// proposes the topics that were requested earlier.
+    fn start_serving(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        let time = self.known_time(now);
+        if let Some(outcome) = outcome_if_registered(&self.view.clone(), &self.registration, time) {
+            self.on_join_outcome(outcome, now, effects);
+        }
+        effects.extend(self.creating.keys().cloned().map(propose_default_topic));
+    }
+
+    /// Halts if the metadata shows that this node was retired or this boot was superseded.
+    pub(super) fn halt_if_superseded(&mut self, effects: &mut Vec<ControlEffect>) {
+        let Registration { disk, boot, run, .. } = self.registration;
+        if self.view.retired.contains_key(&disk) {
+            return self.halt(Halt::Retired, effects);
+        }
+        let known = self.view.nodes.get(&disk).map(|node| (node.boot, node.run));
+        if let Some((known, their_run)) = known
+            && (known > boot || known == boot && their_run != run)
+        {
+            self.halt(Halt::Outdated { mine: boot, known }, effects);
+        }
+    }
+
+    pub(super) fn halt(&mut self, reason: Halt, effects: &mut Vec<ControlEffect>) {
+        if !self.failed {
+            self.failed = true;
+            effects.push(ControlEffect::Halt(reason));
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! The failover decision for one partition: its leader, ISR removals and replica assignment.
+
+use std::collections::BTreeSet;
+
+use super::{ReplicaEnds, is_due_for_replacement};
+use crate::cluster::metadata::{
+    IsrMember, IsrState, Partition, PartitionChange, REPLICAS_MAX, View,
+};
+use crate::cluster::placement::Candidates;
+use crate::ids::{DiskId, PartitionId};
+use crate::time::WallTime;
+use crate::zoo::{Bug, planted};
+
+/// Requests for a partition beyond what its state requires.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Preference {
+    /// The leader, if it reported a slow ISR member that cannot be removed. Another replica should
+    /// try to lead.
+    pub(super) slow_reporter: Option<DiskId>,
+    /// The preferred leader, although the current one could continue.
+    pub(super) leader: Option<DiskId>,
+    /// The node for a new replica, which will replace the one on the most loaded node.
+    pub(super) new_replica: Option<DiskId>,
+}
+
+/// The inputs of the decision: the metadata with failed nodes marked down, and the ISR members that
+/// have lost acknowledged entries.
+pub(super) struct Elector<'a> {
+    pub(super) view: &'a View,
+    pub(super) corrupt: &'a BTreeSet<(PartitionId, DiskId)>,
+}
+
+impl Elector<'_> {
+    /// Returns whether a node is up and not being decommissioned.
+    pub(super) fn is_staying(&self, disk: DiskId) -> bool {
+        self.view.nodes.get(&disk).is_some_and(|node| node.takes_partitions())
+    }
+
+    fn is_complete(&self, partition: &Partition, member: &IsrMember) -> bool {
+        member.is_electable() && !self.corrupt.contains(&(partition.id, member.disk))
+    }
+
+    /// Returns whether a node is a live ISR member with every acknowledged entry.
+    pub(super) fn is_in_sync(&self, partition: &Partition, disk: DiskId) -> bool {
+        let member = partition.member(disk);
+        member.is_some_and(|one| self.view.is_live(&one) && self.is_complete(partition, &one))
+    }
+
+    /// Returns whether the partition has a leader that can continue.
+    pub(super) fn has_leader(&self, partition: &Partition) -> bool {
+        partition.led_by().is_some_and(|leader| self.is_in_sync(partition, leader))
+    }
+
+    /// Returns whether a node is a live ISR member that is still backfilling, according to the
+    /// metadata.
+    fn is_backfilling(&self, partition: &Partition, disk: DiskId) -> bool {
+        let member = partition.member(disk);
+        member.is_some_and(|one| one.standing == IsrState::Tail && self.view.is_live(&one))
+    }
+
+    /// Returns the candidates for leadership, whose log ends are requested. Normally these are the
+    /// live, complete ISR members. In an unclean election they are all live replicas. If no
+    /// complete member is live, they are the backfilling members, which may have finished by now.
+    pub(super) fn candidates(&self, partition: &Partition) -> impl Iterator<Item = DiskId> {
+        let is_unclean = self.view.is_forsaken(partition);
+        let has_complete = self.has_complete_replica(partition);
+        partition.replicas.iter().copied().filter(move |disk| match (is_unclean, has_complete) {
+            (true, _) => self.view.is_up(*disk),
+            (false, true) => self.is_in_sync(partition, *disk),
+            (false, false) => self.is_backfilling(partition, *disk),
+        })
+    }
+
+    /// Returns whether any live ISR member has every acknowledged entry.
+    fn has_complete_replica(&self, partition: &Partition) -> bool {
+        partition.members().any(|disk| self.is_in_sync(partition, disk))
+    }
+
+    /// Chooses the leader in an unclean election: the replica with the greatest intact log, if its
+    /// node is up. Every ISR member that is not retired must have responded. One member that has
+    /// synced all committed entries must have an intact log, so that any greater log has those
+    /// entries too.
+    fn unclean_leader(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
+        let mut registered = partition.members().filter(|disk| self.view.nodes.contains_key(disk));
+        let is_intact = |one: &IsrMember| ends.get(&one.disk).is_some_and(|end| !end.damaged);
+        let mut holders = partition.in_sync.iter().filter(|one| one.holds_committed());
+        if !registered.all(|disk| ends.contains_key(&disk)) || !holders.any(is_intact) {
+            return None;
+        }
+        let intact = ends.iter().filter(|(_, end)| !end.damaged);
+        let greatest = intact
+            .max_by_key(|(disk, end)| (end.epoch, end.last, std::cmp::Reverse(**disk)))
+            .map(|(disk, _)| *disk);
+        greatest.filter(|disk| partition.replicas.contains(disk) && self.view.is_up(*disk))
+    }
+
+    /// Returns whether a partition must be checked again later, even if nothing can be done for it
+    /// now.
+    pub(super) fn is_unhealthy(&self, partition: &Partition) -> bool {
+        let wanted = self.view.replicas_wanted(&partition.config);
+        let staying = partition.replicas.iter().filter(|disk| self.is_staying(**disk)).count();
+        let is_in_sync = |disk: &DiskId| self.is_in_sync(partition, *disk);
+        !self.has_leader(partition)
+            || staying != wanted
+            || partition.replicas.len() != wanted
+            || !partition.replicas.iter().all(is_in_sync)
+    }
+
+    /// Returns the partition's placement key.
+    pub(super) fn key(partition: &Partition) -> u64 {
+        crate::cluster::topic::key(&partition.topic, partition.number).slot()
+    }
+
+    /// Returns the replicas that the partition should end up with, chosen from those on nodes that
+    /// are up and staying.
+    pub(super) fn replicas_to_keep(
+        &self,
+        partition: &Partition,
+        candidates: &Candidates,
+    ) -> Vec<DiskId> {
+        let wanted = self.view.replicas_wanted(&partition.config);
+        let staying = partition.replicas.iter().copied().filter(|disk| self.is_staying(*disk));
+        let mut kept: Vec<DiskId> = staying.collect();
+        if kept.len() > wanted {
+            // Ties favour the leader, and then in-sync replicas.
+            let leads = |disk: &DiskId| Some(*disk) == partition.led_by();
+            kept.sort_by_key(|disk| (!leads(disk), !self.is_in_sync(partition, *disk)));
+        }
+        // Drop replicas on full disks first, which frees space there.
+        let full = |kept: &[DiskId]| kept.iter().rposition(|disk| self.view.is_full(*disk));
+        while kept.len() > wanted
+            && let Some(at) = full(&kept).or_else(|| candidates.surplus(&kept))
+        {
+            kept.remove(at);
+        }
+        kept
+    }
+
+    /// Returns whether `kept` meets the replication factor and is fully in sync, so that no other
+    /// replica is needed.
+    fn suffices(&self, partition: &Partition, kept: &[DiskId]) -> bool {
+        kept.len() >= self.view.replicas_wanted(&partition.config)
+            && kept.iter().all(|disk| self.is_in_sync(partition, *disk))
+    }
+
+    /// Returns whether the partition needs a new leader.
+    pub(super) fn must_elect(&self, partition: &Partition, preference: &Preference) -> bool {
+        !self.has_leader(partition) || preference.slow_reporter.is_some()
+    }
+
+    /// Returns whether a new leader is needed or preferred.
+    pub(super) fn should_elect(
+        &self,
+        partition: &Partition,
+        preference: &Preference,
+        kept: &[DiskId],
+    ) -> bool {
+        let steps_down = || !kept.contains(&partition.leader) && self.suffices(partition, kept);
+        self.must_elect(partition, preference) || preference.leader.is_some() || steps_down()
+    }
+
+    /// Returns whether an ISR member or a replica should be removed under the current leader.
+    pub(super) fn should_shrink(&self, partition: &Partition, kept: &[DiskId]) -> bool {
+        let drops = || partition.replicas.iter().any(|disk| !kept.contains(disk));
+        self.has_leader(partition)
+            && (self.suffices(partition, kept) && kept.contains(&partition.leader) && drops()
+                || !self.isr_removals(partition, partition.leader).0.is_empty())
+    }
+
+    /// Decides the partition's change, given the replicas to keep. Returns `None` if nothing needs
+    /// to change.
+    pub(super) fn decide(
+        &self,
+        partition: &Partition,
+        preference: &Preference,
+        kept: &[DiskId],
+        ends: &ReplicaEnds,
+        time: WallTime,
+        candidates: &mut Candidates,
+    ) -> Option<PartitionChange> {
+        let Partition { id, epoch, version, .. } = *partition;
+        let leader = if self.must_elect(partition, preference) {
+            self.best_candidate(partition, preference.slow_reporter, ends)
+        } else if self.should_elect(partition, preference, kept) {
+            self.successor(partition, preference, kept, ends)
+        } else {
+            None
+        };
+        let leads = leader.unwrap_or(partition.leader);
+        let filled =
+            leader.filter(|disk| self.is_backfilling(partition, *disk)).into_iter().collect();
+        let (mut removed, lost) = self.isr_removals(partition, leads);
+        let mut dropped = Vec::new();
+        if !ends.contains_key(&leads) {
+            // The leader did not respond and may be down too. A removed member could be the last
+            // complete replica.
+            removed.clear();
+        } else if self.suffices(partition, kept) && kept.contains(&leads) {
+            // The outgoing leader keeps its replica for now. It responds to its in-flight requests
+            // once it learns their outcome from the new leader.
+            let steps_down = leader.map(|_| partition.leader).filter(|disk| self.view.is_up(*disk));
+            let is_dropped = |disk: &&DiskId| {
+                !kept.contains(disk) && !lost.contains(disk) && Some(**disk) != steps_down
+            };
+            dropped.extend(partition.replicas.iter().filter(is_dropped));
+            dropped.iter().for_each(|disk| candidates.give_up(*disk));
+            let is_in_sync = |disk: &&DiskId| partition.member(**disk).is_some();
+            removed.extend(dropped.iter().filter(is_in_sync));
+            removed.sort_unstable();
+            removed.dedup();
+        }
+        // A new replica needs a leader to copy from.
+        let mut placed = Vec::new();
+        if leader.is_some() || !self.view.is_leaderless(partition) {
+            let free_slots = REPLICAS_MAX - (partition.replicas.len() - dropped.len());
+            // If no node accepts partitions, do not fall back on nodes that are leaving.
+            let any_staying = candidates.nodes().iter().any(|node| self.is_staying(node.disk));
+            let missing =
+                if any_staying { self.missing_replicas(partition, &removed, time) } else { 0 };
+            let count = missing.min(free_slots);
+            placed = candidates.choose_beside(Self::key(partition), &partition.replicas, count);
+            let fits = |to: &DiskId| {
+                free_slots > 0
+                    && count == 0
+                    && !partition.replicas.contains(to)
+                    && self.is_staying(*to)
+            };
+            if let Some(to) = preference.new_replica.filter(fits) {
+                candidates.take(to);
+                placed.push(to);
+            }
+        }
+        let change = PartitionChange {
+            partition: id,
+            epoch,
+            version,
+            leader,
+            filled,
+            removed,
+            lost,
+            placed,
+            dropped,
+        };
+        let live = |member: &IsrMember| self.view.is_live(member);
+        let freezes = !partition.frozen && !partition.in_sync.iter().all(live);
+        let has_changes = change.leader.is_some()
+            || [&change.removed, &change.lost, &change.placed, &change.dropped]
+                .iter()
+                .any(|part| !part.is_empty());
+        (has_changes || freezes).then_some(change)
+    }
+
+    /// Returns the candidate with the greatest log. Candidates that did not respond rank below
+    /// those that did, and the leader that reported a slow member is never chosen.
+    fn best_candidate(
+        &self,
+        partition: &Partition,
+        slow_reporter: Option<DiskId>,
+        ends: &ReplicaEnds,
+    ) -> Option<DiskId> {
+        if self.view.is_forsaken(partition) {
+            return self.unclean_leader(partition, ends);
+        }
+        // A backfilling replica may lead once it reports that it is complete.
+        let is_intact = |disk: &DiskId| ends.get(disk).is_some_and(|end| !end.damaged);
+        let is_eligible = |disk: &DiskId| !self.is_backfilling(partition, *disk) || is_intact(disk);
+        let best = self.candidates(partition).filter(is_eligible).max_by_key(|disk| {
+            let end = ends.get(disk).map(|end| (end.epoch, end.last));
+            (Some(*disk) != slow_reporter, end, std::cmp::Reverse(*disk))
+        });
+        best.filter(|best| Some(*best) != slow_reporter)
+    }
+
+    /// Chooses the successor of a healthy leader from the candidates that reported their log end.
+    fn successor(
+        &self,
+        partition: &Partition,
+        preference: &Preference,
+        kept: &[DiskId],
+        ends: &ReplicaEnds,
+    ) -> Option<DiskId> {
+        let fits = |disk: &DiskId| match preference.leader {
+            Some(wanted) => *disk == wanted,
+            None => kept.contains(disk),
+        };
+        let others = self.candidates(partition).filter(|disk| *disk != partition.leader);
+        let responded = others.filter(fits).filter_map(|disk| Some((ends.get(&disk)?, disk)));
+        let best =
+            responded.max_by_key(|(end, disk)| (end.epoch, end.last, std::cmp::Reverse(*disk)));
+        best.map(|(_, disk)| disk)
+    }
+
+    /// Returns the members to remove from the ISR, and those to mark as lost because they cannot be
+    /// removed.
+    fn isr_removals(&self, partition: &Partition, leader: DiskId) -> (Vec<DiskId>, Vec<DiskId>) {
+        let is_corrupt = |one: &IsrMember| {
+            one.holds_committed() && self.corrupt.contains(&(partition.id, one.disk))
+        };
+        let is_dead = |one: &IsrMember| !self.view.is_live(one);
+        let members = |which: &dyn Fn(&IsrMember) -> bool| {
+            let members = partition.in_sync.iter().filter(|one| which(one) && one.disk != leader);
+            members.map(|one| one.disk).collect::<Vec<DiskId>>()
+        };
+        let can_remove = |removed: &[DiskId]| {
+            let left = partition.in_sync.iter().filter(|one| !removed.contains(&one.disk));
+            let left: Vec<IsrMember> = left.copied().collect();
+            self.view.is_enough(&left, partition.min_in_sync)
+        };
+        let corrupt = members(&is_corrupt);
+        let all = members(&|one| is_corrupt(one) || is_dead(one));
+        let corrupt_leader =
+            partition.member(leader).filter(|one| is_corrupt(one)).map(|one| one.disk);
+        // A corrupt leader without an alternative keeps leading: no replica has more, and its
+        // intact entries stay readable.
+        let has_alternative =
+            self.view.is_forsaken(partition) || self.has_complete_replica(partition);
+        let corrupt_leader: Vec<DiskId> =
+            corrupt_leader.filter(|_| has_alternative).into_iter().collect();
+        if corrupt_leader.is_empty() && can_remove(&all) {
+            (all, Vec::new())
+        } else if corrupt_leader.is_empty() && can_remove(&corrupt) {
+            (corrupt, Vec::new())
+        } else {
+            (Vec::new(), corrupt.into_iter().chain(corrupt_leader).collect())
+        }
+    }
+
+    /// Returns the number of replicas to add. If the partition cannot commit, all missing replicas
+    /// count. Otherwise a node that is down gets time to return, but a leaving node is replaced at
+    /// once.
+    fn missing_replicas(&self, partition: &Partition, removed: &[DiskId], time: WallTime) -> usize {
+        let wanted = self.view.replicas_wanted(&partition.config);
+        let staying = partition.replicas.iter().filter(|disk| self.is_staying(**disk)).count();
+        let mut left = partition.in_sync.iter().filter(|one| !removed.contains(&one.disk));
+        let freezes = left.any(|one| !self.view.is_live(one));
+        let gone = |disk: &DiskId| match self.view.nodes.get(disk) {
+            Some(node) => {
+                let is_gone = |since| freezes || is_due_for_replacement(since, time);
+                node.leaving.is_some() || node.down.is_some_and(is_gone)
+            }
+            None => true,
+        };
+        let gone = partition.replicas.iter().filter(|disk| gone(disk)).count();
+        let gone = if planted(Bug::LostCopiesStayLost) { 0 } else { gone };
+        let unassigned = wanted.saturating_sub(partition.replicas.len());
+        wanted.saturating_sub(staying).min(gone + unassigned)
+    }
+}

@@ -1,0 +1,204 @@
+//! The admission queue: each queued publish completes once and in order, as stored, rejected or
+//! unknown. Also checks that no subscription starves behind another.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use sprawl_core::broker::ShardOptions;
+use sprawl_core::broker::event::ShardInput;
+use sprawl_core::broker::log::{PublishOptions, PublishRequest};
+use sprawl_core::broker::request::{Request, Response, Routed};
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::*;
+use sprawl_core::state_machine::DiskSpace;
+
+use crate::harness::{Disk, Node, draft, published, topic};
+
+/// The longest time that a publish waits in the admission queue.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Starts a node with a write in flight, so that new publishes are queued. Each sync admits the
+/// next one.
+fn busy_node(waiting_bytes: usize) -> (Node, RequestId) {
+    let options = ShardOptions { in_flight_bytes: 1, waiting_bytes, ..ShardOptions::default() };
+    let mut node = Node::start_with(Disk::default(), options);
+    node.publish("first");
+    node.sync();
+    let in_flight = node.publish("under way");
+    (node, in_flight)
+}
+
+fn submission(id: &str, source: u64) -> PublishRequest {
+    let mut draft = draft(id);
+    draft.envelope.key = Some("key".to_owned());
+    PublishRequest {
+        source: Source(source),
+        topic: topic(),
+        draft,
+        terms: PublishOptions::default(),
+    }
+}
+
+fn send(node: &mut Node, id: &str, source: u64) -> RequestId {
+    node.request(Request::Publish(submission(id, source)))
+}
+
+fn queued_bytes(node: &Node) -> u64 {
+    node.shards.iter().map(|shard| shard.status().admission.waiting_bytes).sum()
+}
+
+#[test]
+fn single_and_batched_publishes_of_a_client_keep_their_order() {
+    let (mut node, _) = busy_node(1 << 20);
+    for round in 0..5 {
+        send(&mut node, &format!("{round}-a"), 1);
+        let batch = ["b", "c"].map(|letter| submission(&format!("{round}-{letter}"), 1));
+        node.request(Request::PublishBatch(batch.into(), Routed::default()));
+        send(&mut node, &format!("{round}-d"), 1);
+        node.sync_one();
+    }
+    assert!(queued_bytes(&node) > 0);
+    node.sync();
+    let stored: Vec<String> = node.read_all().split_off(2);
+    assert_eq!(stored.len(), 20);
+    assert!(stored.is_sorted(), "{stored:?}");
+    assert_eq!(queued_bytes(&node), 0);
+}
+
+#[test]
+fn duplicate_of_queued_publish_is_deduplicated() {
+    let (mut node, _) = busy_node(1 << 20);
+    let (one, again) = (send(&mut node, "a", 1), send(&mut node, "a", 1));
+    let other_client = send(&mut node, "a", 2);
+    node.sync();
+    assert_eq!(published(node.responses.get(&one)), Some((2, false)));
+    assert_eq!(published(node.responses.get(&again)), Some((2, true)));
+    assert_eq!(published(node.responses.get(&other_client)), Some((2, true)));
+}
+
+#[test]
+fn duplicate_of_timed_out_publish_is_stored() {
+    let (mut node, _) = busy_node(1 << 20);
+    let one = send(&mut node, "a", 1);
+    node.advance(Duration::from_secs(3));
+    let again = send(&mut node, "a", 1);
+    node.advance(QUEUE_TIMEOUT - Duration::from_secs(3));
+    let response = node.responses.get(&one);
+    assert!(matches!(response, Some(Response::Refused(Refused::Busy { .. }))), "{response:?}");
+    assert!(!node.responses.contains_key(&again));
+    node.sync();
+    assert_eq!(published(node.responses.get(&again)), Some((2, false)));
+}
+
+#[test]
+fn queued_publishes_are_rejected_when_topic_is_deleted() {
+    let (mut node, in_flight) = busy_node(1 << 20);
+    let (next, alone) = (send(&mut node, "a", 1), send(&mut node, "b", 1));
+    let batch = node.request(Request::PublishBatch(
+        vec![submission("c", 1), submission("d", 1)],
+        Routed::default(),
+    ));
+    node.request_control(ControlRequest::DeleteTopic { name: topic() });
+    node.sync();
+    assert_eq!(published(node.responses.get(&in_flight)), Some((1, false)));
+    let response = &node.responses[&next];
+    assert!(matches!(response, Response::Unknown), "the write was in flight: {response:?}");
+    let refused = |response: &Response| matches!(response, Response::Refused(Refused::NotReady));
+    assert!(refused(&node.responses[&alone]), "{:?}", node.responses[&alone]);
+    match &node.responses[&batch] {
+        Response::Batch(outcomes) => assert!(outcomes.iter().all(refused), "{outcomes:?}"),
+        other => panic!("unexpected batch response: {other:?}"),
+    }
+    assert_eq!(queued_bytes(&node), 0);
+    assert_eq!(node.read_all(), [""; 0]);
+}
+
+#[test]
+fn full_disk_rejects_queued_publishes_and_confirms_duplicates() {
+    let (mut node, in_flight) = busy_node(1 << 20);
+    let (new, duplicate) = (send(&mut node, "a", 1), node.publish("first"));
+    for shard in 0..crate::harness::SHARDS {
+        node.shard(ShardId(shard), ShardInput::DiskSpace(DiskSpace::Full));
+    }
+    let immediate = send(&mut node, "b", 1);
+    let full = |node: &Node, id| {
+        matches!(node.responses.get(&id), Some(Response::Refused(Refused::DiskFull)))
+    };
+    assert!(full(&node, immediate), "a full disk rejects without queueing");
+    node.sync();
+    assert_eq!(published(node.responses.get(&in_flight)), Some((1, false)));
+    assert!(full(&node, new), "{:?}", node.responses.get(&new));
+    assert_eq!(published(node.responses.get(&duplicate)), Some((0, true)));
+    assert_eq!(queued_bytes(&node), 0);
+}
+
+#[test]
+fn oversized_publish_is_accepted_when_queue_is_empty() {
+    let (mut node, _) = busy_node(2_000);
+    let large = |id: &str| {
+        let mut submission = submission(id, 1);
+        submission.draft.payload = vec![b'x'; 100_000].into();
+        Request::Publish(submission)
+    };
+    let one = node.request(large("a"));
+    assert!(queued_bytes(&node) > 100_000);
+    let (second, other) = (node.request(large("b")), send(&mut node, "c", 2));
+    for id in [second, other] {
+        assert!(matches!(node.responses[&id], Response::Refused(_)), "{:?}", node.responses[&id]);
+    }
+    node.sync();
+    assert_eq!(published(node.responses.get(&one)), Some((2, false)));
+}
+
+#[test]
+fn crash_drops_queued_publishes_without_a_response() {
+    let (mut node, _) = busy_node(1 << 20);
+    let queued = send(&mut node, "a", 1);
+    node.shard(ShardId(0), ShardInput::DiskFailed);
+    node.shard(ShardId(1), ShardInput::DiskFailed);
+    node.advance(2 * QUEUE_TIMEOUT);
+    assert!(!node.responses.contains_key(&queued));
+    let mut node = node.crash();
+    assert_eq!(node.read_all(), ["first"]);
+    let again = send(&mut node, "a", 1);
+    node.sync();
+    assert_eq!(published(node.responses.get(&again)), Some((1, false)));
+}
+
+#[test]
+fn alternating_subscriptions_both_receive_every_topic() {
+    let mut node = Node::start(Disk::default());
+    let topics: Vec<TopicName> =
+        (0..4).map(|at| format!("t.{at}").parse().expect("valid name")).collect();
+    for (topic, at) in topics.iter().cycle().zip(0..80) {
+        let (draft, terms) = (draft(&format!("m-{at}")), PublishOptions::default());
+        let (source, topic) = (Source(1), topic.clone());
+        node.request(Request::Publish(PublishRequest { source, topic, draft, terms }));
+    }
+    node.sync();
+    let subscriptions = ["a", "b"].map(|id| id.parse::<SubscriptionId>().expect("valid name"));
+    for id in &subscriptions {
+        let (id, topics) = (id.clone(), topics.iter().cloned().map(Into::into).collect());
+        let (from, delivery) = (StartFrom::Earliest, DeliveryPatch::default());
+        node.request_control(ControlRequest::Subscribe { id, topics, from, delivery });
+        node.sync();
+    }
+    let mut received = [(); 2].map(|()| BTreeSet::new());
+    for _ in 0..8 {
+        for (subscription, received) in subscriptions.iter().zip(&mut received) {
+            let (subscription, wait) = (subscription.clone(), Duration::ZERO);
+            let id = node.request(Request::Pull { subscription, count_max: 1, wait });
+            match node.responses.remove(&id) {
+                Some(Response::Pulled(messages)) => {
+                    received.extend(messages.into_iter().map(|message| message.topic));
+                }
+                other => panic!("expected an immediate pull response, got {other:?}"),
+            }
+        }
+    }
+    for received in received {
+        assert_eq!(received.len(), topics.len(), "{received:?}");
+    }
+}

@@ -1,0 +1,505 @@
+//! Single-node test harness: the control and shard state machines on an in-memory disk.
+
+mod object_store;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::event::{RemoteRead, ShardEffect, ShardInput};
+use sprawl_core::broker::log::{
+    Body, Draft, Envelope, PublishOptions, PublishRequest, Record, Recovery, WriteBatch,
+};
+use sprawl_core::broker::request::{FetchFrom, Request, Response, entry_shard};
+use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
+use sprawl_core::cluster::Control;
+use sprawl_core::cluster::consensus::RaftStatus;
+use sprawl_core::cluster::control::ControlInit;
+use sprawl_core::cluster::event::{ControlEffect, ControlInput, ControlRequest, ControlResponse};
+use sprawl_core::cluster::metadata::{
+    CAPACITY_NORMAL, Change, FEATURE_LEVEL, Leaving, Registration, View,
+};
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::shard_of;
+use sprawl_core::ids::*;
+use sprawl_core::state_machine::Machine;
+use sprawl_core::time::{Now, Time, WallTime};
+
+pub(crate) const SHARDS: u16 = 2;
+
+/// The state that survives a crash: partition logs, checkpoints and the metadata log.
+pub(crate) struct Disk {
+    pub(crate) boot: u64,
+    /// The wall clock in milliseconds, as of the node's start or its last `advance`.
+    pub(crate) wall: u64,
+    pub(crate) logs: BTreeMap<PartitionId, Vec<Bytes>>,
+    pub(crate) checkpoints: BTreeMap<PartitionId, Bytes>,
+    pub(crate) changes: Vec<Change>,
+    /// The start of each local log. Entries below it are deleted.
+    pub(crate) log_starts: BTreeMap<PartitionId, EntryIndex>,
+    /// The segments in the object store, which also survives crashes.
+    pub(crate) objects: BTreeMap<String, Vec<Record>>,
+    /// The checkpoints in the object store.
+    pub(crate) remote_checkpoints: BTreeMap<String, Bytes>,
+    pub(crate) store_is_down: bool,
+    /// The number of compactions that failed because a segment was missing.
+    pub(crate) failed_compactions: u32,
+    /// The id of the cluster that a node bootstraps on this disk.
+    pub(crate) cluster: ClusterId,
+}
+
+impl Default for Disk {
+    fn default() -> Self {
+        let (logs, checkpoints, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let (log_starts, objects, remote_checkpoints) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (boot, wall, store_is_down, failed_compactions, cluster) =
+            (0, 1_000_000, false, 0, ClusterId(2));
+        Self {
+            boot,
+            wall,
+            logs,
+            checkpoints,
+            changes,
+            log_starts,
+            objects,
+            remote_checkpoints,
+            store_is_down,
+            failed_compactions,
+            cluster,
+        }
+    }
+}
+
+impl Disk {
+    /// Returns a partition's messages below an index.
+    pub(crate) fn messages(
+        &self,
+        id: PartitionId,
+        below: EntryIndex,
+    ) -> impl Iterator<Item = Record> {
+        self.entries(id, below).filter(|record| record.header().is_message)
+    }
+
+    /// Returns a partition's entries below an index.
+    fn entries(&self, id: PartitionId, below: EntryIndex) -> impl Iterator<Item = Record> {
+        let log = self.logs.get(&id).map_or(&[][..], |log| log);
+        let cut = self.log_starts.get(&id).copied().unwrap_or_default();
+        let readable = log.iter().take(below.0 as usize - 1).filter(|entry| !entry.is_empty());
+        let open = move |bytes: &Bytes| Record::open(id, bytes.clone()).expect("record verifies");
+        readable.map(open).skip_while(move |record| record.header().index < cut)
+    }
+}
+
+/// Returns a default registration for one boot of a node.
+pub(crate) fn registration(disk: DiskId, boot: Boot) -> Registration {
+    let address = SocketAddr::from(([127, 0, 0, 1], disk.0 as u16));
+    Registration {
+        disk,
+        boot,
+        run: boot.0,
+        name: format!("node-{}", disk.0),
+        address,
+        http: address,
+        zone: String::new(),
+        capacity: CAPACITY_NORMAL,
+        level: FEATURE_LEVEL,
+        clean: true,
+    }
+}
+
+/// Returns the changes that retire a node and give up the data that only it holds.
+pub(crate) fn force_retire(view: &View, disk: DiskId) -> [Change; 3] {
+    let boot = view.nodes[&disk].boot;
+    let down = Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), rulings: Vec::new() };
+    let leaves = Change::Decommission { disk, how: Leaving::GivenUp };
+    [down, leaves, Change::Retire { disk, boot }]
+}
+
+/// A write that is not synced yet.
+pub(crate) enum Unsynced {
+    Store(ShardId, WriteBatch),
+    Change(Change),
+}
+
+/// A running node.
+pub(crate) struct Node {
+    pub(crate) disk: Disk,
+    pub(crate) now: Now,
+    pub(crate) control: Control,
+    pub(crate) shards: Vec<Shard>,
+    /// The metadata after applying the log.
+    pub(crate) view: View,
+    pub(crate) unsynced: VecDeque<Unsynced>,
+    pub(crate) last_id: RequestId,
+    pub(crate) responses: BTreeMap<RequestId, Response>,
+    pub(crate) control_responses: BTreeMap<RequestId, ControlResponse>,
+    /// Selects the shard effects to defer until `perform_deferred`.
+    pub(crate) defer_if: Option<fn(&ShardEffect) -> bool>,
+    pub(crate) deferred: Vec<(ShardId, ShardEffect)>,
+}
+
+impl Node {
+    pub(crate) fn start(disk: Disk) -> Self {
+        let options = ShardOptions { checkpoint_entries: 7, ..ShardOptions::default() };
+        Self::start_with(disk, options)
+    }
+
+    pub(crate) fn start_with(disk: Disk, options: ShardOptions) -> Self {
+        let mut node = Self::start_unregistered(disk, options);
+        node.sync();
+        node
+    }
+
+    /// Starts a node without syncing, so that its registration is not committed yet.
+    pub(crate) fn start_unregistered(mut disk: Disk, options: ShardOptions) -> Self {
+        disk.boot += 1;
+        let mut view = View::default();
+        disk.changes.iter().for_each(|change| view.apply(view.version.next(), change));
+        let mut replicas: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        for (&id, log) in &disk.logs {
+            let state = disk.checkpoints.get(&id).map(|state| &state[..]);
+            let mut recovery = Recovery::begin(id, state);
+            let from = recovery.from();
+            for (at, bytes) in (1..).zip(log).skip(from.0 as usize - 1) {
+                if !recovery.feed(EntryIndex(at), bytes.clone()) {
+                    break;
+                }
+            }
+            replicas.entry(shard_of(id, SHARDS)).or_default().push((recovery.finish(), Epoch(0)));
+        }
+        let node = (DiskId(1), Boot(disk.boot));
+        let now = Now { since_start: Time(1), wall: WallTime(disk.wall) };
+        let shard = |me| {
+            let replicas = replicas.remove(&ShardId(me)).unwrap_or_default();
+            let (me, shards, origin) = (ShardId(me), SHARDS, now);
+            let seed = u64::from(me.0);
+            Shard::recover(ShardSeed { me, shards, node, options, origin, replicas, seed })
+        };
+        let shards = (0..SHARDS).map(shard).collect();
+        let (said, founds) = (registration(node.0, node.1), Some(disk.cluster));
+        let shared_view = Arc::new(view.clone());
+        let control = Control::recover(ControlInit {
+            said,
+            founds,
+            view: shared_view,
+            origin: now,
+            newest: WallTime(0),
+        })
+        .with_policy(options.creation);
+        let (unsynced, responses) = (VecDeque::new(), BTreeMap::new());
+        let (last_id, control_responses) = (RequestId(0), BTreeMap::new());
+        let (defer_if, deferred) = (None, Vec::new());
+        let mut node = Self {
+            disk,
+            now,
+            control,
+            shards,
+            view,
+            unsynced,
+            last_id,
+            responses,
+            control_responses,
+            defer_if,
+            deferred,
+        };
+        node.control(ControlInput::Woke);
+        node.control(ControlInput::Raft(RaftStatus::alone(NodeId(0), node.view.version)));
+        node
+    }
+
+    pub(crate) fn control(&mut self, input: ControlInput) {
+        let mut effects = Vec::new();
+        self.control.handle(self.now, input, &mut effects);
+        assert_eq!(self.control.check(), Ok(()));
+        for effect in effects {
+            match effect {
+                ControlEffect::Propose(change) | ControlEffect::Decide(change) => {
+                    self.unsynced.push_back(Unsynced::Change(change));
+                }
+                ControlEffect::Meet(view) => assert_eq!(view.check(), Ok(())),
+                ControlEffect::Show(view) => {
+                    assert_eq!(view.check(), Ok(()));
+                    for shard in 0..SHARDS {
+                        self.shard(ShardId(shard), ShardInput::Viewed(view.clone()));
+                    }
+                }
+                ControlEffect::Reply { id, response } => {
+                    self.control_responses.insert(id, response);
+                }
+                ControlEffect::Joined(_) | ControlEffect::Tell(_) => {}
+                ControlEffect::AskShards { asker: by, ask } => {
+                    for shard in 0..SHARDS {
+                        self.shard(
+                            ShardId(shard),
+                            ShardInput::LogEndsAsked { by, ask: ask.clone() },
+                        );
+                    }
+                }
+                ControlEffect::Send { .. }
+                | ControlEffect::Reconfigure(_)
+                | ControlEffect::Halt(_) => {
+                    panic!("unexpected effect on a single node: {effect:?}")
+                }
+            }
+        }
+    }
+
+    pub(crate) fn shard(&mut self, at: ShardId, input: ShardInput) {
+        let mut effects = Vec::new();
+        let shard = &mut self.shards[usize::from(at.0)];
+        shard.handle(self.now, input, &mut effects);
+        assert_eq!(shard.check(), Ok(()));
+        for effect in effects {
+            if self.defer_if.is_some_and(|defer_if| defer_if(&effect)) {
+                self.deferred.push((at, effect));
+            } else {
+                self.perform(at, effect);
+            }
+        }
+    }
+
+    /// Performs the deferred effects, and stops deferring.
+    pub(crate) fn perform_deferred(&mut self) {
+        self.defer_if = None;
+        for (at, effect) in std::mem::take(&mut self.deferred) {
+            self.perform(at, effect);
+        }
+    }
+
+    fn perform(&mut self, at: ShardId, effect: ShardEffect) {
+        match effect {
+            ShardEffect::Store(store) => {
+                self.unsynced.push_back(Unsynced::Store(at, store));
+            }
+            ShardEffect::Read { read, partition, from, below, count_max, .. } => {
+                let messages = self.disk.messages(partition, below);
+                let wanted = messages.filter(|record| record.header().offset >= from);
+                let result = Ok(wanted.take(count_max).collect());
+                self.shard(at, ShardInput::ReadDone { read, result });
+            }
+            ShardEffect::Seek { read, partition, at: time, below, .. } => {
+                let messages: Vec<_> = self.disk.messages(partition, below).collect();
+                let found = messages.iter().find(|record| record.header().time >= time);
+                let result = Ok(found.map(|record| record.header().offset));
+                self.shard(at, ShardInput::Sought { read, result });
+            }
+            ShardEffect::Archive { partition, number, cluster, work } => {
+                let result = self.disk.archive((cluster, partition), (number, work));
+                self.shard(at, ShardInput::Archived { partition, number, result });
+            }
+            ShardEffect::Recall { read, home, segment, wanted, .. } => {
+                let name = segment.name(home.cluster, home.partition);
+                let records = self.disk.objects.get(&name).expect("segment exists");
+                let input = match wanted {
+                    RemoteRead::Messages { from, count_max, .. } => {
+                        let is_wanted = |record: &&Record| {
+                            record.header().is_message && record.header().offset >= from
+                        };
+                        let found = records.iter().filter(is_wanted).take(count_max);
+                        ShardInput::ReadDone { read, result: Ok(found.cloned().collect()) }
+                    }
+                    RemoteRead::Since(time) => {
+                        let found = records.iter().find(|one| one.header().time >= time);
+                        let result = Ok(found.map(|one| one.header().offset));
+                        ShardInput::Sought { read, result }
+                    }
+                };
+                self.shard(at, input);
+            }
+            ShardEffect::Erase { partition } => {
+                let is_erased = |one: &Unsynced| match one {
+                    Unsynced::Store(_, store) => store.partition == partition,
+                    Unsynced::Change(_) => false,
+                };
+                self.unsynced.retain(|one| !is_erased(one));
+                self.disk.logs.remove(&partition);
+                self.disk.checkpoints.remove(&partition);
+            }
+            ShardEffect::Send { to, message } => {
+                self.shard(to, ShardInput::Received { from: at, message });
+            }
+            ShardEffect::Reply { id, response } => {
+                assert!(self.responses.insert(id, response).is_none(), "two responses to {id}");
+            }
+            ShardEffect::Answer { .. }
+            | ShardEffect::Call { .. }
+            | ShardEffect::Tell { .. }
+            | ShardEffect::Scan { .. } => {
+                panic!("unexpected effect on a single node: {effect:?}")
+            }
+            ShardEffect::Report(report) => {
+                self.control(ControlInput::Reported { from: at, report });
+            }
+        }
+    }
+
+    /// Syncs the oldest unsynced write.
+    pub(crate) fn sync_one(&mut self) {
+        match self.unsynced.pop_front() {
+            None => {}
+            Some(Unsynced::Change(change)) => {
+                self.disk.changes.push(change.clone());
+                let index = ChangeIndex(self.disk.changes.len() as u64);
+                self.view.apply(index, &change);
+                let view = Arc::new(self.view.clone());
+                self.control(ControlInput::Decided { index, change, view });
+            }
+            Some(Unsynced::Store(at, store)) => {
+                let partition = store.partition;
+                let log = self.disk.logs.entry(partition).or_default();
+                if let (Some(EntryIndex(0)), Some(start)) = (store.cut_after, store.cut) {
+                    // Pad the log with placeholders up to its start.
+                    log.resize(start.0 as usize - 1, Bytes::new());
+                }
+                for record in &store.records {
+                    assert_eq!(record.header().index, EntryIndex(log.len() as u64 + 1));
+                    log.push(record.bytes().clone());
+                }
+                if let Some(state) = store.checkpoint {
+                    self.disk.checkpoints.insert(partition, state.bytes);
+                }
+                store.cut.map(|cut| self.disk.log_starts.insert(partition, cut));
+                self.shard(at, ShardInput::Stored(vec![(partition, store.number)]));
+            }
+        }
+    }
+
+    pub(crate) fn sync(&mut self) {
+        while !self.unsynced.is_empty() {
+            self.sync_one();
+        }
+    }
+
+    pub(crate) fn advance(&mut self, duration: Duration) {
+        self.now.since_start = self.now.since_start + duration;
+        self.disk.wall += duration.as_millis() as u64;
+        for at in 0..SHARDS {
+            let wakeup = self.shards[usize::from(at)].wakeup();
+            if wakeup.is_some_and(|wakeup| wakeup <= self.now.since_start) {
+                self.shard(ShardId(at), ShardInput::Woke);
+            }
+        }
+        if self.control.wakeup().is_some_and(|wakeup| wakeup <= self.now.since_start) {
+            self.control(ControlInput::Woke);
+        }
+    }
+
+    pub(crate) fn request(&mut self, request: Request) -> RequestId {
+        self.last_id = self.last_id.next();
+        let id = self.last_id;
+        let shard = entry_shard(&self.view, SHARDS, &request);
+        self.shard(shard, ShardInput::Requested { id, request });
+        id
+    }
+
+    pub(crate) fn publish(&mut self, id: &str) -> RequestId {
+        self.publish_with(id, PublishOptions::default())
+    }
+
+    pub(crate) fn publish_with(&mut self, id: &str, terms: PublishOptions) -> RequestId {
+        let draft = draft(id);
+        self.request(Request::Publish(PublishRequest {
+            source: Source(1),
+            topic: topic(),
+            draft,
+            terms,
+        }))
+    }
+
+    /// Simulates a power loss and restarts the node. Unsynced writes are lost.
+    pub(crate) fn crash(self) -> Node {
+        Node::start(self.disk)
+    }
+
+    /// Like `crash`, but restarts with `options`.
+    pub(crate) fn crash_with(self, options: ShardOptions) -> Node {
+        Node::start_with(self.disk, options)
+    }
+
+    pub(crate) fn subscribe(&mut self) -> RequestId {
+        self.subscribe_to(topic().into(), StartFrom::Earliest, DeliveryPatch::default())
+    }
+
+    /// Subscribes to `topics`. The ack deadline defaults to 5 s.
+    pub(crate) fn subscribe_to(
+        &mut self,
+        topics: TopicPattern,
+        from: StartFrom,
+        mut delivery: DeliveryPatch,
+    ) -> RequestId {
+        delivery.ack_wait.get_or_insert(Duration::from_secs(5));
+        let (id, topics) = (subscription(), vec![topics]);
+        self.request_control(ControlRequest::Subscribe { id, topics, from, delivery })
+    }
+
+    pub(crate) fn request_control(&mut self, request: ControlRequest) -> RequestId {
+        self.last_id = self.last_id.next();
+        self.control(ControlInput::Requested { id: self.last_id, request });
+        self.last_id
+    }
+
+    pub(crate) fn pull(&mut self) -> Vec<(u64, u32, sprawl_core::broker::request::AckToken)> {
+        let (subscription, wait) = (subscription(), Duration::ZERO);
+        let id = self.request(Request::Pull { subscription, count_max: 10, wait });
+        match self.responses.remove(&id) {
+            Some(Response::Pulled(messages)) => messages
+                .into_iter()
+                .map(|message| {
+                    let offset = message.record.header().offset.0;
+                    (offset, message.token.attempt, message.token)
+                })
+                .collect(),
+            other => panic!("expected an immediate pull response, got {other:?}"),
+        }
+    }
+
+    /// Fetches from an offset without waiting.
+    pub(crate) fn fetch(&mut self, from: Offset) -> Option<Response> {
+        let (topic, partition, count_max, wait) = (topic(), 0, 10_000, Duration::ZERO);
+        let from = FetchFrom::Offset(from);
+        let id = self.request(Request::Fetch { topic, partition, from, count_max, wait });
+        self.responses.remove(&id)
+    }
+
+    pub(crate) fn read_all(&mut self) -> Vec<String> {
+        match self.fetch(Offset(0)) {
+            Some(Response::Fetched { records, .. }) => records
+                .iter()
+                .map(|record| match record.body() {
+                    Ok(Body::Message(draft)) => draft.envelope.id.to_string(),
+                    other => panic!("expected a message, got {other:?}"),
+                })
+                .collect(),
+            Some(Response::Refused(Refused::NoTopic(_))) => Vec::new(),
+            other => panic!("expected an immediate fetch response, got {other:?}"),
+        }
+    }
+}
+
+/// Returns a message whose payload is its id.
+pub(crate) fn draft(id: &str) -> Draft {
+    let (key, content_type, headers) = (None, None, Vec::new());
+    let envelope =
+        Envelope { id: id.parse().expect("valid id"), key, sequence: None, content_type, headers };
+    Draft { envelope, payload: Bytes::from(id.to_owned()) }
+}
+
+pub(crate) fn topic() -> TopicName {
+    "orders".parse().expect("valid name")
+}
+
+pub(crate) fn subscription() -> SubscriptionId {
+    "billing".parse().expect("valid name")
+}
+
+pub(crate) fn published(response: Option<&Response>) -> Option<(u64, bool)> {
+    match response {
+        Some(Response::Published { offset, duplicate, .. }) => Some((offset.0, *duplicate)),
+        _ => None,
+    }
+}

@@ -1,0 +1,151 @@
+//! The harness's in-memory object store, which performs `ArchiveWork`.
+
+use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
+use sprawl_core::broker::log::{Compaction, CompactionOptions, Record, Segment};
+use sprawl_core::cluster::remote::{Origin, RemotePartition};
+use sprawl_core::error::ReadFailure;
+use sprawl_core::ids::*;
+
+use super::Disk;
+
+impl Disk {
+    /// Uploads entries as one segment.
+    fn put(
+        &mut self,
+        (cluster, partition): (ClusterId, PartitionId),
+        epoch: Epoch,
+        (first, below): (EntryIndex, EntryIndex),
+        bytes_max: u64,
+    ) -> Segment {
+        let mut log_bytes = 0;
+        let entries = self.entries(partition, below);
+        let records = entries.skip_while(|record| record.header().index < first);
+        let records: Vec<Record> = records
+            .take_while(|record| {
+                let is_wanted = log_bytes < bytes_max;
+                log_bytes += record.len() as u64;
+                is_wanted
+            })
+            .collect();
+        let (begin, last) = (records[0].header(), records[records.len() - 1].header());
+        assert_eq!(begin.index, first, "the entries to upload are on disk");
+        let end = if last.is_message { last.offset.next() } else { last.offset };
+        let segment = Segment {
+            epoch,
+            first,
+            last: last.index,
+            start: begin.offset,
+            end,
+            from: begin.time,
+            to: last.time,
+            log_bytes: records.iter().map(|record| record.len() as u64).sum(),
+            object_bytes: 1,
+            messages: records.iter().filter(|one| one.header().is_message).count() as u64,
+            compaction: 0,
+        };
+        self.objects.insert(segment.name(cluster, partition), records);
+        segment
+    }
+
+    /// Compacts several segments into one.
+    fn compact(
+        &mut self,
+        (cluster, partition): (ClusterId, PartitionId),
+        (epoch, number): (Epoch, u64),
+        segments: &[Segment],
+        terms: CompactionOptions,
+    ) -> Segment {
+        let objects = segments.iter().map(|one| one.name(cluster, partition));
+        let records: Vec<Record> =
+            objects.flat_map(|name| self.objects[&name].iter().cloned()).collect();
+        let mut compaction = Compaction::new(terms);
+        records.iter().for_each(|record| compaction.see(record).expect("record decodes"));
+        let keeps = |record: &Record| compaction.keeps(record).expect("record decodes");
+        let remaining: Vec<Record> = records.into_iter().filter(keeps).collect();
+        let Segment { last, end, to, .. } = segments[segments.len() - 1];
+        let log_bytes = remaining.iter().map(|record| record.len() as u64).sum();
+        let (messages, compaction) = (remaining.len() as u64, number);
+        let segment =
+            Segment { epoch, last, end, to, log_bytes, messages, compaction, ..segments[0] };
+        self.objects.insert(segment.name(cluster, partition), remaining);
+        segment
+    }
+
+    /// Performs one object store operation.
+    pub(super) fn archive(
+        &mut self,
+        (cluster, partition): (ClusterId, PartitionId),
+        (number, work): (u64, ArchiveWork),
+    ) -> Result<ArchiveDone, String> {
+        if self.store_is_down {
+            return Err("it is away".to_owned());
+        }
+        match work {
+            ArchiveWork::Put { first, .. }
+                if self.log_starts.get(&partition).is_some_and(|cut| first < *cut) =>
+            {
+                let reason = "it is missing".to_owned();
+                Ok(ArchiveDone::Unread(ReadFailure { partition, index: first, reason }))
+            }
+            ArchiveWork::Put { epoch, first, below, bytes_max } => {
+                let segment = self.put((cluster, partition), epoch, (first, below), bytes_max);
+                Ok(ArchiveDone::Put(Box::new(segment)))
+            }
+            ArchiveWork::Compact { segments, .. }
+                if !segments
+                    .iter()
+                    .all(|one| self.objects.contains_key(&one.name(cluster, partition))) =>
+            {
+                self.failed_compactions += 1;
+                Err("there is no such object".to_owned())
+            }
+            ArchiveWork::Compact { epoch, segments, terms, .. } => {
+                let version = (epoch, number);
+                let segment = self.compact((cluster, partition), version, &segments, terms);
+                Ok(ArchiveDone::Compacted(vec![segment]))
+            }
+            ArchiveWork::Sweep { epoch, named } => {
+                let named: Vec<String> =
+                    named.iter().map(|one| one.name(cluster, partition)).collect();
+                let prefix = Segment::prefix(cluster, partition);
+                let is_orphan = |name: &String| {
+                    let is_older = Segment::epoch_of(name).is_some_and(|of| of < epoch);
+                    is_older && name.starts_with(&prefix)
+                };
+                self.objects.retain(|name, _| !is_orphan(name) || named.contains(name));
+                Ok(ArchiveDone::Done)
+            }
+            ArchiveWork::Abandon => {
+                let home = RemotePartition { cluster, partition };
+                let (log, states) = (Segment::prefix(cluster, partition), Origin::prefix(home));
+                self.objects.retain(|name, _| !name.starts_with(&log));
+                self.remote_checkpoints.retain(|name, _| !name.starts_with(&states));
+                Ok(ArchiveDone::Done)
+            }
+            ArchiveWork::Confirm { segments, .. } => {
+                let exists =
+                    |one: &Segment| self.objects.contains_key(&one.name(cluster, partition));
+                let existing = segments.iter().take_while(|one| exists(one));
+                let seen = existing.last().map(|last| ArchiveDone::Seen(last.last.next()));
+                seen.ok_or_else(|| format!("{:?} is gone", segments[0]))
+            }
+            ArchiveWork::Remove { segments } => {
+                for segment in segments {
+                    self.objects.remove(&segment.name(cluster, partition));
+                }
+                Ok(ArchiveDone::Done)
+            }
+            ArchiveWork::Keep { origin, state, .. } => {
+                let prefix = Origin::prefix(origin.home);
+                self.remote_checkpoints
+                    .retain(|name, _| !name.starts_with(&prefix) || *name > origin.name());
+                self.remote_checkpoints.insert(origin.name(), state);
+                Ok(ArchiveDone::Done)
+            }
+            ArchiveWork::Restore { origin } => {
+                let state = self.remote_checkpoints.get(&origin.name()).cloned();
+                state.map(ArchiveDone::State).ok_or_else(|| "there is no such object".to_owned())
+            }
+        }
+    }
+}

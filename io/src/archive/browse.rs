@@ -1,0 +1,232 @@
+//! Read-only access to the archives of this and other clusters, for restore and verification.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::log::Segment;
+use sprawl_core::broker::replication::RestorePoint;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::{RestoredSubscription, RestoredTopic, View};
+use sprawl_core::cluster::remote::{Origin, RemotePartition};
+use sprawl_core::cluster::topic::{Topic, TopicConfig};
+use sprawl_core::ids::{ClusterId, PartitionId, TopicName};
+use sprawl_core::zoo::{Bug, planted};
+
+use super::{
+    ArchiveClient, ArchiveReadError, LOOKUP_CONCURRENCY, STATE_BYTES_MAX, SegmentLocation,
+    metadata_backup,
+};
+
+/// Maximum size of a metadata backup that is downloaded.
+const METADATA_BYTES_MAX: u64 = 1 << 30;
+
+/// A topic as found in a cluster's archive.
+#[derive(Clone, Debug)]
+pub struct ArchivedTopic {
+    name: TopicName,
+    /// The topic's configuration.
+    pub config: TopicConfig,
+    /// The highest partition ID of the source cluster.
+    last_partition: PartitionId,
+    /// The topic's subscriptions.
+    pub subscribers: Vec<RestoredSubscription>,
+    /// The restore point of each partition, by partition number. `None` if it archived nothing.
+    pub left: Vec<Option<RestorePoint>>,
+}
+
+impl ArchivedTopic {
+    /// Builds the request that restores this topic.
+    #[must_use]
+    pub fn request(&self) -> ControlRequest {
+        ControlRequest::RestoreTopic(RestoredTopic {
+            name: self.name.clone(),
+            config: self.config.clone(),
+            origins: self.left.iter().map(|left| Some(left.as_ref()?.origin)).collect(),
+            beyond: self.last_partition,
+            subscribers: self.subscribers.clone(),
+        })
+    }
+}
+
+/// Statistics of a verified segment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VerifiedSegment {
+    /// Number of messages in the segment.
+    pub messages: u64,
+    /// Size of the object in bytes.
+    pub bytes: u64,
+}
+
+impl ArchiveClient {
+    /// Lists the clusters that have objects in the store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object store is unavailable.
+    pub async fn clusters(&self) -> Result<BTreeSet<ClusterId>, String> {
+        let found = self.list_folders("").await;
+        let found = found.map_err(|error| format!("object store request failed: {error}"))?;
+        Ok(found.iter().filter_map(|owner| owner.parse().ok()).collect())
+    }
+
+    /// Returns a cluster's newest valid metadata backup, or `None` if it has no backup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object store is unavailable, or if all backups are corrupt.
+    pub async fn metadata(&self, cluster: ClusterId) -> Result<Option<View>, ArchiveReadError> {
+        let names = self.list_names(&metadata_backup::prefix(cluster)).await?;
+        let names = names.into_iter().rev().map(|name| (name, ()));
+        let description = format!("the metadata backup of cluster {cluster}");
+        self.first_valid(names, METADATA_BYTES_MAX, &description, |(), bytes| View::restore(bytes))
+            .await
+    }
+
+    /// Finds the archive of `topic` in the cluster whose metadata is `view`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object store is unavailable or an object is corrupt.
+    pub async fn archived_topic(
+        &self,
+        view: &View,
+        topic: &Topic,
+    ) -> Result<ArchivedTopic, ArchiveReadError> {
+        let all = topic.partitions.iter().map(|range| range.partition);
+        let found = stream::iter(all.collect::<Vec<_>>());
+        let found = found.map(|partition| self.restore_point(view, partition));
+        let left = found.buffered(LOOKUP_CONCURRENCY).try_collect().await?;
+        let ids = view.subscribers.get(&topic.name).map_or_else(Vec::new, |ids| ids.to_vec());
+        let entry = ids.iter().filter_map(|id| view.subscriptions.get(id));
+        let subscribers = entry.map(|entry| {
+            let (id, topics) = (entry.id.clone(), entry.topics.clone());
+            RestoredSubscription { id, topics, from: entry.from, delivery: entry.delivery.clone() }
+        });
+        let (name, config, last_partition) =
+            (topic.name.clone(), topic.config.clone(), view.last_partition());
+        Ok(ArchivedTopic { name, config, last_partition, subscribers: subscribers.collect(), left })
+    }
+
+    /// Returns the restore point of a partition of the cluster whose metadata is `view`, or `None`
+    /// if it archived nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object store is unavailable or an object is corrupt.
+    pub async fn restore_point(
+        &self,
+        view: &View,
+        partition: PartitionId,
+    ) -> Result<Option<RestorePoint>, ArchiveReadError> {
+        let no_cluster =
+            || ArchiveReadError::Damaged("the metadata backup has no cluster ID".to_owned());
+        let cluster = view.cluster.ok_or_else(no_cluster)?;
+        let origin = view.partitions.get(&partition).and_then(|entry| entry.origin);
+        self.find_restore_point(RemotePartition { cluster, partition }, origin).await
+    }
+
+    /// Returns a partition's newest valid archived state. If it archived nothing, falls back to the
+    /// partition that it was restored from. Returns `None` if neither has a state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object store is unavailable, or if all states are corrupt.
+    pub async fn find_restore_point(
+        &self,
+        home: RemotePartition,
+        origin: Option<Origin>,
+    ) -> Result<Option<RestorePoint>, ArchiveReadError> {
+        for home in [Some(home), origin.map(|origin| origin.home)].into_iter().flatten() {
+            let mut names = self.list_names(&Origin::prefix(home)).await?;
+            if planted(Bug::OldestStateRestored) {
+                names.reverse();
+            }
+            let origins = names.iter().rev().filter_map(|name| Origin::named(home, name));
+            let origins = origins.map(|origin| (origin.name(), origin));
+            let description =
+                "the partition's archived state; without it the partition starts empty";
+            let found =
+                self.first_valid(origins, STATE_BYTES_MAX, description, RestorePoint::read).await?;
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
+    async fn list_names(&self, prefix: &str) -> Result<Vec<String>, ArchiveReadError> {
+        let names = self.list_all(prefix).await;
+        names.map_err(|error| {
+            ArchiveReadError::Away(format!("object store request failed: {error}"))
+        })
+    }
+
+    /// Returns the first of `objects` that decodes, or `None` if there are none. If all are
+    /// corrupt, the error names and describes the first.
+    async fn first_valid<K, T, E: Display>(
+        &self,
+        objects: impl Iterator<Item = (String, K)>,
+        bytes_max: u64,
+        description: &str,
+        read: impl Fn(K, &[u8]) -> Result<T, E>,
+    ) -> Result<Option<T>, ArchiveReadError> {
+        let mut first_error = None;
+        for (name, key) in objects {
+            let failed = |error| {
+                ArchiveReadError::Away(format!("failed to read the object {name}: {error}"))
+            };
+            let bytes = self.download(&name, bytes_max).await.map_err(failed)?;
+            match read(key, &bytes) {
+                Ok(found) => return Ok(Some(found)),
+                Err(error) => {
+                    tracing::warn!(name, %error, "skipping corrupt object");
+                    let message =
+                        || format!("the object {name} ({description}) is corrupt: {error}");
+                    first_error.get_or_insert_with(message);
+                }
+            }
+        }
+        first_error.map_or(Ok(None), |first_error| Err(ArchiveReadError::Damaged(first_error)))
+    }
+
+    /// Checks that a segment exists and that its index is intact.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object store is unavailable, or the segment is missing or corrupt.
+    pub async fn find(
+        &self,
+        home: RemotePartition,
+        segment: Segment,
+    ) -> Result<(), ArchiveReadError> {
+        let location = SegmentLocation { home, segment };
+        self.read_index(&location.name(), &location).await.map(drop)
+    }
+
+    /// Reads and verifies a whole segment.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object store is unavailable, or the segment is missing or corrupt.
+    pub async fn check(
+        &self,
+        home: RemotePartition,
+        segment: Segment,
+    ) -> Result<VerifiedSegment, ArchiveReadError> {
+        let (mut reader, mut messages) = (self.reader(home, &[segment]), 0);
+        while let Some(records) = reader.next().await? {
+            messages += records.iter().filter(|one| one.header().is_message).count() as u64;
+        }
+        let expected = segment.messages;
+        match messages == expected {
+            true => Ok(VerifiedSegment { messages, bytes: segment.object_bytes }),
+            false => {
+                let name = SegmentLocation { home, segment }.name();
+                let message =
+                    format!("the object {name} has {messages} messages, expected {expected}");
+                Err(ArchiveReadError::Damaged(message))
+            }
+        }
+    }
+}

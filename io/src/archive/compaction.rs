@@ -1,0 +1,145 @@
+//! Rewrites archived segments without the messages that newer ones have superseded. The core's
+//! `Compaction` decides which messages stay.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use sprawl_core::broker::log::{Compaction, CompactionOptions, Record, Segment};
+use sprawl_core::cluster::remote::RemotePartition;
+use sprawl_core::ids::Epoch;
+
+use super::segment::{SegmentBound, SegmentBuilder, SegmentIndex};
+use super::{
+    ArchiveClient, ArchiveReadError, NOTHING_TO_ARCHIVE, READ_AHEAD_BYTES, SegmentLocation,
+};
+
+/// Reads segments sequentially, from the first entry to the last.
+pub(super) struct SegmentReader<'a> {
+    client: &'a ArchiveClient,
+    home: RemotePartition,
+    remaining: VecDeque<Segment>,
+    /// The current segment and the number of its next block.
+    open: Option<(Arc<str>, SegmentLocation, SegmentIndex, usize)>,
+}
+
+impl SegmentReader<'_> {
+    /// Returns the next batch of entries, or `None` at the end.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Record>>, ArchiveReadError> {
+        loop {
+            if let Some((name, location, index, number)) = &mut self.open
+                && *number < index.rows.len()
+            {
+                let (at, bytes_max) = ((&*index, *number), READ_AHEAD_BYTES as usize);
+                let blocks = self.client.read_blocks(name, location, at, bytes_max).await?;
+                *number += blocks.len();
+                return Ok(Some(blocks.into_iter().flatten().collect()));
+            }
+            let Some(segment) = self.remaining.pop_front() else { return Ok(None) };
+            let location = SegmentLocation { home: self.home, segment };
+            let name = location.name();
+            let index = self.client.read_index(&name, &location).await?;
+            self.open = Some((name, location, index, 0));
+        }
+    }
+}
+
+impl ArchiveClient {
+    pub(super) fn reader(&self, home: RemotePartition, segments: &[Segment]) -> SegmentReader<'_> {
+        SegmentReader {
+            client: self,
+            home,
+            remaining: segments.iter().copied().collect(),
+            open: None,
+        }
+    }
+
+    /// Uploads compacted segments that are to replace `segments`.
+    pub(super) async fn compact(
+        &self,
+        home: RemotePartition,
+        generation: (Epoch, u64),
+        segments: &[Segment],
+        terms: CompactionOptions,
+        bytes_max: u64,
+    ) -> Result<Vec<Segment>, String> {
+        let mut uploaded = Vec::new();
+        let result =
+            self.rewrite((home, generation), segments, (terms, bytes_max), &mut uploaded).await;
+        self.clean_up_on_error(home, result, uploaded).await
+    }
+
+    /// Returns the uploaded segments on success. On failure, deletes them and returns the error.
+    pub(super) async fn clean_up_on_error(
+        &self,
+        home: RemotePartition,
+        result: Result<(), String>,
+        uploaded: Vec<Segment>,
+    ) -> Result<Vec<Segment>, String> {
+        if let Err(reason) = result {
+            // No entry will reference these segments, and the next attempt uses new names.
+            let names = uploaded.iter().map(|one| one.name(home.cluster, home.partition));
+            if let Err(error) = self.remove(names.collect()).await {
+                tracing::warn!(%error, "failed to delete the segments of an aborted compaction");
+            }
+            return Err(reason);
+        }
+        Ok(uploaded)
+    }
+
+    async fn rewrite(
+        &self,
+        (home, generation): (RemotePartition, (Epoch, u64)),
+        segments: &[Segment],
+        (terms, bytes_max): (CompactionOptions, u64),
+        compacted: &mut Vec<Segment>,
+    ) -> Result<(), String> {
+        let mut compaction = Compaction::new(terms);
+        // The first pass is needed only when compacting by key.
+        let first_pass = if terms.by_key { segments } else { &[] };
+        let mut reader = self.reader(home, first_pass);
+        while let Some(records) = reader.next().await? {
+            for record in &records {
+                compaction.see(record).map_err(|error| error.to_string())?;
+            }
+            // Let other tasks run.
+            tokio::task::yield_now().await;
+        }
+        // A segment that was compacted before may lack its first and last entries. The output must
+        // still cover the same range.
+        let mut packer = SegmentBuilder::new(home.partition);
+        packer.start = segments.first().map(SegmentBound::first);
+        let mut reader = self.reader(home, segments);
+        while let Some(records) = reader.next().await? {
+            for record in &records {
+                if !compaction.keeps(record).map_err(|error| error.to_string())? {
+                    continue;
+                }
+                packer.add(record);
+                // Entries after the last message stay in that message's segment.
+                if packer.log_bytes() >= bytes_max && record.header().offset.next() < terms.end {
+                    let full = std::mem::replace(&mut packer, SegmentBuilder::new(home.partition));
+                    let next =
+                        |ends: SegmentBound| SegmentBound { entry: ends.entry.next(), ..ends };
+                    packer.start = full.end.map(next);
+                    self.upload_rewritten((home, generation), full, compacted).await?;
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+        packer.end = segments.last().map(SegmentBound::last);
+        self.upload_rewritten((home, generation), packer, compacted).await
+    }
+
+    /// Uploads a rewritten segment. It is added to `compacted` first, because an upload that
+    /// reports failure may still have succeeded.
+    pub(super) async fn upload_rewritten(
+        &self,
+        (home, generation): (RemotePartition, (Epoch, u64)),
+        packer: SegmentBuilder,
+        compacted: &mut Vec<Segment>,
+    ) -> Result<(), String> {
+        let packed = packer.finish(generation).ok_or(NOTHING_TO_ARCHIVE)?;
+        compacted.push(packed.segment);
+        self.upload_segment(home, packed).await
+    }
+}

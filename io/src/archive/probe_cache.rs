@@ -1,0 +1,44 @@
+//! Existence checks for objects, and the caching of their results.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::ArchiveClient;
+use super::objects::{ObjectError, ObjectStore as _};
+
+/// Cache lifetimes of a positive and a negative result. Thousands of partitions repeat the same
+/// check.
+const PRESENT_TTL: Duration = Duration::from_secs(60);
+const ABSENT_TTL: Duration = Duration::from_secs(5);
+
+/// The cached result of an existence check.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CachedProbe<T> {
+    key: T,
+    exists: bool,
+    expires_at: Instant,
+}
+
+impl<T: PartialEq> CachedProbe<T> {
+    pub(super) fn new(key: T, exists: bool) -> Self {
+        let expires_at = Instant::now() + if exists { PRESENT_TTL } else { ABSENT_TTL };
+        Self { key, exists, expires_at }
+    }
+
+    /// Returns the result, or `None` if it has expired or is for another key.
+    pub(super) fn get(&self, key: &T) -> Option<bool> {
+        (self.key == *key && Instant::now() < self.expires_at).then_some(self.exists)
+    }
+}
+
+impl ArchiveClient {
+    /// Returns whether an object exists. Fails if the object store is unavailable.
+    pub(super) async fn exists(&self, name: &str) -> Result<bool, String> {
+        match self.timed(self.objects.get(name, 0..1)).await {
+            Ok(_) => Ok(true),
+            Err(ObjectError::Absent) => Ok(false),
+            Err(error) => Err(format!("failed to look up the object {name}: {error}")),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The store marker, which identifies the cluster's object store.
+//!
+//! A node that finds the cluster without a store writes a marker to its own and proposes it; the
+//! first proposal is committed. From then on nothing is archived to a store that lacks the marker,
+//! such as another bucket or the mount point of an unmounted disk.
+
+use std::sync::{Mutex, PoisonError};
+
+use bytes::Bytes;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::remote::StoreMark;
+use sprawl_core::ids::{Boot, ClusterId, DiskId};
+use sprawl_core::zoo::{Bug, planted};
+
+use super::ArchiveClient;
+use super::probe_cache::CachedProbe;
+
+/// The content of a marker object. Only its name matters.
+const CONTENT: Bytes = Bytes::from_static(b"a cluster archives here\n");
+
+const STORE_NOT_CHOSEN: &str = "the cluster has not chosen its object store yet";
+const WRONG_STORE: &str = "this node uses another object store than its cluster, or the store \
+     was emptied: configure the same store as on the other nodes, or copy all objects into this \
+     one; if they are permanently lost, run `sprawlctl archive adopt`";
+
+/// Cached result of the latest store marker lookup.
+#[derive(Debug, Default)]
+pub(super) struct StoreMarkerCache(Mutex<Option<CachedProbe<StoreMark>>>);
+
+impl StoreMarkerCache {
+    fn get(&self, marker: StoreMark) -> Option<bool> {
+        let cached = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cached?.get(&marker)
+    }
+
+    fn insert(&self, marker: StoreMark, exists: bool) {
+        let probe = CachedProbe::new(marker, exists);
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(probe);
+    }
+}
+
+impl ArchiveClient {
+    /// Checks that this is the cluster's object store, using a cached result if there is one.
+    pub(super) async fn check_store_cached(&self, cluster: ClusterId) -> Result<(), String> {
+        match self.view().store.and_then(|marker| self.store_marker.get(marker)) {
+            Some(true) => Ok(()),
+            Some(false) if !planted(Bug::AnyStoreTaken) => Err(WRONG_STORE.to_owned()),
+            Some(false) | None => self.check_store(cluster).await,
+        }
+    }
+
+    /// Checks that this is the cluster's object store, bypassing the cache.
+    pub(super) async fn check_store(&self, cluster: ClusterId) -> Result<(), String> {
+        let committed = self.view().store;
+        // Send a request even if no marker is committed yet.
+        let name = committed
+            .map_or_else(|| format!("{cluster}/store/none"), |marker| marker.name(cluster));
+        // An unreachable store is the more useful error, so it is reported first.
+        let exists = self.exists(&name).await?;
+        self.store_marker.insert(committed.ok_or(STORE_NOT_CHOSEN)?, exists);
+        if exists || planted(Bug::AnyStoreTaken) { Ok(()) } else { Err(WRONG_STORE.to_owned()) }
+    }
+
+    /// Writes a store marker and returns the request that makes this the cluster's object store.
+    /// Returns `None` if it already is.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the marker cannot be written or the node has no cluster yet. The call can be
+    /// retried.
+    pub async fn adopt(
+        &self,
+        (disk, boot): (DiskId, Boot),
+    ) -> Result<Option<ControlRequest>, String> {
+        let view = self.view();
+        let cluster = view.cluster.ok_or("the node has not joined a cluster yet")?;
+        if view.store.is_some() && self.check_store(cluster).await.is_ok() {
+            return Ok(None);
+        }
+        let store = StoreMark { disk, boot, version: view.version };
+        let name = store.name(cluster);
+        let uploaded = self.upload(&name, CONTENT).await;
+        uploaded.map_err(|error| format!("failed to upload the object {name}: {error}"))?;
+        Ok(Some(ControlRequest::Archive { store, instead_of: view.store }))
+    }
+}

@@ -1,0 +1,108 @@
+//! The boots that are registered in the metadata. Peers are admitted based on these, never on their
+//! own claims.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{Boot, DiskId};
+
+use super::{Peer, PeerIdentity, Refusal};
+
+/// The registered boots and decommissioned nodes, according to this node's metadata.
+///
+/// Its size is bounded by the nodes and the decommissioned disk ids in the metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KnownBoots {
+    /// The registered boot of each data directory: its boot number, and the random id that
+    /// distinguishes it from a copy.
+    pub registered: BTreeMap<DiskId, (Boot, u64)>,
+    /// The address that each node registered with.
+    pub addresses: BTreeMap<DiskId, SocketAddr>,
+    /// The disk ids of decommissioned nodes.
+    pub retired: BTreeSet<DiskId>,
+}
+
+impl KnownBoots {
+    /// Returns the boots in `view` if they differ from these.
+    pub(crate) fn updated_from(&self, view: &View) -> Option<Self> {
+        let runs = || view.nodes.iter().map(|(disk, node)| (*disk, (node.boot, node.run)));
+        let same = self.registered.iter().map(|(disk, run)| (*disk, *run)).eq(runs())
+            // The set only grows, so comparing lengths is enough.
+            && self.retired.len() == view.retired.len();
+        let other = || Self {
+            registered: runs().collect(),
+            addresses: view.nodes.iter().map(|(disk, node)| (*disk, node.address)).collect(),
+            retired: view.retired.keys().copied().collect(),
+        };
+        (!same).then(other)
+    }
+
+    /// Resolves a peer's address. A peer with `moves` set is reached at its registered address.
+    pub(super) fn resolve(&self, peer: Peer) -> Peer {
+        let known = peer.disk.filter(|_| peer.moves).and_then(|disk| self.addresses.get(&disk));
+        Peer { address: known.copied().unwrap_or(peer.address), ..peer }
+    }
+
+    /// Whether exactly this boot is the registered one.
+    pub(super) fn is_registered(&self, peer: &PeerIdentity) -> bool {
+        self.registered.get(&peer.disk) == Some(&(peer.boot, peer.run))
+    }
+
+    /// Checks whether a boot may connect. A boot newer than the registered one may, because it must
+    /// be able to register.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`Refusal`] if a newer boot of its directory has registered, or a copy with the
+    /// same boot number has.
+    pub(super) fn check(&self, peer: &PeerIdentity) -> Result<(), Refusal> {
+        match self.registered.get(&peer.disk) {
+            Some(&(known, _)) if peer.boot < known => Err(Refusal::StaleBoot { known }),
+            Some(&(known, run)) if peer.boot == known && peer.run != run => Err(Refusal::Twin),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer(disk: u128, boot: u64, run: u64) -> PeerIdentity {
+        let (address, name) = (([127, 0, 0, 1], 1).into(), String::new());
+        PeerIdentity { disk: DiskId(disk), boot: Boot(boot), run, address, name, cluster: None }
+    }
+
+    #[test]
+    fn stale_boot_and_copy_are_refused() {
+        let runs =
+            KnownBoots { registered: [(DiskId(1), (Boot(5), 50))].into(), ..KnownBoots::default() };
+        assert_eq!(runs.check(&peer(1, 5, 50)), Ok(()));
+        assert_eq!(runs.check(&peer(1, 5, 51)), Err(Refusal::Twin));
+        assert_eq!(runs.check(&peer(1, 4, 40)), Err(Refusal::StaleBoot { known: Boot(5) }));
+        assert_eq!(runs.check(&peer(2, 4, 40)), Ok(()), "the disk is not registered");
+        assert!(runs.is_registered(&peer(1, 5, 50)));
+        assert!(!runs.is_registered(&peer(1, 5, 51)) && !runs.is_registered(&peer(2, 4, 40)));
+    }
+
+    #[test]
+    fn only_peers_that_may_move_resolve_to_the_registered_address() {
+        let [old, new] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let runs = KnownBoots { addresses: [(DiskId(1), new)].into(), ..KnownBoots::default() };
+        let exact = Peer::from((old, DiskId(1)));
+        assert_eq!(runs.resolve(exact).address, old);
+        assert_eq!(runs.resolve(Peer { moves: true, ..exact }).address, new);
+        let unknown = Peer { disk: Some(DiskId(2)), moves: true, ..exact };
+        assert_eq!(runs.resolve(unknown).address, old);
+    }
+
+    #[test]
+    fn newer_unregistered_boot_does_not_displace_the_registered_one() {
+        let runs =
+            KnownBoots { registered: [(DiskId(1), (Boot(5), 50))].into(), ..KnownBoots::default() };
+        assert_eq!(runs.check(&peer(1, 6, 60)), Ok(()), "a newer boot may connect to register");
+        assert!(!runs.is_registered(&peer(1, 6, 60)));
+        assert_eq!(runs.check(&peer(1, 5, 50)), Ok(()), "the registered boot is still accepted");
+    }
+}

@@ -1,0 +1,299 @@
+//! Outbound connections. A link dials its peer, sends queued frames and reconnects after failures,
+//! for as long as it has traffic.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use sprawl_core::ids::DiskId;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::backoff::Backoff;
+use super::calls::{Calls, Outcome};
+use super::frame::{Frame, Kind};
+use super::framed::{CloseReason, FrameReader};
+use super::hello::HandshakeError;
+use super::hub::Hub;
+use super::outbox::{Outbox, PushError, QueuedFrame};
+use super::sockets::Halves;
+use super::{CallError, Class, Lane, NotDelivered, PeerIdentity, Sockets, Unknown, framed};
+use crate::sync::deadline::Deadline;
+use crate::sync::watch::{WatchReceiver, WatchSender};
+
+/// An enqueued request: its id and the receiver of its outcome.
+pub(super) type EnqueuedCall = (u64, oneshot::Receiver<Outcome>);
+
+/// The outbound connection to one address, for the lanes of one class.
+pub(super) struct Link {
+    pub(super) address: SocketAddr,
+    pub(super) class: Class,
+    pub(super) outbox: Outbox,
+    pub(super) calls: Calls,
+    /// Counts frames in both directions, except keepalives.
+    activity: AtomicU64,
+    /// Counts inbound connections from the node at this address.
+    peer_connects: WatchSender<u64>,
+}
+
+impl Link {
+    pub(super) fn new(address: SocketAddr, class: Class) -> Self {
+        let outbox = Outbox::new(class.queue_bytes_max());
+        let (activity, peer_connects) = (AtomicU64::new(0), WatchSender::new(0));
+        Self { address, class, outbox, calls: Calls::default(), activity, peer_connects }
+    }
+
+    pub(super) fn enqueue_request(
+        &self,
+        lane: Lane,
+        body: Bytes,
+        only: Option<DiskId>,
+    ) -> Result<EnqueuedCall, PushError> {
+        let (id, receiver) = self.calls.register().ok_or(PushError::Full)?;
+        let frame = Frame { kind: Kind::Ask, lane, id, body };
+        if let Err(error) = self.outbox.push(QueuedFrame { frame, required_disk: only }) {
+            self.calls.cancel(id);
+            return Err(error);
+        }
+        Ok((id, receiver))
+    }
+
+    pub(super) fn enqueue_message(
+        &self,
+        lane: Lane,
+        body: Bytes,
+        only: Option<DiskId>,
+    ) -> Result<(), PushError> {
+        let frame = Frame { kind: Kind::Tell, lane, id: 0, body };
+        self.outbox.push(QueuedFrame { frame, required_disk: only })
+    }
+
+    /// Ends the current backoff: the peer has just connected to this node, so it is up.
+    pub(super) fn on_peer_connected(&self) {
+        self.peer_connects.set(self.peer_connects.subscribe().get() + 1);
+    }
+
+    /// Closes the link. Queued requests fail as not delivered, and sent ones as unknown.
+    pub(super) fn close(&self) {
+        for item in self.outbox.close() {
+            self.calls.resolve(item.frame.id, Err(NotDelivered::Closed.into()));
+        }
+        self.calls.on_disconnect();
+    }
+
+    /// Returns whether a frame should be written to this peer. If so, a request is marked as sent.
+    fn prepare_send(
+        &self,
+        item: &QueuedFrame,
+        peer: &PeerIdentity,
+        dropped: &super::Counter,
+    ) -> bool {
+        self.activity.fetch_add(1, Ordering::Relaxed);
+        let is_request = item.frame.kind == Kind::Ask;
+        if item.required_disk.is_some_and(|disk| disk != peer.disk) {
+            if is_request {
+                let other = NotDelivered::OtherNode(peer.disk);
+                self.calls.resolve(item.frame.id, Err(other.into()));
+            } else {
+                dropped.increment();
+            }
+            return false;
+        }
+        !is_request || self.calls.mark_sent(item.frame.id)
+    }
+
+    /// Reads responses and completes their calls, until the connection closes.
+    async fn read_responses<R>(&self, mut frames: FrameReader<'_, R>) -> CloseReason
+    where
+        R: tokio::io::AsyncRead + Unpin,
+    {
+        loop {
+            let frame = match frames.next().await {
+                Ok(frame) => frame,
+                Err(ended) => return ended,
+            };
+            self.activity.fetch_add(1, Ordering::Relaxed);
+            let outcome: Outcome = match frame.kind {
+                Kind::Answer => Ok(frame.body),
+                Kind::Unanswered => Err(Unknown::Unanswered.into()),
+                Kind::Unheard => Err(NotDelivered::NobodyListens.into()),
+                Kind::Outsider => Err(NotDelivered::Outsider.into()),
+                Kind::Tell | Kind::Ask | Kind::Alive => {
+                    return CloseReason::Protocol(
+                        "received a request on an outbound connection".to_owned(),
+                    );
+                }
+            };
+            // Late responses are ignored.
+            self.calls.resolve(frame.id, outcome);
+        }
+    }
+
+    /// Waits until there has been no traffic for `idle_max` and no request is outstanding.
+    async fn wait_until_idle(&self, idle_max: std::time::Duration) {
+        let mut deadline = Deadline::default();
+        loop {
+            let before = self.activity.load(Ordering::Relaxed);
+            deadline.set(Some(Instant::now() + idle_max));
+            (&mut deadline).await;
+            if self.activity.load(Ordering::Relaxed) == before && self.calls.is_empty() {
+                return;
+            }
+        }
+    }
+}
+
+/// Runs a link until it has been idle for too long or the network closes.
+pub(super) async fn serve<S: Sockets>(hub: Arc<Hub<S>>, link: Arc<Link>) {
+    let mut stopped = hub.stop.subscribe();
+    tokio::select! {
+        biased;
+        _ = stopped.wait_for(|stop| *stop) => {}
+        () = reconnect_loop(&hub, &link) => {}
+    }
+    link.close();
+}
+
+async fn reconnect_loop<S: Sockets>(hub: &Hub<S>, link: &Link) {
+    let mut backoff = Backoff::new(hub.timeouts.retry_delay_min, hub.timeouts.retry_delay_max);
+    let mut failure_log = FailureLog::default();
+    loop {
+        if timeout(hub.timeouts.idle_max, link.outbox.wait_for_frame()).await.is_err() {
+            if hub.remove_if_idle(link) {
+                return;
+            }
+            continue;
+        }
+        let (mut identity, mut peer_connects) =
+            (hub.me.subscribe(), link.peer_connects.subscribe());
+        match connect(hub, link).await {
+            Ok((halves, peer)) => {
+                failure_log.connected(link, &peer);
+                let connected_at = Instant::now();
+                let ended = run_connection(hub, link, halves, &peer, &mut identity).await;
+                link.calls.on_disconnect();
+                ended.count(&hub.counters);
+                tracing::debug!(to = %link.address, class = ?link.class, ?ended, "outbound peer connection closed");
+                match ended {
+                    CloseReason::Idle | CloseReason::IdentityChanged => continue,
+                    CloseReason::Closed
+                    | CloseReason::Broken(_)
+                    | CloseReason::ReadTimeout
+                    | CloseReason::Protocol(_)
+                    | CloseReason::Replaced
+                    | CloseReason::OtherCluster => {}
+                }
+                if connected_at.elapsed() >= hub.timeouts.retry_delay_max {
+                    backoff.reset();
+                }
+            }
+            Err(why) => {
+                failure_log.failed(link, &why);
+                fail_queued(hub, link, &why);
+                tokio::select! {
+                    biased;
+                    _ = peer_connects.changed() => {}
+                    () = sleep(backoff.next_delay(&hub.rng)) => {}
+                }
+                continue;
+            }
+        }
+        sleep(backoff.next_delay(&hub.rng)).await;
+    }
+}
+
+/// Connects and performs the handshake, within `connect_max` in total.
+async fn connect<S: Sockets>(
+    hub: &Hub<S>,
+    link: &Link,
+) -> Result<(Halves<S>, PeerIdentity), NotDelivered> {
+    let connecting = async {
+        let (mut reader, mut writer) = hub.sockets.connect(link.address).await?;
+        let halves = (&mut reader, &mut writer);
+        let peer = hub.handshaker().dial(halves, link.class, link.address).await?;
+        Ok(((reader, writer), peer))
+    };
+    let failed = match timeout(hub.timeouts.connect_max, connecting).await {
+        Ok(Ok(connection)) => return Ok(connection),
+        Ok(Err(failed)) => failed,
+        Err(_) => {
+            hub.counters.connect_failures.increment();
+            let why = format!("timed out after {:?}", hub.timeouts.connect_max);
+            return Err(NotDelivered::Unreachable(why));
+        }
+    };
+    Err(match failed {
+        HandshakeError::Io(error) => {
+            hub.counters.connect_failures.increment();
+            NotDelivered::Unreachable(error.to_string())
+        }
+        HandshakeError::Protocol(what) => {
+            hub.counters.nonsense.increment();
+            NotDelivered::Unreachable(what.to_owned())
+        }
+        HandshakeError::RefusedByPeer(refusal) => {
+            hub.fence(refusal);
+            hub.counters.refused.increment();
+            NotDelivered::Refused(refusal)
+        }
+        HandshakeError::RefusedLocally(refusal) => {
+            hub.counters.refused.increment();
+            NotDelivered::Refused(refusal)
+        }
+    })
+}
+
+/// Fails all queued frames after a failed connection attempt.
+fn fail_queued<S: Sockets>(hub: &Hub<S>, link: &Link, why: &NotDelivered) {
+    for item in link.outbox.drain() {
+        let outcome = Err(CallError::NotDelivered(why.clone()));
+        if item.frame.kind == Kind::Ask {
+            link.calls.resolve(item.frame.id, outcome);
+        } else {
+            hub.counters.dropped_unreachable.increment();
+        }
+    }
+}
+
+async fn run_connection<S: Sockets>(
+    hub: &Hub<S>,
+    link: &Link,
+    (reader, mut writer): Halves<S>,
+    peer: &PeerIdentity,
+    identity: &mut WatchReceiver<PeerIdentity>,
+) -> CloseReason {
+    let _guard = hub.counters.outbound.increment_scoped();
+    let frames = FrameReader::new(reader, &hub.timeouts, &hub.counters);
+    let should_send =
+        |item: &QueuedFrame| link.prepare_send(item, peer, &hub.counters.dropped_unreachable);
+    let settings = (&hub.timeouts, hub.compress);
+    tokio::select! {
+        biased;
+        _ = identity.changed() => CloseReason::IdentityChanged,
+        ended = link.read_responses(frames) => ended,
+        ended = framed::write(&link.outbox, &mut writer, settings, &hub.counters, should_send) => ended,
+        () = link.wait_until_idle(hub.timeouts.idle_max) => CloseReason::Idle,
+    }
+}
+
+/// The last failure logged for a link. A failure is logged only if it differs.
+#[derive(Default)]
+struct FailureLog(Option<String>);
+
+impl FailureLog {
+    fn connected(&mut self, link: &Link, peer: &PeerIdentity) {
+        if self.0.take().is_some() {
+            let Link { address, class, .. } = link;
+            tracing::info!(to = %address, ?class, node = %peer.disk, "reconnected to peer");
+        }
+    }
+
+    fn failed(&mut self, link: &Link, why: &NotDelivered) {
+        let why = why.to_string();
+        if self.0.as_ref() != Some(&why) {
+            tracing::warn!(to = %link.address, class = ?link.class, why, "failed to connect to peer");
+            self.0 = Some(why);
+        }
+    }
+}

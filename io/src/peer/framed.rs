@@ -1,0 +1,174 @@
+//! Reads and writes frames on a connection, with keepalives and a read timeout.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::Instant;
+
+use super::counters::Counters;
+use super::frame::{Frame, FrameCompressor, HEADER_BYTES, Kind};
+use super::outbox::{Outbox, QueuedFrame};
+use super::{Timeouts, frame};
+use crate::sync::deadline::Deadline;
+
+/// Approximate number of bytes of small frames coalesced into one write.
+const WRITE_BYTES_MAX: usize = 128 << 10;
+/// Bodies of at least this size are written directly instead of being copied.
+const LARGE_BYTES: usize = 16 << 10;
+/// The read buffer grows by `READ_BYTES` when less than `SPARE_BYTES_MIN` is free.
+const READ_BYTES: usize = 64 << 10;
+const SPARE_BYTES_MIN: usize = 4 << 10;
+/// Maximum growth of the read buffer in one step, for a partly received frame.
+const GROWTH_BYTES_MAX: usize = 1 << 20;
+
+/// The reason why a connection closed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum CloseReason {
+    /// The peer closed it.
+    Closed,
+    /// An I/O error.
+    Broken(String),
+    /// The read timeout expired.
+    ReadTimeout,
+    /// The peer violated the protocol.
+    Protocol(String),
+    /// A newer connection from the same node replaced it.
+    Replaced,
+    /// It carried no messages for too long.
+    Idle,
+    /// This node's identity changed, so it must reconnect.
+    IdentityChanged,
+    /// The peer belongs to another cluster.
+    OtherCluster,
+}
+
+impl CloseReason {
+    /// Increments the counter for this reason.
+    pub(super) fn count(&self, counters: &Counters) {
+        match self {
+            Self::Closed | Self::Idle | Self::IdentityChanged => {}
+            Self::Broken(_) => counters.broken.increment(),
+            Self::ReadTimeout => counters.silent.increment(),
+            Self::Protocol(_) => counters.nonsense.increment(),
+            Self::Replaced => counters.replaced.increment(),
+            Self::OtherCluster => counters.refused.increment(),
+        }
+    }
+}
+
+/// Reads frames.
+pub(super) struct FrameReader<'a, R> {
+    reader: R,
+    buffer: BytesMut,
+    silence_max: Duration,
+    /// The read timeout.
+    read_deadline: Deadline,
+    counters: &'a Counters,
+}
+
+impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
+    pub(super) fn new(reader: R, timeouts: &Timeouts, counters: &'a Counters) -> Self {
+        let (read, read_deadline) = (BytesMut::new(), Deadline::default());
+        Self { reader, buffer: read, silence_max: timeouts.silence_max, read_deadline, counters }
+    }
+
+    /// Returns the next frame that is not a keepalive.
+    pub(super) async fn next(&mut self) -> Result<Frame, CloseReason> {
+        loop {
+            let taken = frame::take(&mut self.buffer);
+            match taken.map_err(|bad| CloseReason::Protocol(bad.to_string()))? {
+                Some(Frame { kind: Kind::Alive, .. }) => self.counters.frames_received.increment(),
+                Some(frame) => {
+                    self.counters.frames_received.increment();
+                    return Ok(frame);
+                }
+                None => self.fill().await?,
+            }
+        }
+    }
+
+    /// Reads the available bytes. Only time spent waiting here counts towards the read timeout, so
+    /// backpressure from a full inbox does not close the connection.
+    async fn fill(&mut self) -> Result<(), CloseReason> {
+        let should_send = frame::wanted_bytes(&self.buffer).unwrap_or(HEADER_BYTES);
+        let missing = should_send.saturating_sub(self.buffer.len()).min(GROWTH_BYTES_MAX);
+        let spare = self.buffer.capacity() - self.buffer.len();
+        if spare < missing.max(SPARE_BYTES_MIN) {
+            self.buffer.reserve(missing.max(READ_BYTES));
+        }
+        self.read_deadline.set(Some(Instant::now() + self.silence_max));
+        let read = tokio::select! {
+            biased;
+            read = self.reader.read_buf(&mut self.buffer) => read,
+            () = &mut self.read_deadline => return Err(CloseReason::ReadTimeout),
+        };
+        match read {
+            Ok(0) => Err(CloseReason::Closed),
+            Ok(count) => {
+                self.counters.bytes_received.add(count);
+                Ok(())
+            }
+            Err(error) => Err(CloseReason::Broken(error.to_string())),
+        }
+    }
+}
+
+/// Writes the outbox's frames until the connection breaks. Skips frames that `should_send` rejects,
+/// coalesces small ones, and compresses large ones if enabled.
+pub(super) async fn write<W: AsyncWrite + Unpin>(
+    outbox: &Outbox,
+    writer: &mut W,
+    (timeouts, compress): (&Timeouts, bool),
+    counters: &Counters,
+    mut should_send: impl FnMut(&QueuedFrame) -> bool,
+) -> CloseReason {
+    let mut buffer = BytesMut::with_capacity(WRITE_BYTES_MAX);
+    let mut batch = Vec::new();
+    let (mut keepalive, mut compressor) =
+        (Deadline::default(), compress.then(FrameCompressor::default));
+    loop {
+        keepalive.set(Some(Instant::now() + timeouts.alive_every));
+        tokio::select! {
+            biased;
+            () = outbox.wait_for_frame() => outbox.take(WRITE_BYTES_MAX, &mut batch),
+            () = &mut keepalive => batch.push(QueuedFrame { frame: Frame::alive(), required_disk: None }),
+        }
+        batch.retain(&mut should_send);
+        if let Err(error) =
+            write_batch(&mut batch, &mut buffer, writer, compressor.as_mut(), counters).await
+        {
+            return CloseReason::Broken(error.to_string());
+        }
+    }
+}
+
+async fn write_batch<W: AsyncWrite + Unpin>(
+    batch: &mut Vec<QueuedFrame>,
+    buffer: &mut BytesMut,
+    writer: &mut W,
+    mut compressor: Option<&mut FrameCompressor>,
+    counters: &Counters,
+) -> std::io::Result<()> {
+    counters.frames_sent.add(batch.len());
+    for QueuedFrame { frame, .. } in batch.drain(..) {
+        let compressed = compressor.as_mut().and_then(|compressor| compressor.pack(&frame));
+        frame.put_header(compressed.as_ref(), buffer);
+        let body = compressed.unwrap_or(frame.body);
+        counters.bytes_sent.add(HEADER_BYTES + body.len());
+        if body.len() < LARGE_BYTES {
+            buffer.extend_from_slice(&body);
+        } else {
+            counters.writes.add(2);
+            writer.write_all(buffer).await?;
+            buffer.clear();
+            writer.write_all(&body).await?;
+        }
+    }
+    if !buffer.is_empty() {
+        counters.writes.increment();
+        writer.write_all(buffer).await?;
+        buffer.clear();
+    }
+    writer.flush().await
+}

@@ -1,0 +1,62 @@
+//! Creates the input channels of a node's shards.
+
+use sprawl_core::broker::event::Message;
+use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::ids::ShardId;
+use tokio::sync::mpsc;
+
+use crate::call::{Call, ExitReason};
+use crate::driver::inbound::{PEER_REQUESTS_MAX, ShardInbound};
+use crate::driver::{control, shard};
+use crate::handle::INBOX_REQUESTS_MAX;
+use crate::sync::watch::WatchSender;
+
+/// Both ends of the shards' channels. Each vector has one element per shard.
+pub(super) struct ShardChannels {
+    pub(super) control_updates: Vec<mpsc::UnboundedSender<control::ControlUpdate>>,
+    pub(super) requests: Vec<mpsc::Sender<Call<Request, Response>>>,
+    pub(super) local_messages: Vec<mpsc::UnboundedSender<(ShardId, Message)>>,
+    pub(super) inbound: Vec<ShardInbound>,
+    pub(super) inboxes: Vec<(shard::Inbox, mpsc::UnboundedSender<shard::Completion>)>,
+}
+
+impl ShardChannels {
+    pub(super) fn open(shards: u16, stop: &WatchSender<Option<ExitReason>>) -> Self {
+        // The unbounded channels are bounded by their senders: messages and completions by the work
+        // that the shards have in flight (core's `*_MAX`), views by the changes that the disk can
+        // commit while a shard is busy, and replication messages by their lane's inbox size.
+        let (mut views, mut request_senders, mut message_senders) =
+            (Vec::new(), Vec::new(), Vec::new());
+        let (mut inbound, mut inboxes) = (Vec::new(), Vec::new());
+        for _ in 0..shards {
+            let (view, control) = mpsc::unbounded_channel();
+            let (message_sender, received) = mpsc::unbounded_channel();
+            let (request_sender, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
+            let (peer_sender, peers) = mpsc::channel(PEER_REQUESTS_MAX);
+            let (replica_sender, replicas) = mpsc::unbounded_channel();
+            let (complete, completions) = mpsc::unbounded_channel();
+            let stopped = stop.subscribe();
+            views.push(view);
+            request_senders.push(request_sender);
+            message_senders.push(message_sender);
+            inbound.push(ShardInbound { requests: peer_sender, replicas: replica_sender });
+            let inbox = shard::Inbox {
+                control,
+                completions,
+                local_messages: received,
+                requests,
+                peers,
+                replicas,
+                stopped,
+            };
+            inboxes.push((inbox, complete));
+        }
+        Self {
+            control_updates: views,
+            requests: request_senders,
+            local_messages: message_senders,
+            inbound,
+            inboxes,
+        }
+    }
+}

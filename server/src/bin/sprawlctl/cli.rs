@@ -1,0 +1,200 @@
+//! Defines the command line of `sprawlctl`, and dispatches to the subcommands.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap_complete::Shell;
+
+use crate::client::Client;
+use crate::output::Format;
+use crate::{
+    archive, bench, cluster_admin, dead_letters, diagnose, fetch, output, publish, show, store,
+    subscribe, subscriptions, tail, test, topics,
+};
+
+/// Command-line client for Sprawl: publish, subscribe and administer a cluster.
+#[derive(Debug, Parser)]
+#[command(name = "sprawlctl", version = sprawl_server::VERSION)]
+struct Cli {
+    /// The nodes to connect to; if one is unreachable, the next is tried
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_name = "URL",
+        value_delimiter = ',',
+        env = "SPRAWL_NODES",
+        hide_env_values = true,
+        default_value = "http://127.0.0.1:9070"
+    )]
+    nodes: Vec<String>,
+    /// The output format
+    #[arg(long, global = true, value_enum, ignore_case = true, default_value_t = Format::Text)]
+    output: Format,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Publishes messages and prints their ids
+    Publish(publish::Arguments),
+    /// Prints and acknowledges the messages of topics until interrupted
+    Subscribe(subscribe::Arguments),
+    /// Prints the messages of a partition, starting at an offset, without a subscription
+    Fetch(fetch::Arguments),
+    /// Prints the new messages of all partitions of a topic, without a subscription
+    Tail(tail::Arguments),
+    /// Lists and manages topics
+    Topics {
+        #[command(subcommand)]
+        command: Option<topics::Command>,
+    },
+    /// Lists and manages durable subscriptions
+    Subscriptions {
+        #[command(subcommand)]
+        command: Option<subscriptions::Command>,
+    },
+    /// Lists, redrives or purges a topic's undeliverable messages
+    #[command(subcommand)]
+    DeadLetters(dead_letters::Command),
+    /// Shows the status of a node and its cluster
+    Status,
+    /// Lists the nodes of the cluster with their state and role
+    Nodes,
+    /// Shows which nodes hold each topic, by the hash of the topic name
+    Dht,
+    /// Shows a node's storage use by tier, or compacts its disk
+    Store {
+        #[command(subcommand)]
+        command: Option<store::Command>,
+    },
+    /// Lists, verifies or adopts the archives in the object store
+    Archive {
+        #[command(subcommand)]
+        command: Option<archive::Command>,
+    },
+    /// Restores topics from an archive in the object store
+    Restore(archive::Arguments),
+    /// Removes nodes, rebalances partitions, or recovers from the loss of a quorum
+    #[command(subcommand)]
+    Cluster(cluster_admin::Command),
+    /// Checks the endpoints of each node, and reports problems with advice
+    Diagnose,
+    /// Publishes at a fixed rate and reports throughput and latency
+    Bench(bench::Arguments),
+    /// Runs an end-to-end check; fails if a message is lost, duplicated or altered
+    Test(test::Arguments),
+    /// Prints a shell completion script
+    Completions {
+        /// The shell to generate the script for
+        #[arg(value_enum, ignore_case = true)]
+        shell: Shell,
+    },
+}
+
+/// Parses and runs the command line. Exits with 0 on success, 1 on failure and 2 on a usage error.
+pub(crate) fn run() -> ExitCode {
+    let parse = |matches| Ok((Cli::from_arg_matches(&matches)?, has_patience(&matches)));
+    let (line, waits_for_node) = match Cli::command().try_get_matches().and_then(parse) {
+        Ok(parsed) => parsed,
+        Err(error) => return report_parse_error(&error),
+    };
+    match execute(line, waits_for_node) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            output::warn(&format!("{error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Whether `--patience` was given, which asks to wait for a node that is not listening yet.
+fn has_patience(matches: &ArgMatches) -> bool {
+    matches.subcommand().is_some_and(|(_, matches)| {
+        matches.ids().any(|id| id == "patience")
+            && matches.value_source("patience") == Some(ValueSource::CommandLine)
+    })
+}
+
+/// Masks the credentials of a URL that a usage error quotes.
+fn without_credentials(word: &str) -> String {
+    match word.rsplit_once('@') {
+        Some((before, host)) if before.contains(':') => {
+            format!("{}***@{host}", if word.starts_with('\'') { "'" } else { "" })
+        }
+        Some(_) | None => word.to_owned(),
+    }
+}
+
+/// Prints requested help or the version on standard output, and a usage error as one line on
+/// standard error.
+fn report_parse_error(error: &clap::Error) -> ExitCode {
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
+            print!("{error}");
+            ExitCode::SUCCESS
+        }
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            eprintln!("sprawlctl: a subcommand is required; try sprawlctl --help");
+            ExitCode::from(2)
+        }
+        _ => {
+            let message = error.to_string();
+            let message = message.strip_prefix("error: ").unwrap_or(&message);
+            let lines = message.lines().map(str::trim);
+            let is_message =
+                |line: &&str| !line.starts_with("Usage:") && !line.starts_with("For more");
+            let lines = lines.take_while(is_message);
+            let words = lines.flat_map(str::split_whitespace).map(without_credentials);
+            output::warn(&format!("{}; try --help", words.collect::<Vec<_>>().join(" ")));
+            ExitCode::from(2)
+        }
+    }
+}
+
+/// Runs the subcommand. Returns whether it succeeded completely.
+fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
+    if let Command::Completions { shell } = line.command {
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut Cli::command(), "sprawlctl", &mut script);
+        output::bytes(&script)?;
+        return Ok(true);
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the runtime")?;
+    let client = Client::new(&line.nodes, waits_for_node)?;
+    let format = line.output;
+    runtime.block_on(async {
+        match line.command {
+            Command::Publish(arguments) => publish::publish(client, arguments, format).await,
+            Command::Subscribe(arguments) => subscribe::subscribe(client, arguments, format).await,
+            Command::Fetch(arguments) => fetch::fetch(client, arguments, format).await,
+            Command::Tail(arguments) => tail::tail(client, arguments, format).await,
+            Command::Topics { command } => topics::topics(&client, command, format).await,
+            Command::Subscriptions { command } => {
+                subscriptions::subscriptions(&client, command, format).await
+            }
+            Command::DeadLetters(command) => {
+                dead_letters::dead_letters(&client, command, format).await
+            }
+            Command::Status => show::status(&client, format).await,
+            Command::Nodes => show::nodes(&client, format).await,
+            Command::Dht => show::dht(&client, format).await,
+            Command::Store { command } => store::store(&client, command, format).await,
+            Command::Archive { command } => archive::archive(&client, command, format).await,
+            Command::Restore(arguments) => archive::restore(&client, arguments, format).await,
+            Command::Cluster(command) => cluster_admin::run(&client, command, format).await,
+            Command::Diagnose => diagnose::diagnose(&client, format).await,
+            Command::Bench(arguments) => bench::bench(client, arguments, format).await,
+            Command::Test(arguments) => test::test(client, arguments, format).await,
+            Command::Completions { .. } => Ok(true),
+        }
+    })
+}

@@ -1,0 +1,165 @@
+//! `sprawlctl diagnose`: checks the endpoints of each node, and reports problems with advice.
+
+mod cluster;
+
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::client::{Client, NodeResponse, RequestError};
+use crate::output;
+use crate::output::Format;
+
+/// The endpoint that shows the whole cluster.
+const CLUSTER_STATUS: &str = "/cluster/status";
+
+/// Subjects whose findings fail the diagnosis. `/health` only warns of them, because the node still
+/// serves clients and must stay behind its load balancer.
+const CRITICAL_SUBJECTS: [&str; 2] = ["archive", "seeds"];
+
+/// The endpoints to check, each with the advice to print if it fails.
+const CHECKS: [(&str, &str); 12] = [
+    (
+        "/health/live",
+        "the process is running but the node has stopped; check its log and restart it",
+    ),
+    ("/health/ready", "wait for recovery to finish; if this persists, check the node's log"),
+    ("/health", "see the findings above"),
+    ("/status", "check for an overloaded machine or a stalled disk"),
+    (CLUSTER_STATUS, "the control plane is not responding; check the node's log"),
+    ("/health/membership", "check whether the machine is overloaded"),
+    ("/dht", "check whether the machine is overloaded"),
+    ("/topics", "check for an overloaded machine or a stalled disk"),
+    ("/subscriptions", "check whether the machine is overloaded"),
+    ("/metrics?format=json", "check for an overloaded machine or a stalled disk"),
+    ("/metrics?format=text", "check for an overloaded machine or a stalled disk"),
+    ("/openapi.json", "another program is listening on this address; check --nodes"),
+];
+
+/// The result of one check.
+struct Finding {
+    node: String,
+    subject: String,
+    level: &'static str,
+    detail: String,
+    advice: String,
+}
+
+/// Runs all checks. Returns whether none is critical; warnings do not count.
+pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<bool> {
+    let mut findings = Vec::new();
+    let mut clusters = Vec::new();
+    for node in client.nodes() {
+        for (path, advice) in CHECKS {
+            let result = client.request_once(node, Method::GET, path, None, Duration::ZERO).await;
+            let unreachable = matches!(result, Err(RequestError::Unreachable { .. }));
+            if let Ok(response) = &result
+                && response.status.is_success()
+                && path == CLUSTER_STATUS
+            {
+                clusters.push((node.as_str(), response.body.clone()));
+            }
+            findings.extend(endpoint_findings(node, path, advice, result));
+            if unreachable {
+                break;
+            }
+        }
+    }
+    for (node, status) in &clusters {
+        findings.extend(
+            cluster::find_problems(status).into_iter().map(|wrong| cluster_finding(node, wrong)),
+        );
+    }
+    let all: Vec<Value> = clusters.into_iter().map(|(_, status)| status).collect();
+    findings.extend(
+        cluster::find_disagreements(&all).into_iter().map(|wrong| cluster_finding("", wrong)),
+    );
+    let wrong = findings.iter().filter(|finding| finding.level == "critical").count();
+    match format {
+        Format::Json => {
+            let checks: Vec<Value> = findings.iter().map(Finding::to_json).collect();
+            output::line(&json!({ "ok": wrong == 0, "checks": checks }).to_string())?;
+        }
+        Format::Text => {
+            for finding in &findings {
+                finding.print()?;
+            }
+            output::line(&match wrong {
+                0 => "no problems found".to_owned(),
+                1 => "1 problem found".to_owned(),
+                _ => format!("{wrong} problems found"),
+            })?;
+        }
+    }
+    Ok(wrong == 0)
+}
+
+fn cluster_finding(node: &str, (detail, advice): (String, &str)) -> Finding {
+    Finding {
+        node: node.to_owned(),
+        subject: CLUSTER_STATUS.to_owned(),
+        level: "critical",
+        detail,
+        advice: advice.to_owned(),
+    }
+}
+
+fn endpoint_findings(
+    node: &str,
+    path: &str,
+    advice: &str,
+    result: Result<NodeResponse, RequestError>,
+) -> Vec<Finding> {
+    let finding = |level, detail: String, advice: &str| Finding {
+        node: node.to_owned(),
+        subject: path.to_owned(),
+        level,
+        detail,
+        advice: advice.to_owned(),
+    };
+    let response = match result {
+        Ok(response) => response,
+        Err(failure) => {
+            let advice = "start a node with `sprawl`, or choose another with -n http://HOST:PORT";
+            return vec![finding("critical", failure.to_string(), advice)];
+        }
+    };
+    let mut all = Vec::new();
+    for found in response.body["findings"].as_array().into_iter().flatten() {
+        let subject = output::plain(&found["subject"]);
+        let is_critical =
+            found["status"] == "critical" || CRITICAL_SUBJECTS.contains(&subject.as_str());
+        let level = if is_critical { "critical" } else { "warning" };
+        let detail = output::plain(&found["detail"]);
+        all.push(finding(level, format!("{subject}: {detail}"), ""));
+    }
+    if all.is_empty() {
+        all.push(match response.status.is_success() {
+            true => finding("ok", String::new(), ""),
+            false => finding("critical", response.detail(), advice),
+        });
+    }
+    all
+}
+
+impl Finding {
+    fn print(&self) -> anyhow::Result<()> {
+        let Self { node, subject, level, detail, advice } = self;
+        let mut text = format!("{level:8}  {node}{subject}");
+        if !detail.is_empty() {
+            text.push_str(&format!("  {detail}"));
+        }
+        if !advice.is_empty() {
+            text.push_str(&format!("\n          {advice}"));
+        }
+        output::line(&text)
+    }
+
+    fn to_json(&self) -> Value {
+        let Self { node, subject, level, detail, advice } = self;
+        json!({
+            "node": node, "check": subject, "status": level, "detail": detail, "advice": advice,
+        })
+    }
+}

@@ -1,0 +1,197 @@
+//! Runs the examples in the README and the guide against a real node, and compares their output
+//! with the documented output.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::http::get;
+use crate::process::{Node, command, run};
+use crate::tiering::create_store_dir;
+use crate::websocket::python;
+
+const README: &str = include_str!("../../../README.md");
+const GUIDE: &str = include_str!("../../../docs/guide.md");
+/// The node address that the documents use.
+const DOCUMENTED_ADDRESS: &str = "127.0.0.1:9070";
+/// Matches any text in documented output.
+const WILDCARD: char = '…';
+
+/// A block of commands and its documented output.
+#[derive(Debug)]
+struct Example {
+    commands: String,
+    expected: ExpectedOutput,
+}
+
+#[derive(Debug)]
+enum ExpectedOutput {
+    /// Compared without regard to line breaks and indentation.
+    Json(String),
+    Text(String),
+}
+
+/// Extracts each `sh` block, with the block that follows it as the expected output.
+fn examples(document: &str) -> Vec<Example> {
+    let mut blocks = Vec::new();
+    let mut rest = document;
+    while let Some((_, from)) = rest.split_once("```") {
+        let (kind, from) = from.split_once('\n').expect("a block has lines");
+        let (block, after) = from.split_once("\n```").expect("a block ends");
+        blocks.push((kind, block));
+        rest = after;
+    }
+    let examples = blocks.iter().zip(blocks.iter().skip(1)).filter(|((kind, _), _)| *kind == "sh");
+    examples
+        .map(|((_, commands), (kind, answer))| Example {
+            commands: (*commands).to_owned(),
+            expected: match *kind {
+                "json" => ExpectedOutput::Json((*answer).to_owned()),
+                "text" => ExpectedOutput::Text((*answer).to_owned()),
+                other => {
+                    panic!("{commands}: expected a json or text output block, found '{other}'")
+                }
+            },
+        })
+        .collect()
+}
+
+/// Removes insignificant white space from JSON.
+fn minify_json(json: &str) -> String {
+    let (mut quoted, mut escaped) = (false, false);
+    let kept = json.chars().filter(|&c| {
+        let keep = quoted || !c.is_whitespace();
+        quoted ^= c == '"' && !escaped;
+        escaped = quoted && c == '\\' && !escaped;
+        keep
+    });
+    kept.collect()
+}
+
+/// Removes trailing white space from each line and from the whole text.
+fn trimmed(text: &str) -> String {
+    let lines: Vec<&str> = text.trim_end().lines().map(str::trim_end).collect();
+    lines.join("\n")
+}
+
+/// Whether `text` matches a pattern with wildcards.
+fn matches(pattern: &str, text: &str) -> bool {
+    let (first, rest) = pattern.split_once(WILDCARD).unwrap_or((pattern, ""));
+    let Some(mut text) = text.strip_prefix(first) else { return false };
+    if !pattern.contains(WILDCARD) {
+        return text.is_empty();
+    }
+    let (middle, last) = rest.rsplit_once(WILDCARD).unwrap_or(("", rest));
+    for part in middle.split(WILDCARD) {
+        let Some((_, after)) = text.split_once(part) else { return false };
+        text = after;
+    }
+    text.ends_with(last)
+}
+
+impl ExpectedOutput {
+    fn accepts(&self, actual: &str) -> bool {
+        match self {
+            Self::Json(printed) => matches(&minify_json(printed), &minify_json(actual)),
+            Self::Text(printed) => matches(&trimmed(printed), &trimmed(actual)),
+        }
+    }
+}
+
+/// Starts the node that the examples run against.
+fn start(folder: &Path) -> Node {
+    let objects = create_store_dir(folder);
+    let store = ["--storage-type", "folder", "--archive-folder", &objects];
+    // Advertise the documented port, whichever port is bound.
+    let flags = [&["--advertise-port", "7946"], &store[..]].concat();
+    Node::start_with(&folder.join("data"), &flags)
+}
+
+/// Runs a document's examples in order, in one directory, against a new node.
+#[track_caller]
+fn run_examples(document: &str, at_least: usize) {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = start(folder.path());
+    let examples = examples(&document.replace(DOCUMENTED_ADDRESS, &node.address));
+    assert!(examples.len() >= at_least, "{examples:?}");
+    let python = python();
+    for Example { commands, expected: answer } in &examples {
+        if commands.contains("python3") && python.is_none() {
+            println!("SKIPPED: python3 with the package websockets is missing");
+            continue;
+        }
+        let mut shell = command("sh");
+        shell.args(["-euc", commands]).current_dir(folder.path());
+        shell.env("PATH", search_path(python.as_deref())).env("SPRAWL_NODES", url(&node));
+        let output = run(&mut shell);
+        let actual = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{commands}: {output:?}");
+        assert!(
+            answer.accepts(&actual),
+            "{commands}\nprinted\n{actual}\nbut expected\n{answer:?}\n{}",
+            node.log()
+        );
+    }
+}
+
+fn url(node: &Node) -> String {
+    format!("http://{}", node.address)
+}
+
+/// Returns a `PATH` that includes `sprawlctl` and the given Python.
+fn search_path(python: Option<&Path>) -> OsString {
+    let ours = [Some(Path::new(env!("CARGO_BIN_EXE_sprawlctl"))), python];
+    let mut folders: Vec<PathBuf> =
+        ours.into_iter().flatten().filter_map(Path::parent).map(Path::to_owned).collect();
+    folders.retain(|folder| !folder.as_os_str().is_empty());
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    folders.extend(std::env::split_paths(&path));
+    std::env::join_paths(folders).expect("no folder has a colon in its name")
+}
+
+#[test]
+fn readme_examples_work() {
+    run_examples(README, 5);
+}
+
+#[test]
+fn guide_examples_work() {
+    run_examples(GUIDE, 50);
+}
+
+/// The guide's examples run as tests, so they must cover every command and endpoint.
+#[test]
+fn guide_covers_every_command_and_endpoint() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = start(folder.path());
+    let output = run(Command::new(env!("CARGO_BIN_EXE_sprawlctl")).arg("--help"));
+    let help = String::from_utf8(output.stdout).expect("valid text");
+    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+    let commands = commands.take_while(|line| !line.is_empty());
+    let names = commands.filter(|line| !line.starts_with("   ") && !line.starts_with("  help "));
+    let mut uncovered: Vec<String> = names
+        .filter_map(|line| line.split_whitespace().next())
+        .map(|name| format!("…sprawlctl {name}…"))
+        .collect();
+    let document = get(&node.address, "/openapi.json").json();
+    for path in document["paths"].as_object().expect("paths").keys() {
+        let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });
+        uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
+    }
+    let examples = examples(GUIDE);
+    uncovered.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
+    assert!(uncovered.is_empty(), "the guide has no example for {uncovered:?}");
+}
+
+#[test]
+fn output_matching_handles_wildcards_and_white_space() {
+    let json = |printed: &str, actual| ExpectedOutput::Json(printed.to_owned()).accepts(actual);
+    assert!(json("{\"a\": [1,\n 2]}", "{\"a\":[1,2]}\n"));
+    assert!(!json("{\"a\": \"b c\"}", "{\"a\":\"bc\"}"));
+    assert!(json("{\"a\":…,\"d\":\"x…z\"}", "{\"a\":7,\"b\":[],\"d\":\"xyz\"}"));
+    assert!(!json("{\"a\":…,\"d\":1}", "{\"a\":7,\"d\":2}"));
+    assert!(!json("{\"a\":1}", "{\"a\":1,\"b\":2}"));
+    assert!(json(r#"{"a":"\" b", "c":1}"#, r#"{"a":"\" b","c":1}"#));
+    let text = |printed: &str, actual| ExpectedOutput::Text(printed.to_owned()).accepts(actual);
+    assert!(text("ok …\nend", "ok  1 s \nend\n") && !text("ok\nend", "ok end"));
+}

@@ -1,0 +1,158 @@
+//! Arguments that select one run: a seed with its options or a plan file, and a bug to plant.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+
+use super::run::Profile;
+use super::{exit, parse_duration};
+use crate::search::case::{SeedSpec, TestCase, WorldKind};
+use crate::worlds::cluster::Scenario;
+
+/// The world in which a seed runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum WorldArg {
+    /// A single node with all kinds of clients
+    Node,
+    /// A cluster with clients that change its metadata, publish and subscribe
+    Cluster,
+    /// A cluster that loses a third of its nodes
+    Third,
+}
+
+/// Options for expanding a seed to a plan.
+#[derive(Args)]
+pub(super) struct SeedOptions {
+    /// World in which the seed runs
+    #[arg(long, value_enum, default_value = "node")]
+    world: WorldArg,
+    /// Fault profile
+    #[arg(long, value_enum, default_value = "swarm")]
+    profile: Profile,
+    /// Mass-failure scenario; with --world third [default: at-random]
+    #[arg(long, value_enum)]
+    scenario: Option<Scenario>,
+    /// Initial cluster size [default: chosen by the seed]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=60))]
+    nodes: Option<u16>,
+    /// Duration of a cluster's fault phase, at most 40s [default: 40s]
+    #[arg(long, value_parser = parse_duration)]
+    chaos: Option<Duration>,
+    /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
+    #[arg(long)]
+    short: bool,
+}
+
+impl SeedOptions {
+    /// Returns the plan of a seed or file. If there is no valid plan, prints the error and returns
+    /// the exit code.
+    pub(super) fn case(&self, source: &str) -> Result<TestCase, u8> {
+        self.find(source).map_err(|error| {
+            eprintln!("{error}");
+            exit::USAGE
+        })
+    }
+
+    fn find(&self, source: &str) -> Result<TestCase, String> {
+        check_scenario(self.scenario, self.world == WorldArg::Third)?;
+        let case = match source.parse() {
+            Ok(seed) => self.seed_spec(seed).validated()?.case(),
+            Err(_) => super::failures::load_plan(source)?,
+        };
+        case.validate().map(|()| case)
+    }
+
+    fn seed_spec(&self, seed: u64) -> SeedSpec {
+        let kind = match self.world {
+            WorldArg::Node => WorldKind::Node,
+            WorldArg::Cluster => WorldKind::Cluster,
+            WorldArg::Third => WorldKind::Third(self.scenario.unwrap_or_default()),
+        };
+        let calm = self.profile == Profile::Calm;
+        SeedSpec { seed, kind, calm, nodes: self.nodes, chaos: self.chaos, short: self.short }
+    }
+}
+
+/// Rejects `--scenario` outside the mass-failure world.
+pub(super) fn check_scenario(scenario: Option<Scenario>, is_third: bool) -> Result<(), String> {
+    if scenario.is_some() && !is_third {
+        return Err("--scenario requires --world third".to_owned());
+    }
+    Ok(())
+}
+
+/// Arguments that select one run.
+#[derive(Args)]
+pub(super) struct RunSelector {
+    /// Seed or plan file
+    what: String,
+    #[command(flatten)]
+    expansion: SeedOptions,
+    #[command(flatten)]
+    pub(super) bug: BugArg,
+}
+
+impl RunSelector {
+    /// Returns the plan. If there is no valid plan, prints the error and returns the exit code.
+    pub(super) fn case(&self) -> Result<TestCase, u8> {
+        self.expansion.case(&self.what)
+    }
+
+    /// Reports whether seeds expand to short plans.
+    pub(super) fn is_short(&self) -> bool {
+        self.expansion.short
+    }
+}
+
+impl fmt::Display for RunSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.what.parse() {
+            Ok(seed) => self.expansion.seed_spec(seed).fmt(f)?,
+            Err(_) => f.write_str(&self.what)?,
+        }
+        f.write_str(&self.bug.argument())
+    }
+}
+
+/// The `--bug` option.
+#[derive(Args, Clone)]
+pub(super) struct BugArg {
+    /// Plant this bug (listed in docs/invariants.md)
+    #[cfg(zoo)]
+    #[arg(long, value_parser = crate::search::zoo::find_bug)]
+    bug: Option<&'static crate::search::zoo::PlantedBug>,
+}
+
+impl BugArg {
+    /// Returns a function that plants the bug, if any, on the calling thread.
+    pub(super) fn plant(&self) -> impl Fn() + Sync + Copy + use<> {
+        #[cfg(zoo)]
+        let planted = self.bug.map(|planted| planted.bug);
+        move || {
+            #[cfg(zoo)]
+            sprawl_core::zoo::plant(planted);
+        }
+    }
+
+    /// Returns the invariant that the bug violates.
+    pub(super) fn invariant(&self) -> Option<&'static str> {
+        #[cfg(zoo)]
+        return self.bug.map(|planted| planted.invariant);
+        #[cfg(not(zoo))]
+        None
+    }
+
+    /// Returns the cargo command for a build of the simulator that contains the bug.
+    pub(super) fn tool(&self) -> &'static str {
+        if self.argument().is_empty() { "cargo sim" } else { "cargo sim-zoo" }
+    }
+
+    /// Returns the `--bug` argument with a leading space, or an empty string.
+    pub(super) fn argument(&self) -> String {
+        #[cfg(zoo)]
+        return self.bug.map(|bug| format!(" --bug {}", bug.id())).unwrap_or_default();
+        #[cfg(not(zoo))]
+        String::new()
+    }
+}

@@ -1,0 +1,300 @@
+//! The summary of cluster runs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{percentile, speed_line, summary_line};
+use crate::cli::exit;
+use crate::worlds::cluster::{Outcome, classes};
+
+/// Number of seeds from which every counted event and fault class must occur.
+const SEEDS_FOR_ALL: u64 = 100;
+
+/// Counts messages that were lost together with all their replicas.
+const LOST: &str = "messages lost with all their replicas";
+/// Counts messages that need not be delivered, because the subscription's start position is
+/// uncertain.
+const EXEMPT: &str = "messages exempt from delivery";
+/// Counts runs with too few deliveries to test subscriptions.
+const FEW_DELIVERIES: &str = "runs with few deliveries";
+/// Runs in which only the post-recovery checks stored messages, so that faults threatened no data.
+const IDLE: &str = "runs with nothing stored before healing";
+/// Limit on the 99th percentile of the time until a metadata leader is elected.
+const ELECTION_P99_MAX: Duration = Duration::from_secs(2);
+/// Limit on the 99th percentile of the time from healing until every topic accepts a message.
+const WRITABLE_P99_MAX: Duration = Duration::from_secs(5);
+
+/// The statistics of the cluster runs so far.
+#[derive(Default)]
+pub(super) struct ClusterSummary {
+    seeds: u64,
+    /// The number of vacuous runs, and whether any plan has faults.
+    vacuous: u64,
+    has_faults: bool,
+    nodes: u64,
+    durations: Vec<Duration>,
+    events: u64,
+    counts: BTreeMap<&'static str, u64>,
+    faults: BTreeMap<&'static str, u64>,
+    faults_rejected: u64,
+    violations: BTreeMap<&'static str, u64>,
+    leader_after: Vec<Duration>,
+    converged_after: Vec<Duration>,
+    writable_after: Vec<Duration>,
+    /// Election and write recovery times of runs that healed during an address change. A moved node
+    /// first waits for its old address to time out, so only the limits of a single run apply to
+    /// these.
+    leader_after_move: Vec<Duration>,
+    writable_after_move: Vec<Duration>,
+    reelected_after: Vec<Duration>,
+    served_on_after: Vec<Duration>,
+    served_again_after: Vec<Duration>,
+    drained_after: Vec<Duration>,
+}
+
+impl ClusterSummary {
+    pub(super) fn add(&mut self, outcome: &Outcome) {
+        self.seeds += 1;
+        self.vacuous += u64::from(outcome.is_vacuous());
+        self.has_faults |= outcome.has_faults;
+        self.nodes += outcome.nodes;
+        self.durations.push(outcome.simulated);
+        self.events += outcome.events;
+        self.faults_rejected += outcome.faults_rejected;
+        let (elected, writable) = match outcome.healed_while_moving {
+            true => (&mut self.leader_after_move, &mut self.writable_after_move),
+            false => (&mut self.leader_after, &mut self.writable_after),
+        };
+        elected.push(outcome.leader_after);
+        writable.push(outcome.writable_after);
+        self.converged_after.push(outcome.converged_after);
+        self.reelected_after.extend(outcome.reelected_after);
+        self.served_on_after.extend(outcome.served_on_after);
+        self.served_again_after.extend(outcome.served_again_after);
+        let (raft, subscribers) = (&outcome.raft, &outcome.subscribers);
+        self.drained_after.extend(outcome.drained_after);
+        for (what, count) in [
+            ("changes committed", outcome.changes_committed),
+            ("changes with unknown outcome", outcome.changes_unknown),
+            ("elections", raft.elections),
+            ("entries committed", raft.commits),
+            ("messages stored", outcome.messages.0),
+            ("messages stored before healing", outcome.stored_before_healing),
+            (IDLE, u64::from(outcome.stored_before_healing == 0)),
+            ("messages read during the run", outcome.observed),
+            ("messages read back", outcome.messages.1),
+            ("messages removed", outcome.removed),
+            ("acknowledged early and lost", outcome.lost_unsynced),
+            ("replica snapshots installed", outcome.snapshots_installed),
+            ("partitions restored", outcome.restored),
+            ("replicas moved", outcome.moved.0),
+            ("leaderships moved", outcome.moved.1),
+            ("ISR joins while backfilling", outcome.moved.2),
+            (LOST, outcome.messages.2),
+            ("subscriptions created", subscribers.created),
+            ("messages delivered", subscribers.delivered),
+            ("redeliveries", subscribers.redelivered),
+            ("deliveries acknowledged", subscribers.acked),
+            ("deliveries nacked", subscribers.nacked),
+            ("dead letters", subscribers.dead_lettered),
+            (EXEMPT, subscribers.exempt),
+            (FEW_DELIVERIES, subscribers.vacuous),
+            ("Raft logs truncated", raft.truncations),
+            ("membership changes", raft.membership_changes),
+            ("purges", raft.purges),
+            ("Raft snapshots installed", raft.snapshots_installed),
+            ("starts", raft.starts),
+            ("views compared", outcome.compared),
+            ("votes for others", raft.votes),
+        ] {
+            *self.counts.entry(what).or_insert(0) += count;
+        }
+        for &(feature, count) in &outcome.features {
+            *self.counts.entry(feature).or_insert(0) += count;
+        }
+        for (&class, count) in &outcome.faults {
+            *self.faults.entry(class).or_insert(0) += count;
+        }
+        for &invariant in outcome.violations.keys() {
+            *self.violations.entry(invariant).or_insert(0) += 1;
+        }
+    }
+
+    /// Returns the events and fault classes that never occurred, if enough seeds ran to expect them
+    /// all.
+    fn missing(&self) -> Vec<&'static str> {
+        if self.seeds < SEEDS_FOR_ALL || !self.has_faults {
+            return Vec::new();
+        }
+        // These counts may be zero.
+        let optional = [LOST, EXEMPT, FEW_DELIVERIES, IDLE];
+        let required = self.counts.iter().filter(|(what, _)| !optional.contains(what));
+        let never = required.filter(|(_, count)| **count == 0).map(|(what, _)| *what);
+        let never_injected =
+            |class: &&'static str| self.faults.get(class).is_none_or(|count| *count == 0);
+        never.chain(classes().into_iter().filter(never_injected)).collect()
+    }
+
+    /// The kinds of uninformative runs that make up more than a tenth of all runs.
+    fn too_frequent(&self) -> Vec<&'static str> {
+        let too_many = |count: &u64| self.seeds >= SEEDS_FOR_ALL && count * 10 > self.seeds;
+        [FEW_DELIVERIES, IDLE]
+            .into_iter()
+            .filter(|kind| self.counts.get(kind).is_some_and(too_many))
+            .collect()
+    }
+
+    pub(super) fn seeds(&self) -> u64 {
+        self.seeds
+    }
+
+    pub(super) fn print(&mut self, elapsed: Option<Duration>) {
+        let list = |of: &BTreeMap<&'static str, u64>| {
+            let all: Vec<_> = of.iter().map(|(what, count)| format!("{what} {count}")).collect();
+            if all.is_empty() { "none".to_owned() } else { all.join(", ") }
+        };
+        println!("{}", summary_line(self.seeds, elapsed));
+        self.durations.sort();
+        let [min, median] = [0, 50].map(|percent| percentile(&self.durations, percent));
+        let speed = speed_line(self.durations.iter().sum(), elapsed);
+        println!("{speed}; per run: median {median:.1?}, min {min:.1?}");
+        println!("events: {}, nodes: {}", self.events, self.nodes);
+        println!("per seed: {}", self.averages());
+        println!("total: {}", list(&self.counts));
+        println!(
+            "faults: {}; rejected by the fault budget: {}",
+            list(&self.faults),
+            self.faults_rejected
+        );
+        for (what, all) in [
+            ("leader elected after healing", &mut self.leader_after),
+            ("converged after healing", &mut self.converged_after),
+            ("writable after healing", &mut self.writable_after),
+            ("leader elected after healing during an address change", &mut self.leader_after_move),
+            ("writable after healing during an address change", &mut self.writable_after_move),
+            ("leader elected after a leader crash", &mut self.reelected_after),
+            ("writable after a controlled shutdown", &mut self.served_on_after),
+            ("writable after losing a third of the nodes", &mut self.served_again_after),
+            ("drained at the end", &mut self.drained_after),
+        ] {
+            all.sort();
+            let (p50, p99, max) = (percentile(all, 50), percentile(all, 99), percentile(all, 100));
+            println!("{what}: p50 {p50:.2?}, p99 {p99:.2?}, max {max:.2?}");
+        }
+        for (invariant, limit) in self.exceeded_limits() {
+            println!("{invariant}: p99 exceeds {limit:?}");
+        }
+        for what in self.missing() {
+            println!("vacuous: never occurred in any seed: {what}");
+        }
+        for kind in self.too_frequent() {
+            println!("vacuous: more than 10 % are {kind}");
+        }
+        println!("vacuous: {}", self.vacuous);
+        println!("violated: {}", list(&self.violations));
+    }
+
+    /// Formats the averages per run.
+    fn averages(&self) -> String {
+        let count = |what| self.counts.get(what).copied().unwrap_or(0);
+        let faults = self.faults.values().sum();
+        let all = [
+            (self.nodes, "nodes"),
+            (self.events, "events"),
+            (count("messages stored"), "messages stored"),
+            (count("messages delivered"), "delivered"),
+            (count("deliveries acknowledged"), "acknowledged by subscribers"),
+            (faults, "faults"),
+            (count("elections"), "elections"),
+            (count("leaderships moved"), "partition leader changes"),
+        ];
+        let each = |(all, what)| format!("{:.1} {what}", all as f64 / self.seeds.max(1) as f64);
+        all.map(each).join(", ")
+    }
+
+    /// Returns the invariants whose 99th percentile exceeds its limit, with that limit.
+    fn exceeded_limits(&self) -> BTreeMap<&'static str, Duration> {
+        let leaders_killed = self.reelected_after.len() as u64;
+        let limits = [
+            ("LeaderWithin", ELECTION_P99_MAX, &self.leader_after, self.seeds),
+            ("LeaderWithin", ELECTION_P99_MAX, &self.reelected_after, leaders_killed),
+            ("WritableWithin", WRITABLE_P99_MAX, &self.writable_after, self.seeds),
+        ];
+        let late = limits.into_iter().filter(|(_, limit, sorted, runs)| {
+            *runs >= SEEDS_FOR_ALL && percentile(sorted, 99) > *limit
+        });
+        late.map(|(invariant, limit, ..)| (invariant, limit)).collect()
+    }
+
+    pub(super) fn exit_code(&self) -> u8 {
+        match exit::of_violations(self.violations.keys().copied()) {
+            0 if !self.exceeded_limits().is_empty() => exit::LIVENESS,
+            0 if self.vacuous > 0
+                || !self.too_frequent().is_empty()
+                || !self.missing().is_empty() =>
+            {
+                exit::COVERAGE
+            }
+            code => code,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the exit code of 100 passing runs, after applying `change` to the first `changed` of
+    /// them.
+    fn exit_code_with(changed: u64, change: impl Fn(&mut Outcome)) -> u8 {
+        let mut summary = ClusterSummary::default();
+        for seed in 0..100 {
+            let (writable_after, mail) = (WRITABLE_P99_MAX, (100, 100, 0));
+            let mut outcome = Outcome {
+                writable_after,
+                messages: mail,
+                stored_before_healing: 50,
+                ..Outcome::default()
+            };
+            if seed < changed {
+                change(&mut outcome);
+            }
+            summary.add(&outcome);
+        }
+        summary.print(None);
+        summary.exit_code()
+    }
+
+    #[test]
+    fn one_slow_recovery_in_100_passes_and_two_fail() {
+        let late = |outcome: &mut Outcome| outcome.writable_after += Duration::from_millis(1);
+        assert_eq!([exit_code_with(1, late), exit_code_with(2, late)], [0, exit::LIVENESS]);
+    }
+
+    #[test]
+    fn address_changes_exempt_only_their_own_runs() {
+        let late = |outcome: &mut Outcome| outcome.writable_after += Duration::from_millis(1);
+        let moving = |outcome: &mut Outcome| {
+            outcome.healed_while_moving = true;
+            late(outcome);
+        };
+        assert_eq!([exit_code_with(10, moving), exit_code_with(10, late)], [0, exit::LIVENESS]);
+    }
+
+    #[test]
+    fn vacuous_runs_fail() {
+        let few_deliveries = |outcome: &mut Outcome| outcome.subscribers.vacuous = 1;
+        assert_eq!(
+            [exit_code_with(10, few_deliveries), exit_code_with(11, few_deliveries)],
+            [0, exit::COVERAGE]
+        );
+        let idle = |outcome: &mut Outcome| outcome.stored_before_healing = 0;
+        assert_eq!([exit_code_with(10, idle), exit_code_with(11, idle)], [0, exit::COVERAGE]);
+        assert_eq!(exit_code_with(1, |outcome| outcome.messages.1 = 0), exit::COVERAGE);
+        assert_eq!(
+            exit_code_with(1, |outcome| outcome.has_faults = true),
+            exit::COVERAGE,
+            "no fault was injected"
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! Summaries of many runs, one per world.
+
+mod cluster;
+mod mass_failure;
+mod matrix;
+mod node;
+
+use std::time::{Duration, Instant};
+
+use matrix::CoverageMatrix;
+
+use super::exit;
+use crate::search::case::RunResult;
+
+use crate::coverage::Phase;
+use crate::plan;
+
+/// The statistics of the runs so far.
+pub(super) struct Summary {
+    started: Option<Instant>,
+    nodes: node::NodeSummary,
+    clusters: cluster::ClusterSummary,
+    mass_failures: mass_failure::MassFailureSummary,
+    node_coverage: CoverageMatrix,
+    cluster_coverage: CoverageMatrix,
+}
+
+impl Summary {
+    /// Creates a summary that measures real time from now.
+    pub(super) fn new() -> Self {
+        Self { started: Some(Instant::now()), ..Self::untimed() }
+    }
+
+    /// Creates a summary without real time, so that identical runs print identical output.
+    pub(super) fn untimed() -> Self {
+        Self {
+            started: None,
+            nodes: Default::default(),
+            clusters: Default::default(),
+            mass_failures: Default::default(),
+            node_coverage: CoverageMatrix::new(plan::classes(), &Phase::SINGLE_NODE),
+            cluster_coverage: CoverageMatrix::new(
+                crate::worlds::cluster::classes(),
+                Phase::CLUSTER,
+            ),
+        }
+    }
+
+    pub(super) fn add(&mut self, result: &RunResult) {
+        match result {
+            RunResult::Node(outcome) => {
+                self.nodes.add(outcome);
+                self.node_coverage.add(&outcome.reached);
+            }
+            RunResult::Cluster(outcome) => {
+                self.clusters.add(outcome);
+                self.cluster_coverage.add(&outcome.reached);
+            }
+            RunResult::Third(outcome, stats) => self.mass_failures.add(outcome, stats),
+        }
+    }
+
+    /// Prints the summary of each world that has runs, and returns the most severe exit code.
+    pub(super) fn report(&mut self) -> u8 {
+        let (mut codes, elapsed) = (Vec::new(), self.started.map(|started| started.elapsed()));
+        if self.nodes.seeds() > 0 {
+            self.nodes.print(elapsed);
+            codes.push(self.nodes.exit_code());
+        }
+        if self.clusters.seeds() > 0 {
+            self.clusters.print(elapsed);
+            codes.push(self.clusters.exit_code());
+        }
+        if self.mass_failures.seeds() > 0 {
+            self.mass_failures.print(elapsed);
+            codes.push(self.mass_failures.exit_code());
+        }
+        match codes.is_empty() {
+            true => exit::COVERAGE,
+            // The lowest nonzero code is the most severe.
+            false => codes.into_iter().filter(|code| *code != 0).min().unwrap_or(0),
+        }
+    }
+}
+
+impl Summary {
+    /// Prints the fault coverage in one line. With `require_full`, also prints the matrix, and
+    /// returns a failure code if a pair is missing.
+    pub(super) fn report_coverage(&self, require_full: bool) -> u8 {
+        let mut code = 0;
+        for (seeds, matrix) in [
+            (self.nodes.seeds(), &self.node_coverage),
+            (self.clusters.seeds(), &self.cluster_coverage),
+        ] {
+            if seeds > 0 && matrix.report(require_full) > 0 {
+                code = exit::COVERAGE;
+            }
+        }
+        code
+    }
+}
+
+/// Formats the number of seeds and the real time. `.ci/enough` parses this line.
+fn summary_line(seeds: u64, elapsed: Option<Duration>) -> String {
+    let took = elapsed.map(|elapsed| format!(" in {:.1} s", elapsed.as_secs_f64()));
+    format!("summary: {seeds} seeds{}", took.unwrap_or_default())
+}
+
+/// Formats the simulated time and its ratio to real time.
+fn speed_line(simulated: Duration, elapsed: Option<Duration>) -> String {
+    let Some(elapsed) = elapsed else { return format!("simulated: {simulated:.1?}") };
+    let (hours, speed) = (simulated.as_secs_f64() / 3_600.0, simulated.div_duration_f64(elapsed));
+    format!("simulated: {hours:.1} h, {speed:.0} times as fast as real time")
+}
+
+/// Returns the given percentile of an ascending list.
+fn percentile(sorted: &[Duration], percent: usize) -> Duration {
+    let last = sorted.len().saturating_sub(1);
+    sorted.get(last * percent / 100).copied().unwrap_or_default()
+}

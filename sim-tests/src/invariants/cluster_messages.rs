@@ -1,0 +1,341 @@
+//! Checks the publish responses and reads of a cluster's clients against the final read-back:
+//! NothingAckedIsLost, NothingObservedIsLost, CommittedIsImmutable, RefusedMeansAbsent, NoPhantom,
+//! NoCorruptByteServed, NoDuplicateId and OffsetsDense.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sprawl_core::broker::log::{Body, Draft, Record};
+use sprawl_core::ids::{Offset, TopicName};
+use tokio::time::Instant;
+
+use super::Findings;
+
+/// The topic, partition and offset of a message.
+pub(crate) type MessagePosition = (TopicName, u32, Offset);
+/// A partition as read through one node: the offset of each id.
+pub(crate) type OffsetsById = BTreeMap<String, Offset>;
+/// A map keyed by topic and partition number.
+type ByPartition<T> = BTreeMap<(TopicName, u32), T>;
+
+/// The history of all messages. The payload of each is its id.
+#[derive(Default)]
+pub(crate) struct PublishHistory {
+    /// Number of publishers with a request in progress.
+    pub(crate) busy: usize,
+    pub(crate) attempted: BTreeSet<String>,
+    /// Acknowledged messages, with their position and the time at which the request was sent.
+    pub(crate) stored: BTreeMap<String, (MessagePosition, Instant)>,
+    /// Messages rejected on every attempt.
+    pub(crate) rejected: BTreeSet<String>,
+    pub(crate) unknown: BTreeSet<String>,
+    /// The message that readers saw at each position during the workload.
+    pub(crate) seen: BTreeMap<MessagePosition, String>,
+    /// Topics whose older messages retention may remove.
+    pub(crate) trimmed: BTreeSet<TopicName>,
+    /// Topics that acknowledge messages before they are synced.
+    pub(crate) early: BTreeSet<TopicName>,
+    /// Messages whose TTL ends during the run, with their topics. They need not be read back.
+    pub(crate) expiring: BTreeMap<String, TopicName>,
+    /// The messages of the pipelined publisher, in submission order.
+    pub(crate) pipelined: Vec<String>,
+    /// The final read-back of each partition, and the partitions for which a possibly incomplete
+    /// replica was trusted.
+    pub(crate) found: ByPartition<OffsetsById>,
+    pub(crate) trusted: BTreeSet<(TopicName, u32)>,
+    pub(crate) outcomes: MessageOutcomes,
+}
+
+/// The final outcomes of the acknowledged messages.
+#[derive(Debug, Default)]
+pub(crate) struct MessageOutcomes {
+    /// Read back.
+    pub(crate) read: u64,
+    /// Lost because all their disks were destroyed.
+    pub(crate) lost: u64,
+    /// Removed by retention.
+    pub(crate) removed: u64,
+    /// Lost because their replicas crashed before syncing them.
+    pub(crate) lost_unsynced: u64,
+    /// Not expected in the log, because their TTL ends during the run.
+    pub(crate) expired: u64,
+}
+
+impl PublishHistory {
+    /// Records a read, and checks that each position holds the same message as in earlier reads.
+    pub(crate) fn on_read(
+        &mut self,
+        of: (&TopicName, u32),
+        found: OffsetsById,
+        findings: &Findings,
+    ) {
+        let (topic, number) = of;
+        for (id, offset) in found {
+            let position = (topic.clone(), number, offset);
+            let known = self.seen.entry(position).or_insert_with(|| id.clone());
+            if *known != id {
+                let detail = format!("'{topic}' returned {known} at {offset}, and later {id}");
+                findings.violated("CommittedIsImmutable", detail);
+            }
+        }
+    }
+
+    /// Checks that two successive reads through different nodes agree, apart from retention.
+    pub(crate) fn check_reads_agree(
+        &self,
+        topic: &TopicName,
+        (before, after): (&OffsetsById, &OffsetsById),
+        findings: &Findings,
+    ) {
+        let first = self.first_kept(topic, after);
+        if !before.iter().filter(|(_, at)| **at >= first).eq(after) {
+            let detail = format!("'{topic}' has different contents when read through another node");
+            findings.violated("NothingAckedIsLost", detail);
+        }
+    }
+
+    /// Checks the history against the final read-back in `found`. An early-acknowledged message may
+    /// be lost if it was sent before a replica was `trusted`. Topics in `gone` have lost all their
+    /// disks.
+    pub(crate) fn compare(
+        &self,
+        found: &ByPartition<OffsetsById>,
+        (trusted, gone): (&ByPartition<Instant>, &BTreeSet<TopicName>),
+        findings: &Findings,
+    ) -> MessageOutcomes {
+        let mut outcomes = MessageOutcomes::default();
+        for (id, ((topic, number, offset), sent_at)) in &self.stored {
+            let position = (topic.clone(), *number);
+            let is_trusted = || trusted.get(&position).is_some_and(|at| sent_at < at);
+            match found.get(&position) {
+                None if gone.contains(topic) => outcomes.lost += 1,
+                Some(messages) if messages.get(id) == Some(offset) => outcomes.read += 1,
+                Some(_) if self.expiring.contains_key(id) => outcomes.expired += 1,
+                Some(messages) if *offset < self.first_kept(topic, messages) => {
+                    outcomes.removed += 1
+                }
+                Some(_) if self.early.contains(topic) && is_trusted() => {
+                    outcomes.lost_unsynced += 1
+                }
+                messages => {
+                    let stands = messages.and_then(|messages| messages.get(id));
+                    let detail = format!(
+                        "{id} was acknowledged in '{topic}' at {offset}, but was read back at \
+                         {stands:?}"
+                    );
+                    findings.violated("NothingAckedIsLost", detail);
+                }
+            }
+        }
+        for ((topic, number, offset), id) in &self.seen {
+            let is_there = |all: &OffsetsById| {
+                all.get(id) == Some(offset)
+                    || *offset < self.first_kept(topic, all)
+                    || self.expiring.contains_key(id)
+            };
+            if !found.get(&(topic.clone(), *number)).map_or(gone.contains(topic), is_there) {
+                let detail = format!(
+                    "{id} was read in '{topic}' at {offset}, but is missing from the read-back"
+                );
+                findings.violated("NothingObservedIsLost", detail);
+            }
+        }
+        for id in found.values().flat_map(BTreeMap::keys).chain(self.seen.values()) {
+            if self.rejected.contains(id) {
+                findings
+                    .violated("RefusedMeansAbsent", format!("{id} was rejected but is in the log"));
+            } else if !self.attempted.contains(id) {
+                findings.violated("NoPhantom", format!("{id} was never published"));
+            }
+        }
+        outcomes
+    }
+
+    /// Checks that a partition's offsets have no more gaps than messages may have expired. Then
+    /// drops the expiring messages, so that reads at different times can be compared.
+    pub(crate) fn finish_read(
+        &self,
+        topic: &TopicName,
+        all: &mut OffsetsById,
+        findings: &Findings,
+    ) {
+        let may_be_gap = |(id, to): &(&String, &TopicName)| {
+            *to == topic && !all.contains_key(*id) && !self.rejected.contains(*id)
+        };
+        let expired = self.expiring.iter().filter(may_be_gap).count() as u64;
+        check_dense(topic, all, expired, findings);
+        all.retain(|id, _| !self.expiring.contains_key(id));
+    }
+
+    /// Returns the offset below which retention may have removed messages. The newest always stay.
+    fn first_kept(&self, topic: &TopicName, found: &OffsetsById) -> Offset {
+        let first = self.trimmed.get(topic).and_then(|_| found.values().min());
+        first.copied().unwrap_or_default()
+    }
+}
+
+/// Adds a record to a read, and checks that it is a message with the published payload and a new
+/// id.
+pub(crate) fn add_record(record: &Record, all: &mut OffsetsById, findings: &Findings) {
+    let offset = record.header().offset;
+    let Ok(Body::Message(Draft { envelope, payload })) = record.body() else {
+        return findings.violated("NoPhantom", format!("the record at {offset} is not a message"));
+    };
+    let id = envelope.id.as_str().to_owned();
+    if payload != id.as_bytes() {
+        findings.violated("NoCorruptByteServed", format!("{id} at {offset} has the wrong payload"));
+    }
+    if let Some(first) = all.insert(id.clone(), offset) {
+        findings.violated("NoDuplicateId", format!("{id} is stored at both {first} and {offset}"));
+    }
+}
+
+/// Checks that the offsets have no gaps, except for up to `expired` messages.
+fn check_dense(topic: &TopicName, all: &OffsetsById, expired: u64, findings: &Findings) {
+    let mut offsets: Vec<Offset> = all.values().copied().collect();
+    offsets.sort();
+    let mut missing = 0;
+    let is_wrong = |pair: &&[Offset]| {
+        missing += (pair[1].0 - pair[0].0).saturating_sub(1);
+        pair[0] == pair[1] || missing > expired
+    };
+    if let Some(pair) = offsets.windows(2).find(is_wrong) {
+        let detail = format!(
+            "'{topic}' has a gap or a duplicate between offsets {} and {}",
+            pair[0], pair[1]
+        );
+        findings.violated("OffsetsDense", detail);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::invariants::fixtures::{HOLDS, draft, letters, sealed, violations_of};
+
+    fn topic() -> TopicName {
+        "t".parse().expect("the topic name is valid")
+    }
+
+    /// Returns a history of attempts `a` to `e`, in which `stored` was acknowledged and `e`
+    /// rejected.
+    fn sent(stored: &str) -> PublishHistory {
+        let sent_at = Instant::now();
+        let stored = letters(stored).into_iter().map(|(id, at)| (id, ((topic(), 0, at), sent_at)));
+        let (tried, refused) = (letters("abcde").into_keys().collect(), ["e".to_owned()].into());
+        PublishHistory {
+            attempted: tried,
+            rejected: refused,
+            stored: stored.collect(),
+            ..PublishHistory::default()
+        }
+    }
+
+    fn violations(
+        sent: &PublishHistory,
+        back: &str,
+        trusted: Option<Instant>,
+    ) -> Vec<&'static str> {
+        let found = [((topic(), 0), letters(back))].into();
+        let trusted = trusted.map(|at| ((topic(), 0), at)).into_iter().collect();
+        violations_of(|findings| sent.compare(&found, (&trusted, &BTreeSet::new()), findings))
+    }
+
+    #[test]
+    fn log_holds_acknowledged_messages_and_may_hold_unknown_ones() {
+        for (back, expected) in [
+            ("ab", &HOLDS[..]),
+            ("abd", &HOLDS),
+            ("a", &["NothingAckedIsLost"]),
+            (".b", &["NothingAckedIsLost"]),
+            ("ba", &["NothingAckedIsLost"]),
+            ("abe", &["RefusedMeansAbsent"]),
+            ("abx", &["NoPhantom"]),
+        ] {
+            assert_eq!(violations(&sent("ab"), back, None), expected, "{back}");
+        }
+    }
+
+    #[test]
+    fn retention_removes_the_oldest_messages_but_never_all() {
+        let sent = PublishHistory { trimmed: [topic()].into(), ..sent("abc") };
+        assert_eq!(violations(&sent, "..c", None), HOLDS);
+        for back in ["ab", "a.c", ""] {
+            assert_eq!(violations(&sent, back, None), ["NothingAckedIsLost"], "{back}");
+        }
+    }
+
+    #[test]
+    fn only_expiring_messages_may_leave_gaps() {
+        let sent = PublishHistory { expiring: [("b".to_owned(), topic())].into(), ..sent("abc") };
+        assert_eq!(violations(&sent, "a.c", None), HOLDS);
+        assert_eq!(violations(&sent, "a", None), ["NothingAckedIsLost"]);
+        let read =
+            |log| violations_of(|findings| sent.finish_read(&topic(), &mut letters(log), findings));
+        assert_eq!([read("abc"), read("a.c")], [HOLDS; 2]);
+        assert_eq!([read("a.c.d"), read("ab.c")], [["OffsetsDense"]; 2]);
+    }
+
+    #[test]
+    fn early_ack_may_be_lost_only_if_a_replica_was_trusted_later() {
+        let (before, mut sent) = (Instant::now(), sent("ab"));
+        let after = Instant::now() + Duration::from_secs(1);
+        assert_eq!(violations(&sent, "a", Some(after)), ["NothingAckedIsLost"]);
+        sent.early.insert(topic());
+        assert_eq!(violations(&sent, "a", Some(after)), HOLDS);
+        assert_eq!(violations(&sent, "a", Some(before)), ["NothingAckedIsLost"]);
+        assert_eq!(violations(&sent, "a", None), ["NothingAckedIsLost"]);
+    }
+
+    #[test]
+    fn observed_message_keeps_its_offset() {
+        let mut sent = sent("");
+        let mut sees =
+            |log| violations_of(|findings| sent.on_read((&topic(), 0), letters(log), findings));
+        assert_eq!([sees("a"), sees("ab")], [HOLDS; 2]);
+        assert_eq!(sees("ac"), ["CommittedIsImmutable"]);
+        assert_eq!(violations(&sent, "abc", None), HOLDS);
+        assert_eq!(violations(&sent, "a", None), ["NothingObservedIsLost"]);
+    }
+
+    #[test]
+    fn topic_may_be_missing_only_if_all_its_disks_are_lost() {
+        let (mut sent, none) = (sent("a"), BTreeMap::new());
+        sent.on_read((&topic(), 0), letters("a"), &Findings::default());
+        let violations =
+            |gone| violations_of(|all| sent.compare(&none, (&BTreeMap::new(), &gone), all));
+        assert_eq!(violations([topic()].into()), HOLDS);
+        assert_eq!(violations(BTreeSet::new()), ["NothingAckedIsLost", "NothingObservedIsLost"]);
+    }
+
+    #[test]
+    fn reads_through_two_nodes_agree_apart_from_retention() {
+        let trimmed = PublishHistory { trimmed: [topic()].into(), ..PublishHistory::default() };
+        let violations = |sent: &PublishHistory, after| {
+            violations_of(|all| {
+                sent.check_reads_agree(&topic(), (&letters("ab"), &letters(after)), all)
+            })
+        };
+        assert_eq!([violations(&sent(""), "ab"), violations(&trimmed, ".b")], [HOLDS; 2]);
+        assert_eq!(
+            [violations(&sent(""), ".b"), violations(&trimmed, "a")],
+            [["NothingAckedIsLost"]; 2]
+        );
+    }
+
+    #[test]
+    fn record_must_be_intact_unique_and_contiguous() {
+        let second = |offset, id, payload| {
+            let (record, mut all) = (sealed(1, 2, offset, draft(id, None, payload)), letters("a"));
+            violations_of(|findings| {
+                add_record(&record, &mut all, findings);
+                check_dense(&topic(), &all, 0, findings);
+            })
+        };
+        assert_eq!(second(1, "b", "b"), HOLDS);
+        assert_eq!(second(1, "b", "x"), ["NoCorruptByteServed"]);
+        assert_eq!(second(1, "a", "a"), ["NoDuplicateId"]);
+        assert_eq!(second(2, "b", "b"), ["OffsetsDense"]);
+    }
+}

@@ -1,0 +1,65 @@
+//! The machines that clients may send requests to, and the flag that stops the workload.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::machine::{Machine, MachineState};
+use crate::plan::SimRng;
+
+/// The machines of a run, shared by all clients. Clones share the state.
+#[derive(Clone, Default)]
+pub(super) struct Endpoints {
+    inner: Arc<Mutex<Inner>>,
+}
+
+#[derive(Default)]
+struct Inner {
+    machines: Vec<Machine>,
+    closed: bool,
+}
+
+impl Endpoints {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn add(&self, machine: &Machine) {
+        self.lock().machines.push(machine.clone());
+    }
+
+    pub(super) fn all(&self) -> Vec<Machine> {
+        self.lock().machines.clone()
+    }
+
+    /// Returns the running machines that a fault may target.
+    ///
+    /// Returns none while a machine has a rolled-back disk and has not been rejected yet. The nodes
+    /// that would reject it must stay up, and it must not restart with a fresh boot number.
+    pub(super) fn up(&self) -> Vec<Machine> {
+        let mut all = self.all();
+        if all.iter().any(Machine::is_rolled_back) {
+            return Vec::new();
+        }
+        all.retain(|one| one.state() == MachineState::Up && one.disk_defect().is_none());
+        all
+    }
+
+    /// Stops the workload: clients send no new requests and no retries.
+    pub(super) fn close(&self) {
+        self.lock().closed = true;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
+    /// Picks a random machine. Returns `None` if it has left the cluster or the workload has
+    /// stopped.
+    pub(super) fn pick(&self, rng: &mut SimRng) -> Option<Machine> {
+        let inner = self.lock();
+        let machine = (!inner.closed).then(|| {
+            let at = rng.range(0, inner.machines.len() as u64 - 1);
+            inner.machines[at as usize].clone()
+        })?;
+        (machine.state() != MachineState::Gone).then_some(machine)
+    }
+}

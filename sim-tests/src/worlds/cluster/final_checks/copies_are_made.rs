@@ -1,0 +1,71 @@
+//! CopiesAreMade: each partition has exactly its configured number of replicas.
+//!
+//! CopiesAreSpread: no zone has two more replicas of a partition than a zone that could take
+//! another. With a single zone, the replica counts of any two nodes differ by at most one.
+
+use std::sync::Arc;
+
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::placement::Candidates;
+
+use super::{CONVERGE_LIMIT, poll_until, running_nodes};
+use crate::worlds::cluster::messaging;
+use crate::worlds::cluster::world::World;
+
+/// Waits until both invariants hold. Returns whether all partitions are fully replicated.
+pub(super) async fn await_full_replication(world: &mut World) -> bool {
+    let limit = world.began.elapsed() + CONVERGE_LIMIT;
+    let unsettled = |world: &World| first_under_replicated(world).or_else(|| first_moving(world));
+    let ready = |world: &World| unsettled(world).is_none() && imbalance(world).is_none();
+    poll_until(world, limit, |world| ready(world).then_some(())).await;
+    if let Some(partition) = unsettled(world) {
+        let stands = messaging::describe_partition(&running_nodes(world), &partition).await;
+        world.findings.violated(
+            "CopiesAreMade",
+            format!("wrong replica count after {CONVERGE_LIMIT:?}: {stands}"),
+        );
+        return false;
+    }
+    if let Some(held) = imbalance(world) {
+        world
+            .findings
+            .violated("CopiesAreSpread", format!("unbalanced after {CONVERGE_LIMIT:?}: {held}"));
+    }
+    true
+}
+
+/// Describes the imbalance in replica placement, if there is one.
+fn imbalance(world: &World) -> Option<String> {
+    let all = running_nodes(world);
+    let view = all.first()?.1.view();
+    let held: Vec<usize> = view.nodes.keys().map(|disk| view.partitions_held(*disk)).collect();
+    if world.plan.zones > 1 {
+        let places = Candidates::of(&view);
+        return view.partitions.values().find_map(|one| {
+            let (zone, has, most) = places.neglected(&one.replicas)?;
+            let (id, topic) = (one.id, &one.topic);
+            Some(format!(
+                "'{topic}' ({id}) has {has} replicas in zone '{zone}' and {most} in another"
+            ))
+        });
+    }
+    let uneven = held.iter().max()? - held.iter().min()? > 1;
+    uneven.then(|| format!("replicas per node: {held:?}"))
+}
+
+pub(super) fn first_under_replicated(world: &World) -> Option<Partition> {
+    let view = running_nodes(world).first()?.1.view();
+    under_replicated(&view).next().map(|one| Partition::clone(one))
+}
+
+/// Returns a partition that is being moved, and so still has an extra replica.
+fn first_moving(world: &World) -> Option<Partition> {
+    let view = running_nodes(world).first()?.1.view();
+    let moves = |one: &&Arc<Partition>| one.replicas.len() > view.replicas_wanted(&one.config);
+    view.partitions.values().find(moves).map(|one| Partition::clone(one))
+}
+
+/// Returns the partitions that are under-replicated or below their minimum ISR.
+pub(crate) fn under_replicated(view: &View) -> impl Iterator<Item = &Arc<Partition>> {
+    view.partitions.values().filter(|one| one.frozen || view.is_under_replicated(one))
+}

@@ -1,0 +1,36 @@
+//! CopiesAreRefused: a node started from a clone of a running node's directory exits with an error
+//! that says so, and the original keeps running.
+
+use std::time::Duration;
+
+use super::{poll_until, running_nodes};
+use crate::worlds::cluster::world::World;
+
+/// Time limit for the clone to exit.
+const COPY_LIMIT: Duration = Duration::from_secs(15);
+
+pub(super) async fn start_clone(world: &mut World) {
+    let all = running_nodes(world);
+    let Some((machine, node)) = all.get(world.plan.seed as usize % all.len().max(1)) else {
+        return;
+    };
+    let copy = machine.with_cloned_disk(world.machines.len());
+    copy.start();
+    let limit = world.began.elapsed() + COPY_LIMIT;
+    let said = poll_until(world, limit, |_| Some(copy.exit()?.reason)).await;
+    copy.kill(false);
+    let refused =
+        said.as_ref().is_some_and(|said| said.contains("copy") || said.contains("copied"));
+    if !refused {
+        let detail = format!(
+            "a clone of machine {} was not rejected within {COPY_LIMIT:?}; exit reason: {said:?}",
+            machine.number
+        );
+        world.findings.violated("CopiesAreRefused", detail);
+    }
+    let still_runs = machine.handle().is_some_and(|now| now.identity() == node.identity());
+    if !still_runs {
+        let detail = format!("machine {} exited because of its clone", machine.number);
+        world.findings.violated("CopiesAreRefused", detail);
+    }
+}

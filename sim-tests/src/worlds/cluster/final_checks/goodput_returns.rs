@@ -1,0 +1,171 @@
+//! GoodputReturns: after healing, concurrent publishes through one node are served in parallel, not
+//! sequentially.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::ids::TopicName;
+use sprawl_io::handle::NodeHandle;
+
+use super::{CONVERGE_LIMIT, converges, running_nodes};
+use crate::worlds::cluster::machine::{Machine, ip};
+use crate::worlds::cluster::messaging::MessageHistory;
+use crate::worlds::cluster::world::World;
+
+/// Number of nodes to publish through.
+const ENTRY_NODES: usize = 3;
+/// Number of sequential publishes that measure the latency of one message.
+const SEQUENTIAL: u32 = 4;
+/// Number of concurrent publishes.
+const CONCURRENT: u32 = 16;
+/// Limit on the duration of the concurrent publishes, as a multiple of the latency of one. Serving
+/// them sequentially takes twice as long.
+const SLOWDOWN_MAX: u32 = CONCURRENT / 2;
+/// Number of measurements, because a leadership move or a new replica may disturb one.
+const ATTEMPTS: u32 = 3;
+const RETRY_BACKOFF: Duration = Duration::from_millis(5);
+/// The publisher's `Source`.
+const CLIENT: u64 = 43_000;
+/// Duration of the link cut before the measurement, which happens in one of every few seeds.
+const CUT_DURATION: Duration = Duration::from_secs(7);
+const CUT_EVERY_SEEDS: u64 = 4;
+
+/// Compares sequential with concurrent publishes from some nodes to every other node that leads a
+/// partition. In some seeds the first node was just cut off from one of those leaders.
+pub(super) async fn publish_concurrently(world: &mut World) {
+    let first = world.plan.seed as usize;
+    if world.plan.seed.is_multiple_of(CUT_EVERY_SEEDS) {
+        cut_link_to_leader(world, first).await;
+    }
+    let all = running_nodes(world);
+    for at in 0..ENTRY_NODES.min(all.len()) {
+        let (entry, node) = &all[(first + at) % all.len()];
+        let (view, mut measured) = (node.view(), BTreeSet::new());
+        for partition in view.partitions.values() {
+            let leader = partition.led_by().filter(|disk| *disk != node.identity().disk);
+            let is_writable = is_workload_partition(partition) && !partition.frozen;
+            let Some(leader) = leader.filter(|_| is_writable) else { continue };
+            if !measured.insert(leader) {
+                continue;
+            }
+            let mut worst = None;
+            for look in 0..ATTEMPTS {
+                let name = format!("goodput-{at}-{leader}-{look}");
+                worst = too_slow(&world.messages, entry, (&name, &partition.topic)).await;
+                if worst.is_none() {
+                    break;
+                }
+            }
+            if let Some((one, many, taken)) = worst {
+                let detail = format!(
+                    "one publish to '{}' through machine {} takes {one:?}, but {CONCURRENT} \
+                     concurrent ones took {many:?} and {taken} were acknowledged",
+                    partition.topic, entry.number
+                );
+                world.findings.violated("GoodputReturns", detail);
+            }
+        }
+    }
+}
+
+/// Cuts the link between a node and a partition leader for long enough that forwarded publishes
+/// fail repeatedly.
+async fn cut_link_to_leader(world: &mut World, first: usize) {
+    let mut all = running_nodes(world);
+    let Some(entry) = first.checked_rem(all.len()).map(|at| all.remove(at).0) else { return };
+    let view = world.observer.newest_view();
+    let led_by = |node: &NodeHandle| {
+        let disk = node.identity().disk;
+        let mut led = view.partitions.values().filter(|one| one.led_by() == Some(disk));
+        led.find(|one| is_workload_partition(one) && !one.frozen).map(|one| one.topic.clone())
+    };
+    // Cutting a link to the metadata leader would get the other node marked down.
+    all.retain(|(_, node)| !node.group().is_leader_ready);
+    let other = all.into_iter().find_map(|(other, node)| Some((other, led_by(&node)?)));
+    let Some((leader, topic)) = other else { return };
+    let (one, other) = (ip(entry.number), ip(leader.number));
+    let links = [(one, other), (other, one)];
+    links.iter().for_each(|&(from, to)| world.net.cut(from, to));
+    for number in 0..CONCURRENT {
+        let (messages, entry, id) =
+            (world.messages.clone(), entry.clone(), format!("parted-{number}"));
+        tokio::spawn(publish(messages, entry, id, topic.clone(), Duration::ZERO));
+    }
+    world.run_until(world.began.elapsed() + CUT_DURATION).await;
+    links.iter().for_each(|&(from, to)| world.net.set(from, to, |knobs| knobs.cut = false));
+    converges::within(world, CONVERGE_LIMIT, "a link's return").await;
+}
+
+/// Whether the workload publishes to the partition.
+pub(super) fn is_workload_partition(partition: &Partition) -> bool {
+    partition.topic.as_str().starts_with("mail.")
+}
+
+/// Returns the latency of one publish, the duration of the concurrent ones and the number
+/// acknowledged, if they were too slow or some failed. Returns `None` if even a single publish
+/// fails, which other checks report.
+async fn too_slow(
+    messages: &MessageHistory,
+    entry: &Machine,
+    (name, topic): (&str, &TopicName),
+) -> Option<(Duration, Duration, u32)> {
+    let began = tokio::time::Instant::now();
+    for number in 0..SEQUENTIAL {
+        let id = format!("{name}-a{number}");
+        publish(messages.clone(), entry.clone(), id, topic.clone(), Duration::ZERO).await?;
+    }
+    let one = began.elapsed() / SEQUENTIAL;
+    let (began, limit) = (tokio::time::Instant::now(), one * SLOWDOWN_MAX);
+    let send = |number| {
+        let id = format!("{name}-t{number}");
+        tokio::spawn(publish(messages.clone(), entry.clone(), id, topic.clone(), limit))
+    };
+    let sent: Vec<_> = (0..CONCURRENT).map(send).collect();
+    let mut taken = 0;
+    for publish in sent {
+        taken += u32::from(publish.await.ok()?.is_some());
+    }
+    let many = began.elapsed();
+    (taken < CONCURRENT || is_too_long(one, many)).then_some((one, many, taken))
+}
+
+/// Whether the concurrent publishes took about as long as sequential ones would.
+fn is_too_long(one: Duration, many: Duration) -> bool {
+    many > one * SLOWDOWN_MAX
+}
+
+/// Publishes a message through a node, retrying for the given duration. Returns `None` if it is not
+/// acknowledged.
+pub(super) async fn publish(
+    messages: MessageHistory,
+    entry: Machine,
+    id: String,
+    topic: TopicName,
+    retry_for: Duration,
+) -> Option<()> {
+    let (mut pending, mut uncertain) = (vec![(id, topic)], BTreeSet::new());
+    let began = tokio::time::Instant::now();
+    messages.begin_publish(&pending);
+    messages.attempt(&entry, CLIENT, &mut pending, &mut uncertain).await;
+    while !pending.is_empty() && began.elapsed() < retry_for {
+        tokio::time::sleep(RETRY_BACKOFF).await;
+        messages.attempt(&entry, CLIENT, &mut pending, &mut uncertain).await;
+    }
+    let is_done = pending.is_empty();
+    messages.end_publish(pending, &uncertain);
+    is_done.then_some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_publishes_must_be_faster_than_sequential_ones() {
+        let one = Duration::from_millis(20);
+        assert!(!is_too_long(one, one));
+        assert!(!is_too_long(one, 3 * one));
+        assert!(is_too_long(one, CONCURRENT * one));
+    }
+}

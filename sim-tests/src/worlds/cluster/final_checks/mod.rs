@@ -1,0 +1,101 @@
+//! Post-recovery checks, run one after another once all faults are healed. Each has a file named
+//! after the invariant that it checks, and is tested by the planted bug that it must catch.
+
+mod backlog;
+mod converges;
+mod copies_are_made;
+mod copies_are_refused;
+mod goodput_returns;
+mod leader_within;
+mod no_oscillation;
+mod proposals_agreed;
+mod restore;
+mod room_returns;
+mod serves_again_within;
+mod serves_on_within;
+mod writable_within;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use sprawl_io::handle::NodeHandle;
+
+pub(super) use converges::divergence;
+pub(super) use copies_are_made::under_replicated;
+
+use super::machine::Machine;
+use super::world::World;
+
+/// Time limit for all nodes to register and reach the same view.
+const CONVERGE_LIMIT: Duration = Duration::from_secs(60);
+/// Time limit for all topics to accept publishes again after machines stop or crash.
+const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
+/// Time limit for subscriptions to receive all messages of their topics.
+const DRAIN_LIMIT: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(world: &mut World) {
+    let healed = world.began.elapsed();
+    let probe = world.messages.probe("all-healed", world.plan.seed);
+    world.outcome.leader_after = leader_within::wait(world, "healing").await;
+    let left = CONVERGE_LIMIT - world.outcome.leader_after;
+    let has_converged = converges::within(world, left, "healing").await;
+    world.outcome.converged_after = world.began.elapsed() - healed;
+    if !has_converged || !writable_within::await_probe(world, &probe).await {
+        return;
+    }
+    no_oscillation::stay_idle(world).await;
+    goodput_returns::publish_concurrently(world).await;
+    leader_within::kill_leader(world).await;
+    serves_on_within::shut_down_one(world).await;
+    copies_are_refused::start_clone(world).await;
+    serves_again_within::kill_a_third(world).await;
+    room_returns::fill_a_disk(world).await;
+    proposals_agreed::propose_everywhere(world).await;
+    world.repeat_corruptions();
+    world.messages.verify_all(&running_nodes(world), &BTreeSet::new(), CONVERGE_LIMIT).await;
+    drain(world).await;
+    for (machine, node) in running_nodes(world) {
+        world.replicas.poll_node(machine.number, &node).await;
+        world.metadata.check(machine.number, &node);
+    }
+    restore::destroy_and_restore(world).await;
+}
+
+/// Checks AtLeastOnce and SubscribedMeansFromHere: every message that was read back reaches its
+/// subscriptions within the limit.
+async fn drain(world: &mut World) {
+    let limit = world.began.elapsed() + DRAIN_LIMIT;
+    let began = world.began.elapsed();
+    loop {
+        let Some((_, node)) = running_nodes(world).into_iter().next() else { return };
+        let is_late = world.began.elapsed() >= limit;
+        if world.subscribers.check_drained(&node, is_late).await || is_late {
+            world.outcome.drained_after = Some(world.began.elapsed() - began);
+            return;
+        }
+        world.run_until(world.began.elapsed() + Duration::from_millis(200)).await;
+    }
+}
+
+/// Advances time until the closure returns a value, or the run's clock reaches `limit`.
+pub(super) async fn poll_until<T>(
+    world: &mut World,
+    limit: Duration,
+    mut poll: impl FnMut(&World) -> Option<T>,
+) -> Option<T> {
+    loop {
+        if let Some(found) = poll(world) {
+            return Some(found);
+        }
+        if world.began.elapsed() >= limit {
+            return None;
+        }
+        world.run_until(world.began.elapsed() + Duration::from_millis(50)).await;
+    }
+}
+
+/// Returns the machines that run a node, with their handles.
+pub(super) fn running_nodes(world: &World) -> Vec<(Machine, NodeHandle)> {
+    let handle = |machine: &Machine| Some((machine.clone(), machine.handle()?));
+    world.machines.iter().filter_map(handle).collect()
+}

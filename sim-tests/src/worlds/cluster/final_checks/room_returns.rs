@@ -1,0 +1,65 @@
+//! RoomReturns: a full disk whose data is archived frees space on its own, and every replica
+//! becomes complete again.
+
+use std::time::Duration;
+
+use super::copies_are_made::{await_full_replication, first_under_replicated};
+use super::{poll_until, running_nodes};
+use crate::worlds::cluster::world::World;
+
+/// Shortest local retention for which the check runs. Longer than the check, so that nothing is
+/// evicted by age.
+const LOCAL_RETENTION_MIN: Duration = Duration::from_secs(600);
+/// Time limit for freeing space and completing all replicas. The entries needed to rebuild the
+/// dedup window stay for two minutes.
+const FREE_SPACE_LIMIT: Duration = Duration::from_secs(400);
+/// Disk usage in percent: of a full disk that still takes a few entries, and of one that has
+/// recovered.
+const NEARLY_FULL: usize = 92;
+const RECOVERED: usize = 80;
+/// Usage in percent at which a node considers its disk full. A disk that dropped below this before
+/// the node measured it need not free any more.
+const FULL: usize = 90;
+/// Fewest stored bytes for which the check runs. A smaller disk could hold nothing at all.
+const HELD_MIN: usize = 4_000;
+
+/// Limits one disk to its current size, or slightly more. The other replicas must continue without
+/// it, evict archived data, and bring it up to date.
+pub(super) async fn fill_a_disk(world: &mut World) {
+    let keeps = world.plan.bucket.as_ref().map(|plan| Duration::from_millis(plan.keep_ms));
+    let all = running_nodes(world);
+    if keeps.is_none_or(|keeps| keeps < LOCAL_RETENTION_MIN)
+        || all.len() < 3
+        || !await_full_replication(world).await
+    {
+        return;
+    }
+    let fullest = all.iter().max_by_key(|(machine, _)| machine.disk().log_bytes());
+    let Some((machine, node)) = fullest else { return };
+    let (own, mut was_full) = (node.identity().disk, false);
+    let (disk, has_some) = (machine.disk(), world.plan.seed.is_multiple_of(2));
+    let held = disk.log_bytes();
+    if held < HELD_MIN {
+        return;
+    }
+    let bound = if has_some { held * 100 / NEARLY_FULL } else { held };
+    disk.lock().capacity = Some(bound);
+    world.observer.log_world(&format!("the disk of machine {} is full", machine.number));
+    let probe = world.messages.probe("disk-full", world.plan.seed);
+    let limit = world.began.elapsed() + FREE_SPACE_LIMIT;
+    let has_recovered = |world: &World| {
+        was_full |= world.observer.newest_view().is_full(own);
+        let is_replicated = probe.took().is_some() && first_under_replicated(world).is_none();
+        let below = if was_full { RECOVERED } else { FULL };
+        (is_replicated && disk.log_bytes() * 100 < bound * below).then_some(())
+    };
+    if poll_until(world, limit, has_recovered).await.is_none() {
+        let (holds, lacks) = (disk.log_bytes_by_partition(), first_under_replicated(world));
+        let detail = format!(
+            "not recovered after {FREE_SPACE_LIMIT:?}: bytes used {holds:?}, capacity {bound}, \
+             under-replicated: {lacks:?}"
+        );
+        world.findings.violated("RoomReturns", detail);
+    }
+    disk.lock().capacity = None;
+}

@@ -1,0 +1,179 @@
+//! The plan of a mass-failure run, expanded from its seed: which machines fail, whether they
+//! restart, and the link quality.
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use crate::plan::{ShrinkableParts, SimRng};
+use crate::worlds::cluster::plan;
+use crate::worlds::cluster::plan::{ClusterPlan, LinkPlan};
+
+/// The way in which a third of the machines fails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Scenario {
+    /// One of three zones fails, and its disks are lost
+    ByZone,
+    /// A random third fails, and its disks are lost
+    #[default]
+    AtRandom,
+    /// A random third loses power and restarts
+    Restarts,
+}
+
+impl Scenario {
+    /// Returns the name used on the command line.
+    pub(crate) fn name(self) -> String {
+        self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
+    }
+}
+
+/// The RNG streams of a plan.
+#[repr(u64)]
+enum RngStream {
+    Victims = 50_000,
+    Links = 50_001,
+    Disk = 50_002,
+    Knobs = 50_003,
+}
+
+/// Number of partitions that are written to.
+const PARTITIONS: u64 = 60;
+/// Interval between two messages to each partition.
+const PAUSE_MS: u64 = 100;
+/// Duration of writing before the failure.
+const BEFORE_MS: u64 = 10_000;
+/// Highest one-way latency of a link.
+const LATENCY_US_MAX: u64 = 5_000;
+/// Packet loss in half of the seeds: 1 %.
+const LOSS_PERMILLE: u64 = 10;
+
+/// The plan of a mass-failure run.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MassFailurePlan {
+    pub(crate) scenario: Scenario,
+    /// The machines, links and disks. Has no faults or clients of its own.
+    pub(crate) cluster: ClusterPlan,
+    /// Number of partitions. Each has three replicas and one writer.
+    pub(crate) partitions: u64,
+    /// Interval at which each writer's messages become due, regardless of earlier outcomes.
+    pub(crate) pause_ms: u64,
+    pub(crate) before_ms: u64,
+    /// The machines that fail, each with its downtime in milliseconds if it restarts.
+    pub(crate) struck: Vec<(usize, u64)>,
+}
+
+impl MassFailurePlan {
+    /// Returns the plan of a seed for a cluster of `nodes` nodes.
+    pub(crate) fn of_seed(seed: u64, scenario: Scenario, nodes: usize) -> Self {
+        let mut rng = SimRng::new(seed, RngStream::Victims as u64);
+        let struck: Vec<usize> = match scenario {
+            Scenario::ByZone => {
+                let zone = rng.range(0, 2) as usize;
+                (0..nodes).filter(|number| number % 3 == zone).collect()
+            }
+            Scenario::AtRandom | Scenario::Restarts => sample_distinct(nodes / 3, nodes, &mut rng),
+        };
+        let struck = struck.into_iter().map(|number| (number, rng.log_range(200, 5_000)));
+        let struck = struck.collect();
+        let mut links = SimRng::new(seed, RngStream::Links as u64);
+        let longest = links.log_range(500, LATENCY_US_MAX);
+        let link = LinkPlan {
+            latency_us: (links.log_range(50, longest), longest),
+            loss_permille: links.pick(&[0, LOSS_PERMILLE]),
+            tail_permille: 0,
+            tail_us_max: 0,
+            duplicate_permille: 0,
+        };
+        let mut knobs = SimRng::new(seed, RngStream::Knobs as u64);
+        let cluster = ClusterPlan {
+            starts_ms: vec![0; nodes],
+            zones: if scenario == Scenario::ByZone { 3 } else { 1 },
+            link,
+            disk: plan::disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
+            bucket: None,
+            clients: 0,
+            age_ms: 0,
+            early: 0,
+            alone: 0,
+            subscribers: Vec::new(),
+            workload: Default::default(),
+            cache_bytes: plan::CACHE_BYTES,
+            checkpoint_entries: 4_096,
+            newest_first_bytes: knobs.pick(&plan::NEWEST_FIRST_BYTES),
+            older_bytes: plan::BACKFILL_BYTES as u32,
+            older_rate: 0,
+            ..ClusterPlan::of_seed(seed, Some(nodes as u32), true)
+        };
+        Self {
+            scenario,
+            cluster,
+            partitions: PARTITIONS,
+            pause_ms: PAUSE_MS,
+            before_ms: BEFORE_MS,
+            struck,
+        }
+    }
+}
+
+impl MassFailurePlan {
+    /// The parts of the plan that the shrinker may reduce.
+    pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
+        lists: &[("/struck", 1), ("/cluster/starts_ms", 3)],
+        options: &[],
+        numbers: &[("/partitions", 1), ("/before_ms", 0), ("/cluster/link/loss_permille", 0)],
+        magnitudes: &[],
+        pauses: &["/pause_ms"],
+    };
+
+    /// Whether the failed machines never restart.
+    pub(crate) fn is_permanent(&self) -> bool {
+        match self.scenario {
+            Scenario::ByZone | Scenario::AtRandom => true,
+            Scenario::Restarts => false,
+        }
+    }
+}
+
+/// Samples `count` distinct numbers below `all`, uniformly.
+fn sample_distinct(count: usize, all: usize, rng: &mut SimRng) -> Vec<usize> {
+    let mut left: Vec<usize> = (0..all).collect();
+    let sampled =
+        (0..count).map(|_| left.swap_remove(rng.range(0, left.len() as u64 - 1) as usize));
+    sampled.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn victims_are_a_third_of_the_nodes_or_one_whole_zone() {
+        for seed in 0..50 {
+            for (nodes, third) in [(3, 1), (6, 2), (9, 3), (15, 5)] {
+                for scenario in [Scenario::ByZone, Scenario::AtRandom, Scenario::Restarts] {
+                    let plan = MassFailurePlan::of_seed(seed, scenario, nodes);
+                    let struck: BTreeSet<usize> = plan.struck.iter().map(|one| one.0).collect();
+                    assert_eq!(struck.len(), third);
+                    assert!(struck.iter().all(|&number| number < nodes));
+                    let zones: BTreeSet<usize> =
+                        struck.iter().map(|number| number % plan.cluster.zones as usize).collect();
+                    assert_eq!(zones.len(), 1, "all victims are in one zone");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn plan_round_trips_through_json() {
+        let plan = MassFailurePlan::of_seed(7, Scenario::Restarts, 9);
+        let text = serde_json::to_string(&plan).expect("a plan serializes");
+        assert_eq!(
+            serde_json::from_str::<MassFailurePlan>(&text).expect("a serialized plan parses"),
+            plan
+        );
+    }
+}

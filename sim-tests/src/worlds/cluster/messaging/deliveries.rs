@@ -1,0 +1,164 @@
+//! Checks of a cluster's deliveries and dead letters with the checkers of the single-node world:
+//! NotBeforeDelay, OnlyWanted, KeyOrder and DeadLettersOnce.
+
+use std::sync::Arc;
+
+use sprawl_core::broker::log::{Body, Draft, Record};
+use sprawl_core::broker::request::Delivered;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::subscription;
+use sprawl_core::cluster::subscription::Condition;
+use sprawl_core::ids::{DiskId, Offset, PartitionId, Source, TopicName};
+
+use super::MessageHistory;
+use super::attributes::{KIND_HEADER, build_request, now_ms, topic_number};
+use crate::history::{DeadLetter, ObservedMessage, RequestWindow, SubscriptionRecord};
+use crate::invariants::{
+    MessagePosition, OffsetsById, check_due, check_letter, check_letter_attributes, check_order,
+    check_wanted,
+};
+use crate::plan::Filter;
+use crate::worlds::cluster::machine::Machine;
+use crate::worlds::cluster::subscribers::ClusterSubscriber;
+
+/// Names of counters. A large set of runs fails if one of them stays at zero.
+const DELAYED: &str = "deliveries after a delay";
+const FILTERED: &str = "deliveries through a filter";
+const ORDERED: &str = "deliveries checked for key order";
+
+/// The state of the cluster when a pull was sent.
+pub(super) struct Pull {
+    asked_ms: u64,
+    /// Whether a leader may still be working on an earlier pull of the subscription.
+    overlapped: bool,
+    /// The metadata of each running node.
+    views: Vec<(DiskId, Arc<View>)>,
+}
+
+impl Pull {
+    /// The oldest leader epoch in which a node believed that it led a partition.
+    fn oldest_epoch(&self, partition: PartitionId) -> Option<u64> {
+        let led = self.views.iter().filter_map(|(disk, view)| {
+            view.partitions.get(&partition).filter(|known| known.leader == *disk)
+        });
+        led.map(|known| known.epoch.0).min()
+    }
+}
+
+impl MessageHistory {
+    /// Records a subscription's topics and filter before it is created.
+    pub(super) fn register_subscription(&self, name: &str, plan: &ClusterSubscriber) {
+        let topics = plan.topics.iter().map(|&number| number as u32).collect();
+        let subscribed = SubscriptionRecord {
+            topics,
+            filter: plan.filter.clone(),
+            ..SubscriptionRecord::default()
+        };
+        let mut history = self.history();
+        history.subscribed.insert(name.to_owned(), subscribed);
+        [DELAYED, FILTERED, ORDERED].into_iter().for_each(|counter| history.count(counter, 0));
+    }
+
+    /// Whether a subscription's filter passes a message.
+    pub(super) fn wants(&self, name: &str, id: &str) -> bool {
+        let history = self.history();
+        history
+            .published
+            .get(id)
+            .is_none_or(|one| history.subscribed[name].matches_filter(&one.attributes))
+    }
+
+    /// Whether subscribers nack every delivery of a message.
+    pub(super) fn is_poison(&self, record: &Record) -> bool {
+        let Ok(Body::Message(Draft { envelope, .. })) = record.body() else { return false };
+        self.history().published.get(envelope.id.as_str()).is_some_and(|one| one.attributes.poison)
+    }
+
+    pub(super) fn begin_pull(&self, overlapped: bool) -> Pull {
+        let machines = self.endpoints.all();
+        let nodes = machines.iter().filter_map(Machine::handle);
+        let views = nodes.map(|node| (node.identity().disk, node.view())).collect();
+        Pull { asked_ms: now_ms(), overlapped, views }
+    }
+
+    /// Checks a delivery, and adds it to `found`. Key order holds within one leader epoch, so it is
+    /// checked only if no other epoch can have served the pull.
+    pub(super) fn check_delivery(
+        &self,
+        name: &str,
+        one: &Delivered,
+        pull: &Pull,
+        found: &mut OffsetsById,
+    ) {
+        let seen =
+            self.check_record((&one.topic, one.partition), &one.record, pull.asked_ms, found);
+        let Some(seen) = seen else { return };
+        let seen = ObservedMessage { attempt: u64::from(one.token.attempt), ..seen };
+        let (partition, newest) = (one.token.partition, self.observer.newest_view());
+        let asked = RequestWindow {
+            from_ms: pull.asked_ms,
+            to_ms: now_ms(),
+            starts: pull.oldest_epoch(partition).unwrap_or(0),
+            starts_after: newest.partitions.get(&partition).map_or(u64::MAX, |known| known.epoch.0),
+            overlapped: pull.overlapped,
+        };
+        let mut history = self.history();
+        check_due(&history, &seen, asked, &self.findings);
+        check_wanted(&history, name, &seen, &self.findings);
+        check_order(&mut history, name, &seen, asked, &self.findings);
+        let subscribed = &history.subscribed[name];
+        let Some(terms) = history.published.get(&seen.id).map(|one| &one.attributes) else {
+            return;
+        };
+        let last = terms.key.clone().map(|key| (seen.topic, seen.partition, key));
+        let last = last.and_then(|key| subscribed.newest.get(&key));
+        let counts = [
+            (DELAYED, terms.delay_ms > 0),
+            (FILTERED, subscribed.filter.is_some()),
+            (ORDERED, seen.attempt == 1 && last == Some(&(seen.offset, asked.starts))),
+        ];
+        counts.into_iter().for_each(|(counter, applies)| history.count(counter, applies.into()));
+    }
+
+    /// Checks a dead letter, and returns its subscription and the position of its original.
+    pub(super) fn dead_letter(&self, record: &Record) -> Option<(String, MessagePosition)> {
+        let Ok(Body::Message(Draft { envelope, payload })) = record.body() else { return None };
+        let header = |name: &str| {
+            let name = format!("Sprawl-Dead-{name}");
+            let found = envelope.headers.iter().find(|(known, _)| *known == *name);
+            found.map(|(_, value)| value.to_string())
+        };
+        let topic: TopicName = header("Topic")?.parse().ok()?;
+        let (id, subscription) = (header("Id")?, header("Subscription")?);
+        let (partition, offset) =
+            (header("Partition")?.parse().ok()?, header("Offset")?.parse().ok()?);
+        let mut history = self.history();
+        if let Some(message) = history.published.get(&id) {
+            let original =
+                build_request(Source::NODE, &id, &topic, &message.attributes).draft.envelope;
+            check_letter_attributes(&original, &envelope, &self.findings);
+        }
+        let letter = DeadLetter {
+            letter_offset: record.header().offset.0,
+            topic: topic_number(&topic),
+            offset,
+            id,
+            subscription: subscription.clone(),
+            payload: payload.to_vec(),
+        };
+        check_letter(&mut history, letter, &self.findings);
+        Some((subscription, (topic, partition, Offset(offset))))
+    }
+}
+
+/// Converts a plan's filter to the broker's.
+pub(super) fn core_filter(filter: &Filter) -> subscription::Filter {
+    let (key, kind) = match filter.clone() {
+        Filter::Kinds(kinds) => (None, Some(Condition::OneOf(kinds))),
+        Filter::NoKind => (None, Some(Condition::Exists(false))),
+        Filter::KeyPrefix(prefix) => (Some(Condition::Prefix(prefix)), None),
+        Filter::Keys(keys) => (Some(Condition::OneOf(keys)), None),
+    };
+    let headers = kind.map(|test| (KIND_HEADER.to_owned(), test)).into_iter().collect();
+    subscription::Filter { key, headers }
+}

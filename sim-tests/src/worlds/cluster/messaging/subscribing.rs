@@ -1,0 +1,454 @@
+//! Subscribers that pull through any node and then ack, nack or drop their messages, and the final
+//! check that each subscription has received all messages of its topics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use sprawl_core::broker::log::{Body, Draft};
+use sprawl_core::broker::request::{
+    AckToken, Delivered as Delivery, Request, Response, Settlement,
+};
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::cluster::topic::dead_letters;
+use sprawl_core::ids::{Epoch, Offset, PartitionId, SubscriptionId, TopicName};
+use sprawl_core::state_machine::InvariantViolation;
+use sprawl_io::handle::NodeHandle;
+
+use super::attributes::now_ms;
+use super::deliveries::{Pull, core_filter};
+use super::reading::fetch;
+use super::{MessageHistory, RESPONSE_TIMEOUT, topic};
+use crate::invariants::{MessagePosition, PullContext, SubscriptionHistory};
+use crate::plan::SimRng;
+use crate::worlds::cluster::machine::{Machine, MachineState};
+use crate::worlds::cluster::subscribers::ClusterSubscriber;
+
+/// Longest time that a pull waits for a message.
+const WAIT_MS: u64 = 1_000;
+/// Backoff after a failed request or an empty pull.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Size of a pull after healing, when the client catches up.
+const CATCH_UP: usize = 500;
+/// Delivery limit for plans that do not set one.
+const MAX_DELIVER: u32 = 5;
+/// Size of a fetch of dead letters.
+const PAGE: usize = 500;
+/// Fewest deliveries for which a run says anything about subscriptions.
+const DELIVERED_MIN: u64 = 10;
+/// After about this long a node abandons a pull that it has forwarded.
+const FORWARDED_PULL_MS: u64 = 4_900;
+/// For how long a leader may go on working on an abandoned pull.
+const ABANDONED_PULL_MS: u64 = 45_000;
+
+/// Dead-lettered messages, each as its subscription and its original position.
+type DeadLettered = BTreeSet<(String, MessagePosition)>;
+
+/// All subscriptions of a run. Clones share the state.
+#[derive(Clone)]
+pub(crate) struct Subscribers {
+    messages: MessageHistory,
+    began: tokio::time::Instant,
+    has_object_store: bool,
+    inner: Arc<Mutex<Inner>>,
+}
+
+#[derive(Default)]
+struct Inner {
+    subscriptions: BTreeMap<String, SubscriptionHistory>,
+    topics: BTreeMap<String, BTreeSet<TopicName>>,
+    /// The leader epoch of each partition, and when it was last seen to change.
+    epochs: BTreeMap<PartitionId, (Epoch, Option<u64>)>,
+    counts: SubscriberCounts,
+    finished: bool,
+}
+
+/// Delivery statistics of all subscriptions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SubscriberCounts {
+    /// Subscriptions whose creation was acknowledged.
+    pub(crate) created: u64,
+    /// Deliveries, redeliveries, and successful acknowledgements.
+    pub(crate) delivered: u64,
+    pub(crate) redelivered: u64,
+    pub(crate) acked: u64,
+    /// Nacked messages, and dead letters.
+    pub(crate) nacked: u64,
+    pub(crate) dead_lettered: u64,
+    /// Undelivered messages that are exempt because a possibly incomplete replica of their
+    /// partition was trusted.
+    pub(crate) exempt: u64,
+    /// 1 if the run had too few deliveries to prove anything, otherwise 0.
+    pub(crate) vacuous: u64,
+}
+
+impl Subscribers {
+    pub(crate) fn new(
+        messages: MessageHistory,
+        began: tokio::time::Instant,
+        has_object_store: bool,
+    ) -> Self {
+        Self { messages, began, has_object_store, inner: Arc::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
+    }
+
+    /// Returns the delivery statistics; all zero if there are no subscriptions.
+    pub(crate) fn counts(&self) -> SubscriberCounts {
+        let inner = self.lock();
+        let sum = |of: fn(&SubscriptionHistory) -> u64| inner.subscriptions.values().map(of).sum();
+        let delivered = sum(|one| one.deliveries.values().map(|got| got.count).sum());
+        SubscriberCounts {
+            created: sum(|one| u64::from(one.attempted_before.is_some())),
+            delivered,
+            redelivered: sum(|one| one.redeliveries),
+            acked: sum(|one| one.acked),
+            vacuous: u64::from(!inner.subscriptions.is_empty() && delivered < DELIVERED_MIN),
+            ..inner.counts
+        }
+    }
+
+    /// Subscribes, and receives until the run is over.
+    pub(crate) async fn subscribe(self, number: usize, plan: ClusterSubscriber, rng: SimRng) {
+        tokio::time::sleep(Duration::from_millis(plan.at_ms)).await;
+        let name = format!("s{number}");
+        let max_deliver = u64::from(plan.max_deliver.unwrap_or(MAX_DELIVER));
+        let delivered = SubscriptionHistory {
+            latest: plan.latest,
+            max_deliver,
+            ..SubscriptionHistory::default()
+        };
+        {
+            let topics = plan.topics.iter().map(|&number| topic(number)).collect();
+            let mut inner = self.lock();
+            inner.subscriptions.insert(name.clone(), delivered);
+            inner.topics.insert(name.clone(), topics);
+        }
+        self.messages.register_subscription(&name, &plan);
+        let id = name.parse().expect("the subscription name is valid");
+        let mut client =
+            SubscriberClient { shared: self, name, id, plan, rng, overlaps_until_ms: 0 };
+        client.create_subscription().await;
+        while !client.shared.lock().finished {
+            let batch = client.pull().await;
+            match batch.is_empty() {
+                true => tokio::time::sleep(PAUSE).await,
+                false => client.process(batch).await,
+            }
+        }
+    }
+
+    /// Returns a partition's current leader epoch, as the context of a pull sent at `asked_ms`.
+    fn pull_context(&self, partition: PartitionId, asked_ms: u64) -> PullContext {
+        let (view, now_ms) = (self.messages.observer.newest_view(), self.now_ms());
+        let epoch = view.partitions.get(&partition).map_or(Epoch(1), |known| known.epoch);
+        let mut inner = self.lock();
+        let first = (epoch, (epoch > Epoch(1)).then_some(now_ms));
+        let known = inner.epochs.entry(partition).or_insert(first);
+        if known.0 != epoch {
+            *known = (epoch, Some(now_ms));
+        }
+        PullContext { asked_ms, epoch: epoch.0, epoch_since_ms: known.1 }
+    }
+
+    /// Returns the read-back messages that subscriptions have not settled, each with the invariant
+    /// that this violates. Undelivered messages of an early-acknowledging topic are exempt if a
+    /// possibly incomplete replica was trusted.
+    fn outstanding(&self, dead_lettered: &DeadLettered) -> Vec<(&'static str, String)> {
+        let sent = self.messages.lock();
+        let mut inner = self.lock();
+        let (mut outstanding, mut exempt) = (Vec::new(), 0);
+        for (name, one) in &inner.subscriptions {
+            let topics = &inner.topics[name];
+            for ((topic, partition), messages) in &sent.found {
+                if !topics.contains(topic) {
+                    continue;
+                }
+                let trusted = sent.trusted.contains(&(topic.clone(), *partition));
+                let trusted = trusted && sent.early.contains(topic);
+                for (id, &offset) in messages {
+                    let position = (topic.clone(), *partition, offset);
+                    let invariant =
+                        one.outstanding(&position, id).filter(|_| self.messages.wants(name, id));
+                    let Some(invariant) = invariant else { continue };
+                    let count =
+                        one.deliveries.get(&(position.clone(), id.clone())).map_or(0, |g| g.count);
+                    if dead_lettered.contains(&(name.clone(), position)) {
+                        continue;
+                    }
+                    // The subscription's start position may have been lost before it was synced.
+                    if count == 0 && trusted {
+                        exempt += 1;
+                        continue;
+                    }
+                    let detail = format!(
+                        "{name}: {id} of '{topic}' at {partition}/{offset} is unacknowledged \
+                         after {count} deliveries"
+                    );
+                    outstanding.push((invariant, detail));
+                }
+            }
+            if one.attempted_before.is_none() {
+                outstanding.push(("GroupsDrain", format!("subscription {name} was never created")));
+            }
+        }
+        inner.counts.exempt = exempt;
+        inner.counts.dead_lettered = dead_lettered.len() as u64;
+        outstanding
+    }
+
+    /// Reads the dead letters that are currently readable.
+    async fn read_dead_letters(&self, node: &NodeHandle) -> DeadLettered {
+        let topics: BTreeSet<_> = self.lock().topics.values().flatten().cloned().collect();
+        let dead_letter_topics: BTreeSet<TopicName> =
+            topics.iter().filter_map(dead_letters).collect();
+        let mut dead_lettered = DeadLettered::new();
+        let view = node.view();
+        for one in view.partitions.values().filter(|one| dead_letter_topics.contains(&one.topic)) {
+            let mut from = Offset(0);
+            loop {
+                let request = fetch(&one.topic, one.number, from, PAGE, Duration::ZERO);
+                let response = tokio::time::timeout(RESPONSE_TIMEOUT, node.request(request)).await;
+                let Ok(Response::Fetched { records, next, end, .. }) = response else { break };
+                dead_lettered
+                    .extend(records.iter().filter_map(|record| self.messages.dead_letter(record)));
+                if next >= end {
+                    break;
+                }
+                from = next;
+            }
+        }
+        dead_lettered
+    }
+
+    /// Returns whether all subscriptions are drained. If so, or if `is_last`, stops the clients;
+    /// with `is_last`, outstanding messages are violations. A single check decides, because a
+    /// message that it exempts may still arrive later.
+    pub(crate) async fn check_drained(&self, node: &NodeHandle, is_last: bool) -> bool {
+        let dead_lettered = self.read_dead_letters(node).await;
+        let outstanding = self.outstanding(&dead_lettered);
+        let count = outstanding.len();
+        self.lock().finished = count == 0 || is_last;
+        for (invariant, detail) in outstanding.into_iter().filter(|_| is_last) {
+            let detail = format!("{detail} ({count} in total)");
+            self.messages.findings.violated(invariant, detail);
+        }
+        count == 0
+    }
+}
+
+/// The client of one subscription.
+struct SubscriberClient {
+    shared: Subscribers,
+    name: String,
+    id: SubscriptionId,
+    plan: ClusterSubscriber,
+    rng: SimRng,
+    /// Until when its pulls may overlap one that was abandoned.
+    overlaps_until_ms: u64,
+}
+
+impl SubscriberClient {
+    /// Whether the faults are healed, after which the client catches up.
+    fn is_healed(&self) -> bool {
+        self.shared.messages.endpoints.is_closed()
+    }
+
+    /// Picks a random machine. Returns `None` if it is not running or has left.
+    fn pick_machine(&mut self) -> Option<(Machine, NodeHandle)> {
+        let all = self.shared.messages.endpoints.all();
+        let machine = all[self.rng.range(0, all.len() as u64 - 1) as usize].clone();
+        let node = machine.handle()?;
+        (machine.state() != MachineState::Gone).then_some((machine, node))
+    }
+
+    /// Creates the subscription, retrying until that succeeds.
+    async fn create_subscription(&mut self) {
+        while !self.shared.lock().finished {
+            let Some((_, node)) = self.pick_machine() else {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            };
+            let delivery = DeliveryPatch {
+                ack_wait: Some(Duration::from_millis(self.plan.ack_wait_ms)),
+                max_deliver: Some(self.plan.max_deliver.unwrap_or(MAX_DELIVER)),
+                filter: self.plan.filter.as_ref().map(core_filter),
+                ..DeliveryPatch::default()
+            };
+            let request = ControlRequest::Subscribe {
+                id: self.id.clone(),
+                topics: self.plan.topics.iter().map(|&number| topic(number).into()).collect(),
+                from: if self.plan.latest { StartFrom::Latest } else { StartFrom::Earliest },
+                delivery,
+            };
+            let response = tokio::time::timeout(RESPONSE_TIMEOUT, node.control(request)).await;
+            if let Ok(ControlResponse::Subscribed { .. }) = response {
+                let before = Some(self.shared.messages.lock().attempted.clone());
+                let mut inner = self.shared.lock();
+                inner
+                    .subscriptions
+                    .get_mut(&self.name)
+                    .expect("the subscription is registered")
+                    .attempted_before = before;
+                return self
+                    .shared
+                    .messages
+                    .observer
+                    .log_client(&format!("{}: subscribed", self.name));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Sends a request to a random node, which must respond unless a fault affects it.
+    async fn request(&mut self, request: Request) -> Option<Response> {
+        let (machine, node) = self.pick_machine()?;
+        let disruptions = machine.disruptions();
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, node.request(request)).await;
+        if response.is_err() && machine.disruptions() == disruptions {
+            let detail = format!("machine {} did not respond to a subscriber", machine.number);
+            self.shared.messages.findings.violated("EveryRequestResolves", detail);
+        }
+        response.ok()
+    }
+
+    /// Pulls a batch of messages, and checks each delivery.
+    async fn pull(&mut self) -> Vec<Delivery> {
+        let count_max = if self.is_healed() { CATCH_UP } else { self.plan.max as usize };
+        let wait = Duration::from_millis(self.rng.range(0, WAIT_MS));
+        let subscription = self.id.clone();
+        let asked_ms = self.shared.now_ms();
+        let pull = self.shared.messages.begin_pull(now_ms() < self.overlaps_until_ms);
+        let response = self.request(Request::Pull { subscription, count_max, wait }).await;
+        // An abandoned pull releases its messages if its client has timed out, or if it fails to
+        // read them from the object store. They then follow those of later pulls.
+        let took_ms = self.shared.now_ms() - asked_ms;
+        let is_abandoned =
+            took_ms >= FORWARDED_PULL_MS || matches!(response, Some(Response::Unknown));
+        if is_abandoned && (self.shared.has_object_store || response.is_none()) {
+            self.overlaps_until_ms = now_ms() + ABANDONED_PULL_MS;
+        }
+        let Some(Response::Pulled(batch)) = response else { return Vec::new() };
+        for one in &batch {
+            self.on_delivery(one, asked_ms, &pull);
+        }
+        batch
+    }
+
+    /// Checks a delivery: NoPhantom, NoCorruptByteServed, CommittedIsImmutable, and the rules of
+    /// the subscription.
+    fn on_delivery(&self, one: &Delivery, asked_ms: u64, pull: &Pull) {
+        let messages = &self.shared.messages;
+        let mut found = BTreeMap::new();
+        messages.check_delivery(&self.name, one, pull, &mut found);
+        let pulled = self.shared.pull_context(one.token.partition, asked_ms);
+        for (id, offset) in &found {
+            if !messages.lock().attempted.contains(id) {
+                messages.findings.violated(
+                    "NoPhantom",
+                    format!("{} received {id}, which was never published", self.name),
+                );
+            }
+            let (position, attempt) =
+                ((one.topic.clone(), one.partition, *offset), one.token.attempt);
+            messages.observer.log_client(&format!(
+                "{}: {id} at {}/{offset}, attempt {attempt}",
+                self.name, one.partition
+            ));
+            let mut inner = self.shared.lock();
+            let delivered =
+                inner.subscriptions.get_mut(&self.name).expect("the subscription is registered");
+            let checked =
+                delivered.receive(position, id, pulled).and(delivered.check_attempt(id, attempt));
+            if let Err(InvariantViolation { invariant, detail }) = checked {
+                messages.findings.violated(invariant, format!("{}: {detail}", self.name));
+            }
+        }
+        messages.lock().on_read((&one.topic, one.partition), found, &messages.findings);
+    }
+
+    /// Processes a batch as the plan says: acks, nacks, dead-letters or drops its messages.
+    async fn process(&mut self, batch: Vec<Delivery>) {
+        let (poison, batch): (Vec<_>, Vec<_>) =
+            batch.into_iter().partition(|one| self.shared.messages.is_poison(&one.record));
+        let mut nacked: Vec<_> = poison.iter().map(|one| one.token).collect();
+        if self.is_healed() {
+            self.acknowledge(batch).await;
+            return self.nack(nacked, None, false).await;
+        }
+        if self.plan.work_ms > 0 {
+            let work = Duration::from_millis(self.rng.range(0, self.plan.work_ms));
+            tokio::time::sleep(work).await;
+        }
+        if self.rng.chance(self.plan.forgets_percent) {
+            return;
+        }
+        let (mut good, mut rejected) = (Vec::new(), Vec::new());
+        for one in batch {
+            match self.rng.chance(self.plan.nacks_percent) {
+                true => nacked.push(one.token),
+                false if self.rng.chance(self.plan.rejects_percent) => rejected.push(one.token),
+                false => good.push(one),
+            }
+        }
+        self.acknowledge(good).await;
+        if !nacked.is_empty() {
+            let pause = self.plan.nack_delay_ms;
+            let delay = (pause > 0).then(|| Duration::from_millis(self.rng.range(1, pause)));
+            self.nack(nacked, delay, false).await;
+        }
+        self.nack(rejected, None, true).await;
+    }
+
+    async fn nack(&mut self, tokens: Vec<AckToken>, delay: Option<Duration>, dead_letter: bool) {
+        if tokens.is_empty() {
+            return;
+        }
+        let (subscription, settlement) = (self.id.clone(), Settlement::Nack { delay, dead_letter });
+        let response =
+            self.request(Request::Settle { subscription, tokens, verdict: settlement }).await;
+        if let Some(Response::Settled { count, .. }) = response {
+            self.shared.lock().counts.nacked += u64::from(count);
+        }
+    }
+
+    async fn acknowledge(&mut self, batch: Vec<Delivery>) {
+        if batch.is_empty() {
+            return;
+        }
+        let tokens = batch.iter().map(|one| one.token).collect();
+        let (subscription, settlement) = (self.id.clone(), Settlement::Ack);
+        let response =
+            self.request(Request::Settle { subscription, tokens, verdict: settlement }).await;
+        let now_ms = self.shared.now_ms();
+        let is_unclear = matches!(response, None | Some(Response::Unknown));
+        let (at_ms, expired) = if let Some(Response::Settled { expired, .. }) = response {
+            (Some(now_ms), expired)
+        } else if is_unclear {
+            (None, Vec::new())
+        } else {
+            // The request was rejected, so nothing was acknowledged.
+            return;
+        };
+        let (taken, of) = (at_ms.is_some(), batch.len());
+        self.shared
+            .messages
+            .observer
+            .log_client(&format!("{}: acknowledged {of}: {taken}", self.name));
+        let mut inner = self.shared.lock();
+        let delivered =
+            inner.subscriptions.get_mut(&self.name).expect("the subscription is registered");
+        for one in batch.iter().filter(|one| !expired.contains(&one.token)) {
+            let Ok(Body::Message(Draft { envelope, .. })) = one.record.body() else { continue };
+            let position = (one.topic.clone(), one.partition, one.record.header().offset);
+            delivered.on_acknowledged(position, envelope.id.as_str(), at_ms);
+        }
+    }
+}

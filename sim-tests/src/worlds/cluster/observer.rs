@@ -1,0 +1,583 @@
+//! Observes every state machine step and every Raft event of a cluster. Each one is added to the
+//! run's hash chain and passed to the invariant checkers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sprawl_core::broker::Shard;
+use sprawl_core::broker::event::{ShardEffect, ShardInput};
+use sprawl_core::cluster::Control;
+use sprawl_core::cluster::event::{ControlEffect, ControlInput, Report};
+use sprawl_core::cluster::gossip::{Gossip, GossipEffect, GossipInput};
+use sprawl_core::cluster::message::ControlMessage;
+use sprawl_core::cluster::metadata::{IsrMember, IsrState, View};
+use sprawl_core::ids::{DiskId, NodeId, PartitionId};
+use sprawl_core::state_machine::InvariantViolation;
+use sprawl_core::testing::placement_checker::PlacementChecker;
+use sprawl_core::testing::raft_model::{RaftCounts, RaftEvent, RaftModel, Voters};
+use sprawl_core::time::Now;
+use sprawl_io::raft;
+use sprawl_io::raft::PendingEffects;
+use sprawl_io::storage::MetadataWrite;
+use sprawl_io::trace::{Observer, Trace, TraceRaft};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::event::Event;
+use super::phase_trigger::PhaseTriggers;
+use crate::coverage::{CoverageCounts, Phase};
+use crate::event_log::{EventLog, MachineStatus};
+use crate::explain;
+use crate::explain::{EventCategory, Lane, Timeline, machine_at};
+use crate::invariants::{
+    BoundsHold, FeatureLevels, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
+};
+use crate::time::elapsed;
+
+/// Counts of moves between live nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Moves {
+    pub(super) replicas: u64,
+    pub(super) leaderships: u64,
+    /// Replicas that joined an ISR while still backfilling.
+    pub(super) backfilling: u64,
+}
+
+impl Moves {
+    fn record(&mut self, before: &View, after: &View) {
+        for old in before.partitions.values() {
+            let Some(new) = after.partitions.get(&old.id) else { continue };
+            let lives = |member: &&IsrMember| before.is_live(member) && after.is_live(member);
+            let out = |member: &&IsrMember| !new.replicas.contains(&member.disk);
+            let copies = old.in_sync.iter().filter(lives).filter(out).count();
+            let leads = old.in_sync.iter().filter(lives);
+            let leads = leads.filter(|one| one.disk == old.leader && old.leader != new.leader);
+            let tails = new.in_sync.iter().filter(|one| {
+                one.standing == IsrState::Tail && old.member(one.disk) != Some(**one)
+            });
+            self.backfilling += tails.count() as u64;
+            self.replicas += copies as u64;
+            self.leaderships += leads.count() as u64;
+        }
+    }
+}
+
+/// Observes all nodes of a run. Clones share the state.
+#[derive(Clone)]
+pub(super) struct ClusterObserver {
+    inner: Arc<Mutex<ObserverState>>,
+}
+
+struct ObserverState {
+    event_log: EventLog,
+    timeline: Timeline,
+    findings: Findings,
+    raft: RaftModel,
+    views: ViewsArePrefixes,
+    clusters: OneClusterPerSeeds,
+    leaders: OneLeaderPerEpoch,
+    placement: PlacementChecker,
+    /// The newest view, the nodes that it marks down, and the number of liveness changes.
+    newest: (Arc<View>, BTreeSet<DiskId>, u64),
+    moves: Moves,
+    phases: PhaseTriggers,
+    /// The last time that a possibly incomplete replica of each partition was trusted.
+    trusted: BTreeMap<PartitionId, Instant>,
+    fired: Vec<&'static str>,
+    /// Corrupted replicas, as partition and machine.
+    corrupt: BTreeSet<(PartitionId, usize)>,
+    /// Term and voter sets by log index, from the latest committed configuration on.
+    voters: BTreeMap<u64, (u64, Voters)>,
+    /// Term and effect on replicas of the entries that no node has applied yet, by index.
+    pending: BTreeMap<u64, (u64, PendingEffects)>,
+    /// The ISR removals that each leader has requested, at the newest version that it knew.
+    removals: BTreeMap<PartitionId, (u64, BTreeSet<DiskId>)>,
+    /// The highest index that any node has applied.
+    applied: u64,
+    /// The Raft id of each machine.
+    members: BTreeMap<usize, NodeId>,
+    /// Machines with a cloned or rolled-back disk. Their Raft events are not checked.
+    ignored: BTreeSet<usize>,
+}
+
+impl ClusterObserver {
+    pub(super) fn new(findings: Findings, event_log: EventLog, timeline: Timeline) -> Self {
+        let state = ObserverState {
+            event_log,
+            timeline,
+            findings,
+            raft: RaftModel::default(),
+            views: ViewsArePrefixes::default(),
+            clusters: OneClusterPerSeeds::default(),
+            leaders: OneLeaderPerEpoch::default(),
+            placement: PlacementChecker::default(),
+            newest: Default::default(),
+            moves: Moves::default(),
+            phases: PhaseTriggers::default(),
+            trusted: BTreeMap::new(),
+            fired: Vec::new(),
+            corrupt: BTreeSet::new(),
+            voters: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            removals: BTreeMap::new(),
+            applied: 0,
+            members: BTreeMap::new(),
+            ignored: BTreeSet::new(),
+        };
+        Self { inner: Arc::new(Mutex::new(state)) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ObserverState> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn for_machine(&self, machine: usize) -> NodeTrace {
+        NodeTrace { observer: self.clone(), machine }
+    }
+
+    /// Records an action of the simulator. The text is part of the run's hash.
+    pub(super) fn log_world(&self, event: &str) {
+        let mut state = self.lock();
+        state.event_log.record(event);
+        if state.event_log.prints_changes() {
+            state.event_log.print("world", event);
+        }
+        state.timeline.record(Lane::World, EventCategory::Fault, None, || event.to_owned());
+    }
+
+    /// Records a change in the state of a machine's process.
+    pub(super) fn log_process(&self, machine: usize, stand: MachineStatus, what: &str) {
+        let mut state = self.lock();
+        state.event_log.columns.set(machine, stand);
+        state.log_process(machine, what);
+    }
+
+    pub(super) fn log_pause(&self, machine: usize, still: bool) {
+        let mut state = self.lock();
+        state.event_log.columns.set_paused(machine, still);
+        state.log_process(machine, if still { "pauses" } else { "resumes" });
+    }
+
+    /// Skips `passes` occurrences of `phase`, then resolves to the machine of the next one.
+    pub(super) fn arm_phase(&self, phase: Phase, passes: u64) -> oneshot::Receiver<usize> {
+        self.lock().phases.arm(phase, passes)
+    }
+
+    pub(super) fn on_trigger_fired(&self, machine: usize, what: &Event) {
+        self.log_world(&format!("trigger fired on machine {machine}: {what:?}"));
+        self.on_fault(what.class());
+        self.lock().fired.push(what.class());
+    }
+
+    /// Records a fault for phase coverage.
+    pub(super) fn on_fault(&self, class: &'static str) {
+        self.lock().phases.coverage.on_fault(class, elapsed());
+    }
+
+    pub(super) fn coverage(&self) -> CoverageCounts {
+        self.lock().phases.coverage.counts()
+    }
+
+    /// Returns the fault class of each trigger that has fired.
+    pub(super) fn fired_triggers(&self) -> Vec<&'static str> {
+        self.lock().fired.clone()
+    }
+
+    /// Returns an observer and findings for a second cluster, which has its own hash chain and its
+    /// own partitions.
+    pub(super) fn for_second_cluster(&self) -> (Self, Findings) {
+        let state = self.lock();
+        let (timeline, event_log) = (state.timeline.clone(), state.event_log.fork());
+        let findings = Findings::with_timeline(timeline.clone());
+        (Self::new(findings.clone(), event_log, timeline), findings)
+    }
+
+    /// Records a client's observation. The text is part of the run's hash.
+    pub(super) fn log_client(&self, event: &str) {
+        let mut state = self.lock();
+        state.event_log.record(event);
+        if state.event_log.prints_all() {
+            state.event_log.print("client", event);
+        }
+        state.timeline.record(Lane::Clients, EventCategory::Client, None, || event.to_owned());
+    }
+
+    /// Returns the hash chain so far, and the number of events in it.
+    pub(super) fn chain(&self) -> (u64, u64) {
+        self.lock().event_log.chain()
+    }
+
+    /// Returns the Raft statistics, and the number of view comparisons.
+    pub(super) fn counts(&self) -> (RaftCounts, u64) {
+        let state = self.lock();
+        (state.raft.counts(), state.views.compared)
+    }
+
+    /// Returns when a possibly incomplete replica of a partition was last trusted.
+    pub(super) fn trusted_at(&self, partition: PartitionId) -> Option<Instant> {
+        self.lock().trusted.get(&partition).copied()
+    }
+
+    pub(super) fn mark_corrupt(&self, machine: usize, partition: PartitionId) {
+        self.log_world(&format!("partition {partition} is corrupted on machine {machine}"));
+        self.lock().corrupt.insert((partition, machine));
+    }
+
+    /// Whether a requested change that no node has applied yet removes `disk` from an ISR.
+    pub(super) fn is_leaving_isr(&self, partition: PartitionId, disk: DiskId) -> bool {
+        let state = self.lock();
+        let mut pending = state.pending.values();
+        let known = state.newest.0.partitions.get(&partition).map_or(0, |known| known.version);
+        let removals = state.removals.get(&partition).filter(|(version, _)| *version >= known);
+        removals.is_some_and(|(_, removed)| removed.contains(&disk))
+            || pending.any(|(_, pending)| pending.excluded.contains(&(partition, disk)))
+    }
+
+    /// Whether a change that no node has applied yet creates partitions.
+    pub(super) fn is_creating_partitions(&self) -> bool {
+        self.lock().pending.values().any(|(_, pending)| pending.creates)
+    }
+
+    pub(super) fn is_corrupt(&self, machine: usize, partition: PartitionId) -> bool {
+        self.lock().corrupt.contains(&(partition, machine))
+    }
+
+    /// Returns the partitions that have a corrupted replica.
+    pub(super) fn corrupt_partitions(&self) -> BTreeSet<PartitionId> {
+        self.lock().corrupt.iter().map(|(partition, _)| *partition).collect()
+    }
+
+    /// Returns how often a node was marked down or up again.
+    pub(super) fn liveness_changes(&self) -> u64 {
+        self.lock().newest.2
+    }
+
+    pub(super) fn moves(&self) -> Moves {
+        self.lock().moves
+    }
+
+    /// Returns the newest metadata view of any node.
+    pub(super) fn newest_view(&self) -> Arc<View> {
+        self.lock().newest.0.clone()
+    }
+
+    /// Returns every voter set whose quorum may still matter.
+    pub(super) fn voters(&self) -> Vec<BTreeSet<NodeId>> {
+        self.lock().voters.values().flat_map(|(_, voters)| voters).cloned().collect()
+    }
+
+    /// Returns a machine's Raft id, if it has one.
+    pub(super) fn raft_id(&self, machine: usize) -> Option<NodeId> {
+        self.lock().members.get(&machine).copied()
+    }
+
+    pub(super) fn is_sole_voter(&self, machine: usize) -> bool {
+        let me: BTreeSet<NodeId> = self.raft_id(machine).into_iter().collect();
+        self.voters().iter().all(|set| *set == me)
+    }
+
+    pub(super) fn on_wipe(&self, machine: usize) {
+        let mut state = self.lock();
+        state.corrupt.retain(|(_, other)| *other != machine);
+        state.members.remove(&machine);
+        state.ignored.remove(&machine);
+    }
+
+    /// Stops checking the Raft events of a machine with a cloned or rolled-back disk.
+    pub(super) fn ignore(&self, machine: usize) {
+        let mut state = self.lock();
+        state.members.remove(&machine);
+        state.ignored.insert(machine);
+    }
+}
+
+impl ClusterObserver {
+    /// Records an unsafe recovery from one of these machines. The resulting Raft group was not
+    /// elected, so views are compared only from here on.
+    pub(super) fn on_unsafe_recovery(&self, machines: impl Iterator<Item = usize>) {
+        machines.for_each(|machine| self.ignore(machine));
+        let mut state = self.lock();
+        state.views.on_unsafe_recovery();
+        state.newest = Default::default();
+    }
+}
+
+impl ObserverState {
+    fn check(&mut self, checked: Result<(), InvariantViolation>) {
+        if let Err(InvariantViolation { invariant, detail }) = checked {
+            if self.event_log.prints_changes() {
+                self.event_log.print("VIOLATED", &format!("{invariant}: {detail}"));
+            }
+            self.findings.violated(invariant, detail);
+        }
+    }
+
+    fn log_process(&mut self, machine: usize, what: &str) {
+        self.event_log.record((machine, what));
+        if self.event_log.prints_changes() {
+            self.event_log.print(&format!("machine {machine}"), what);
+        }
+        self.timeline
+            .record(Lane::Machine(machine), EventCategory::Process, None, || what.to_owned());
+    }
+
+    fn on_raft_event(&mut self, machine: usize, node: NodeId, event: &RaftEvent) {
+        self.event_log.record((machine, node, event));
+        if self.ignored.contains(&machine) {
+            return;
+        }
+        self.members.insert(machine, node);
+        if let Some(phase) = Phase::of_raft(event) {
+            self.phases.on_phase(machine, phase);
+        }
+        self.timeline
+            .record(Lane::Machine(machine), EventCategory::Raft, None, || format!("{event:?}"));
+        if let Some(stand) = MachineStatus::after(node, event) {
+            self.event_log.columns.set(machine, stand);
+        }
+        let quiet = matches!(
+            event,
+            RaftEvent::Applied { .. }
+                | RaftEvent::Committed(_)
+                | RaftEvent::Flushed(_)
+                | RaftEvent::Appended(_)
+                | RaftEvent::AppendAnswered { .. }
+                | RaftEvent::Recovered(_)
+                | RaftEvent::Purged { .. }
+        );
+        if self.event_log.prints_all() || (self.event_log.prints_changes() && !quiet) {
+            self.event_log.print(&format!("machine {machine}"), &format!("{event:?}"));
+        }
+        match event {
+            RaftEvent::Appended(entries) => {
+                for entry in entries {
+                    let id = entry.id;
+                    // A lagging node appends old entries; only a later term overwrites.
+                    self.voters.retain(|at, (term, _)| *at < id.index || *term >= id.term);
+                    self.pending.retain(|at, (term, _)| *at < id.index || *term >= id.term);
+                    let oldest = self.voters.first_key_value().map(|(at, _)| *at);
+                    if let Some(voters) = &entry.voters
+                        && oldest.is_none_or(|oldest| id.index > oldest)
+                    {
+                        self.voters.entry(id.index).or_insert_with(|| (id.term, voters.clone()));
+                    }
+                }
+            }
+            RaftEvent::Committed(last) => {
+                let newest = self.voters.range(..=last.index).next_back();
+                if let Some(newest) = newest.map(|(index, _)| *index) {
+                    self.voters = self.voters.split_off(&newest);
+                }
+            }
+            RaftEvent::Started
+            | RaftEvent::Recovered(_)
+            | RaftEvent::VoteStored { .. }
+            | RaftEvent::LeaderStored { .. }
+            | RaftEvent::VoteAnswered { .. }
+            | RaftEvent::Elected { .. }
+            | RaftEvent::Flushed(_)
+            | RaftEvent::AppendAnswered { .. }
+            | RaftEvent::Truncated { .. }
+            | RaftEvent::SnapshotStored { .. }
+            | RaftEvent::Purged { .. } => {}
+            RaftEvent::Applied { index, .. } => {
+                self.applied = self.applied.max(*index);
+                self.pending = self.pending.split_off(&(self.applied + 1));
+            }
+        }
+        let checked = self.raft.observe(node, event);
+        self.check(checked);
+    }
+
+    /// Checks a machine's view and, if it is the newest, records what has changed.
+    fn on_view(&mut self, machine: usize, view: &Arc<View>) {
+        if self.views.on_view(machine, view, &self.findings) {
+            BoundsHold::on_view(view, &self.findings);
+        }
+        self.clusters.on_view(view, &self.findings);
+        let checked = self.placement.shown(view);
+        self.check(checked);
+        let (newest, down, verdicts) = &mut self.newest;
+        if view.version > newest.version {
+            let found = view.nodes.iter().filter(|(_, node)| node.down.is_some());
+            let found: BTreeSet<DiskId> = found.map(|(disk, _)| *disk).collect();
+            *verdicts += found.symmetric_difference(down).count() as u64;
+            self.findings.tiers(|tiers| tiers.on_view(view));
+            self.moves.record(newest, view);
+            Phase::of_views(newest, view, |phase| self.phases.on_phase(machine, phase));
+            let is_logged = self.timeline.is_enabled() || self.event_log.prints_changes();
+            let changes = if is_logged { explain::view_changes(newest, view) } else { Vec::new() };
+            for (lane, kind, partition, text) in changes {
+                if self.event_log.prints_changes() {
+                    let what = partition.map_or("nodes".to_owned(), |id| format!("partition {id}"));
+                    self.event_log.print(&what, &text);
+                }
+                self.timeline.record(lane, kind, partition, || text);
+            }
+            for (id, new) in &view.partitions {
+                let before = newest.partitions.get(id).map_or(0, |old| old.trusted);
+                if new.trusted > before {
+                    self.trusted.insert(*id, Instant::now());
+                }
+            }
+            (*newest, *down) = (view.clone(), found);
+        }
+    }
+}
+
+/// Observes one machine.
+#[derive(Clone)]
+pub(super) struct NodeTrace {
+    observer: ClusterObserver,
+    pub(super) machine: usize,
+}
+
+impl NodeTrace {
+    /// Handles a write to the metadata log, before it is synced.
+    pub(super) fn on_write(&self, step: &MetadataWrite) {
+        let mut state = self.observer.lock();
+        if let Some((id, pending)) = raft::pending(step)
+            && id.index > state.applied
+            && (pending.creates || !pending.excluded.is_empty())
+        {
+            state.pending.insert(id.index, (id.term, pending));
+        }
+    }
+
+    /// Handles a synced write to the metadata log.
+    pub(super) fn on_sync(&self, step: &MetadataWrite) {
+        let mut state = self.observer.lock();
+        let member = state.members.get(&self.machine).copied();
+        if let (Some(event), Some(node)) = (raft::synced(step), member) {
+            state.on_raft_event(self.machine, node, &event);
+        }
+    }
+}
+
+impl NodeTrace {
+    fn lane(&self) -> Lane {
+        Lane::Machine(self.machine)
+    }
+
+    pub(super) fn findings(&self) -> Findings {
+        self.observer.lock().findings.clone()
+    }
+}
+
+impl TraceRaft for NodeTrace {
+    fn raft(&self) -> Observer {
+        let Self { observer, machine } = self.clone();
+        Observer::new(move |node, event| observer.lock().on_raft_event(machine, node, &event))
+    }
+}
+
+impl Trace<Control> for NodeTrace {
+    fn input(&self, _: &Control, now: Now, input: &ControlInput) {
+        let mut state = self.observer.lock();
+        state.event_log.record((self.machine, now, input));
+        if state.event_log.prints_all() {
+            state.event_log.print(&format!("control {}", self.machine), &format!("<- {input:?}"));
+        }
+        if let ControlInput::Heard { message, .. } = input {
+            state.timeline.on_receive(self.lane(), message);
+        }
+    }
+
+    fn handled(&self, control: &Control, effects: &[ControlEffect]) {
+        let mut state = self.observer.lock();
+        state.event_log.record(effects);
+        for effect in effects {
+            match effect {
+                ControlEffect::Show(view) | ControlEffect::Meet(view) => {
+                    state.on_view(self.machine, view);
+                }
+                ControlEffect::Halt(_)
+                | ControlEffect::Decide(_)
+                | ControlEffect::Reconfigure(_)
+                | ControlEffect::Joined(_) => {
+                    if state.event_log.prints_all() {
+                        state
+                            .event_log
+                            .print(&format!("control {}", self.machine), &format!("{effect:?}"));
+                    }
+                }
+                // Heartbeats, sent every 200 ms, would flood the timeline.
+                ControlEffect::Send {
+                    message: ControlMessage::Heartbeat(_) | ControlMessage::HeartbeatAnswer(_),
+                    ..
+                } => {}
+                ControlEffect::Send { to, message, .. } => {
+                    let node = state.newest.0.nodes.get(to);
+                    if let Some(to) = node.and_then(|node| machine_at(node.address)) {
+                        state.timeline.on_send(
+                            (self.lane(), to),
+                            EventCategory::Control,
+                            None,
+                            message,
+                        );
+                    }
+                }
+                ControlEffect::Propose(_)
+                | ControlEffect::AskShards { .. }
+                | ControlEffect::Tell(_)
+                | ControlEffect::Reply { .. } => {}
+            }
+        }
+        FeatureLevels::on_control_effects(effects, &state.findings);
+        BoundsHold::on_step(control, &state.findings);
+    }
+}
+
+impl Trace<Gossip> for NodeTrace {
+    fn input(&self, _: &Gossip, now: Now, input: &GossipInput) {
+        let mut state = self.observer.lock();
+        state.event_log.record((self.machine, now, input));
+        if state.event_log.prints_all() {
+            state.event_log.print(&format!("gossip {}", self.machine), &format!("<- {input:?}"));
+        }
+    }
+
+    fn handled(&self, gossip: &Gossip, effects: &[GossipEffect]) {
+        let mut state = self.observer.lock();
+        state.event_log.record(effects);
+        BoundsHold::on_step(gossip, &state.findings);
+    }
+}
+
+impl Trace<Shard> for NodeTrace {
+    fn input(&self, shard: &Shard, now: Now, input: &ShardInput) {
+        let mut state = self.observer.lock();
+        state.event_log.record((self.machine, now, input));
+        if state.event_log.prints_all() {
+            state.event_log.print(&format!("shard {}", self.machine), &format!("<- {input:?}"));
+        }
+        let true_time = crate::env::clock::wall(elapsed().as_millis() as u64);
+        state.findings.lock().skew.sample(shard.cluster_time(now), true_time);
+        if let Some(phase) = Phase::of_input(input) {
+            state.phases.on_phase(self.machine, phase);
+        }
+        explain::record_shard_input(&state.timeline, self.lane(), input);
+    }
+
+    fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
+        let mut state = self.observer.lock();
+        state.event_log.record(effects);
+        let ObserverState { phases, newest, removals, leaders, findings, .. } = &mut *state;
+        for effect in effects {
+            if let ShardEffect::Tell { partition, message, .. } = effect {
+                leaders.on_send(self.machine, *partition, message, findings);
+            }
+            if let ShardEffect::Report(Report::Adjust(wanted)) = effect {
+                let entry = removals.entry(wanted.partition).or_default();
+                if entry.0 < wanted.version {
+                    *entry = (wanted.version, BTreeSet::new());
+                }
+                entry.1.extend(&wanted.removed);
+            }
+            Phase::of_effect(effect, &newest.0, |phase| phases.on_phase(self.machine, phase));
+        }
+        explain::record_shard_effects(&state.timeline, self.lane(), effects);
+        FeatureLevels::on_shard_effects(effects, &state.findings);
+        state.findings.on_shard_step(shard);
+    }
+}

@@ -1,0 +1,150 @@
+//! Runs the `sprawl` binary as a child process.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use serde_json::Value;
+
+use super::connection::{Connection, get};
+use super::nats::free_port;
+
+/// Poll interval of the readiness check.
+const READY_INTERVAL: Duration = Duration::from_millis(1);
+/// Timeout and poll interval of the wait for nodes to form a cluster.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
+const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A node process, killed on drop.
+pub(crate) struct Node {
+    child: Child,
+    /// The HTTP address, as `host:port`.
+    pub(crate) address: String,
+}
+
+impl Node {
+    /// Starts a node on free ports.
+    pub(crate) fn start(folder: &Path) -> anyhow::Result<Self> {
+        Self::start_at(folder, "0")
+    }
+
+    /// Starts a node on the given HTTP port.
+    pub(crate) fn start_at(folder: &Path, port: &str) -> anyhow::Result<Self> {
+        let flags = ["--bind-port", "0", "--http-port", port, "--log-level", "warn"];
+        Self::start_with(folder, &flags)
+    }
+
+    /// Starts a node with the given flags.
+    pub(crate) fn start_with(folder: &Path, flags: &[&str]) -> anyhow::Result<Self> {
+        let here = std::env::current_exe()?;
+        let release = here.parent().context("cannot find the directory of this program")?;
+        let mut child = Command::new(release.join("sprawl"))
+            .args(flags)
+            .arg("--data-dir")
+            .arg(folder)
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("failed to start target/release/sprawl; run cargo build --release first")?;
+        let mut line = String::new();
+        let out = child.stdout.take().context("stdout is not piped")?;
+        BufReader::new(out).read_line(&mut line)?;
+        let after = line.split_once("http://").map(|(_, after)| after);
+        let address = after.and_then(|after| after.split([' ', ',', '\n', '/']).next());
+        let address = address.context("the node's first line of output has no address")?.to_owned();
+        Ok(Self { child, address })
+    }
+
+    /// Starts `count` nodes and waits until they form a cluster.
+    pub(crate) async fn cluster(folder: &Path, count: usize) -> anyhow::Result<Vec<Self>> {
+        let ports = (0..count).map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
+        let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let seeds = seeds.join(",");
+        let mut nodes = Vec::new();
+        for port in &ports {
+            let port = port.to_string();
+            let data = folder.join(&port);
+            std::fs::create_dir_all(&data)?;
+            let single = ["--bind-port", &port, "--http-port", "0", "--log-level", "error"];
+            let clustered = [&single[..], &["--seeds", &seeds]].concat();
+            nodes.push(Self::start_with(&data, if count == 1 { &single } else { &clustered })?);
+        }
+        let started = Instant::now();
+        for node in &nodes {
+            while node.members().await? < count {
+                anyhow::ensure!(
+                    started.elapsed() < CLUSTER_TIMEOUT,
+                    "timed out waiting for {count} nodes to form a cluster"
+                );
+                tokio::time::sleep(CLUSTER_POLL_INTERVAL).await;
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// The number of nodes that this node sees as healthy, including itself.
+    async fn members(&self) -> anyhow::Result<usize> {
+        let mut connection = Connection::open(&self.address).await?;
+        let response = connection.send(&get("/cluster/status")).await?;
+        let status: Value = serde_json::from_slice(response.body).unwrap_or_default();
+        let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
+        Ok(nodes.iter().filter(|node| node["state"] == "healthy").count())
+    }
+
+    /// Waits until the node is ready.
+    pub(crate) async fn ready(&self) -> anyhow::Result<()> {
+        let mut connection = Connection::open(&self.address).await?;
+        while connection.send(&get("/health/ready")).await?.status != 200 {
+            tokio::time::sleep(READY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Resident memory in bytes.
+    pub(crate) fn resident(&self) -> anyhow::Result<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
+        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let resident = resident.and_then(|line| line.trim().strip_suffix(" kB"));
+        let kib: u64 = resident.context("VmRSS not found in /proc")?.trim().parse()?;
+        Ok(kib * 1024)
+    }
+}
+
+/// `USER_HZ`: the unit of CPU time in `/proc`, on every Linux machine.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+impl Node {
+    /// CPU time used so far, in seconds. Less sensitive to other processes than a rate.
+    pub(crate) fn cpu_seconds(&self) -> anyhow::Result<f64> {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
+        let (_, after_name) = stat.rsplit_once(')').context("malformed stat file in /proc")?;
+        let ticks: Result<Vec<f64>, _> =
+            after_name.split_whitespace().skip(11).take(2).map(str::parse).collect();
+        Ok(ticks?.into_iter().sum::<f64>() / TICKS_PER_SECOND)
+    }
+
+    /// The number of voluntary context switches so far, over all threads.
+    pub(crate) fn wakeups(&self) -> anyhow::Result<f64> {
+        let mut wakeups = 0.0;
+        for task in std::fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
+            // The thread may have just exited.
+            let Ok(status) = std::fs::read_to_string(task?.path().join("status")) else { continue };
+            let line = status.lines().find_map(|l| l.strip_prefix("voluntary_ctxt_switches:"));
+            wakeups += line
+                .context("voluntary_ctxt_switches not found in /proc")?
+                .trim()
+                .parse::<f64>()?;
+        }
+        Ok(wakeups)
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // No clean shutdown is needed, and the process may have exited already. Its directory is
+        // deleted at the end of the run.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,43 @@
+//! Checks the source tree against the project's conventions.
+//!
+//! Each module holds one kind of check. A check is a function from text to violations. One test
+//! runs it over the tree, and another shows with good and bad samples that it can fail. Rules that
+//! a compiler lint can enforce (function length, banned types, missing docs) are in the lint tables
+//! of Cargo.toml and in the `.clippy.toml` files instead.
+
+mod architecture;
+mod cycles;
+mod dependencies;
+mod forbidden_patterns;
+mod lock;
+mod matches;
+mod names;
+mod purity;
+mod reference;
+mod requests;
+mod size;
+mod source;
+
+use source::Source;
+
+/// The workspace members. Each may depend only on those before it.
+const MEMBERS: [&str; 6] = ["core", "io", "server", "sim-tests", "tools/bench", "tools/tidy"];
+
+/// Fails if there are violations, and prints one per line.
+#[track_caller]
+fn assert_clean(violations: &[String]) {
+    assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
+}
+
+/// Runs a check on every source file in the tree.
+#[track_caller]
+fn check_tree(check: impl Fn(&Source) -> Vec<String>) {
+    let tree = source::tree();
+    assert!(tree.len() > 20, "only {} source files were found", tree.len());
+    assert_clean(&tree.iter().flat_map(check).collect::<Vec<_>>());
+}
+
+/// Counts the violations that a check finds in a sample file.
+fn count_violations(check: impl Fn(&Source) -> Vec<String>, path: &str, text: &str) -> usize {
+    check(&Source::new(path, text)).len()
+}

@@ -1,0 +1,206 @@
+//! Keeps core sans-IO: restricts the APIs that its source may use, its layering, and its use of
+//! serde.
+
+use super::source::{Source, paths, words};
+use super::{check_tree, count_violations};
+
+/// Standard library paths that core may not use, with the reason.
+const BANNED_PATHS: [(&str, &str); 8] = [
+    ("std::fs", "disk I/O belongs to the driver"),
+    ("std::net", "network I/O belongs to the driver"),
+    ("std::env", "options are passed in"),
+    ("std::thread", "state machines are single-threaded"),
+    ("std::process", "only binaries control the process"),
+    ("std::os", "core is platform-independent"),
+    ("std::time::Instant", "time is passed in"),
+    ("std::time::SystemTime", "time is passed in"),
+];
+
+/// The files, and optionally single types, in which core may derive serde traits: data that is
+/// stored or sent. Of the time types, only wall-clock time qualifies.
+const SERDE: [(&str, Option<&str>); 36] = [
+    ("core/src/wire.rs", None),
+    ("core/src/ids.rs", None),
+    ("core/src/time.rs", Some("WallTime")),
+    // Partition leaders send a subscription's backlog to the node that received the request.
+    ("core/src/broker/status.rs", Some("Backlog")),
+    ("core/src/cluster/message.rs", None),
+    ("core/src/cluster/metadata/change.rs", None),
+    ("core/src/cluster/metadata/nodes.rs", None),
+    ("core/src/cluster/metadata/settings.rs", None),
+    ("core/src/cluster/metadata/partitions.rs", Some("IsrState")),
+    ("core/src/cluster/metadata/partitions.rs", Some("IsrMember")),
+    ("core/src/cluster/metadata/snapshot.rs", None),
+    ("core/src/cluster/bootstrap.rs", None),
+    ("core/src/cluster/dht.rs", Some("Route")),
+    ("core/src/cluster/gossip/datagram.rs", None),
+    ("core/src/cluster/gossip/member.rs", Some("Incarnation")),
+    ("core/src/cluster/gossip/member.rs", Some("Description")),
+    ("core/src/cluster/gossip/member.rs", Some("Load")),
+    ("core/src/cluster/gossip/update.rs", None),
+    ("core/src/cluster/remote.rs", None),
+    ("core/src/cluster/pattern.rs", None),
+    ("core/src/cluster/subscription.rs", None),
+    ("core/src/cluster/topic.rs", None),
+    ("core/src/broker/routing/wire/mod.rs", None),
+    ("core/src/broker/log/entry.rs", None),
+    ("core/src/broker/log/epoch_cache.rs", Some("LeaderEpochCache")),
+    ("core/src/broker/replication/frame.rs", None),
+    ("core/src/broker/replication/message.rs", None),
+    ("core/src/broker/log/checkpoint.rs", None),
+    ("core/src/broker/log/remote.rs", None),
+    ("core/src/broker/log/segment.rs", None),
+    ("core/src/broker/log/time_index.rs", None),
+    ("core/src/broker/log/carried.rs", Some("CarriedMessage")),
+    ("core/src/broker/log/cursor.rs", None),
+    ("core/src/broker/log/leases.rs", None),
+    ("core/src/broker/log/producers.rs", None),
+    ("core/src/broker/log/range_set.rs", None),
+];
+
+fn in_core(source: &Source) -> bool {
+    source.path.starts_with("core/src/")
+}
+
+/// Core does no I/O, and reads no clock or environment.
+fn banned_apis(source: &Source) -> Vec<String> {
+    if !in_core(source) {
+        return vec![];
+    }
+    let mut found = Vec::new();
+    for (at, path) in paths(&source.code, "std") {
+        for (banned, reason) in BANNED_PATHS {
+            let below = path.strip_prefix(banned);
+            if below.is_some_and(|rest| rest.is_empty() || rest.starts_with("::")) {
+                found.push(source.violation(at, &format!("core may not use {path}: {reason}")));
+            }
+        }
+    }
+    for (word, reason) in [
+        ("async", "state machines handle one input at a time"),
+        ("await", "state machines handle one input at a time"),
+        ("println", "output belongs to the driver"),
+        ("eprintln", "output belongs to the driver"),
+        ("dbg", "output belongs to the driver"),
+    ] {
+        let message = format!("core may not use {word}: {reason}");
+        found.extend(words(&source.code, word).map(|at| source.violation(at, &message)));
+    }
+    // The planted bug of a simulation run is core's only thread-local state.
+    if source.path != "core/src/zoo.rs" {
+        let locals = words(&source.code, "thread_local");
+        found.extend(locals.map(|at| source.violation(at, "core may not keep thread-local state")));
+    }
+    found
+}
+
+/// The control plane does not depend on the data plane.
+fn cluster_uses_broker(source: &Source) -> Vec<String> {
+    if !source.path.starts_with("core/src/cluster/") {
+        return vec![];
+    }
+    let message = "cluster may not depend on broker";
+    words(&source.code, "broker").map(|at| source.violation(at, message)).collect()
+}
+
+/// Serde traits are derived only for types that are stored or sent.
+fn serde(source: &Source) -> Vec<String> {
+    if !in_core(source) {
+        return vec![];
+    }
+    let allowed = || SERDE.iter().filter(|(path, _)| *path == source.path);
+    let mut found = Vec::new();
+    for (at, _) in source.code.match_indices("derive(") {
+        let Some((traits, after)) = source.code[at..].split_once(')') else { continue };
+        if !traits.contains("Serialize") && !traits.contains("Deserialize") {
+            continue;
+        }
+        let mut words = after.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let name = words.find(|word| *word == "struct" || *word == "enum").and(words.next());
+        let is_allowed = allowed().any(|(_, only)| only.is_none() || *only == name);
+        if !is_allowed {
+            let name = name.unwrap_or("this type");
+            found.push(source.violation(
+                at,
+                &format!("{name} derives serde traits, but is not listed as stored or sent"),
+            ));
+        }
+    }
+    found
+}
+
+/// Only binaries use `anyhow`. Libraries have typed errors.
+fn typed_errors(source: &Source) -> Vec<String> {
+    let library = ["core/src/", "io/src/", "server/src/"];
+    if !library.iter().any(|root| source.path.starts_with(root))
+        || source.path.starts_with("server/src/bin/")
+    {
+        return vec![];
+    }
+    let message = "only binaries may use anyhow";
+    words(&source.code, "anyhow").map(|at| source.violation(at, message)).collect()
+}
+
+#[test]
+fn core_is_sans_io_and_layered() {
+    check_tree(banned_apis);
+    check_tree(cluster_uses_broker);
+    check_tree(serde);
+    check_tree(typed_errors);
+}
+
+#[test]
+fn detects_io_in_core() {
+    let core = "core/src/a.rs";
+    for good in [
+        "use std::collections::BTreeMap;",
+        "// std::fs\nlet text = \"std::net\";",
+        "use std::{fmt, time::Duration};",
+        "let environment = my::std_env;",
+    ] {
+        assert_eq!(count_violations(banned_apis, core, good), 0, "{good}");
+    }
+    for bad in [
+        "use std::fs::File;",
+        "std::thread::spawn(f)",
+        "use std::{fmt, env};",
+        "use std::{\n    sync::Arc,\n    time::{Duration, Instant},\n};",
+        "use std::{io as stream, net::{self, TcpStream as T}};",
+        "std::time::SystemTime::now()",
+        "async fn f() {}",
+        "println!()",
+        "thread_local! {}",
+    ] {
+        assert_ne!(count_violations(banned_apis, core, bad), 0, "{bad}");
+        assert_eq!(count_violations(banned_apis, "io/src/a.rs", bad), 0, "{bad}");
+    }
+    assert_eq!(count_violations(banned_apis, "core/src/zoo.rs", "std::thread_local! {}"), 0);
+}
+
+#[test]
+fn detects_cluster_depending_on_broker() {
+    let bad = "use crate::broker::Shard;";
+    assert_eq!(count_violations(cluster_uses_broker, "core/src/cluster/control.rs", bad), 1);
+    assert_eq!(count_violations(cluster_uses_broker, "core/src/broker/shard.rs", bad), 0);
+    let good = "// the broker\nuse crate::machine::Report;";
+    assert_eq!(count_violations(cluster_uses_broker, "core/src/cluster/control.rs", good), 0);
+}
+
+#[test]
+fn detects_unlisted_serde_derive() {
+    let wall = "#[derive(Clone, Serialize)]\npub struct WallTime(u64);";
+    let other = "#[derive(Clone, Serialize)]\npub struct Other(u64);";
+    let plain = "#[derive(Clone, Debug)]\npub struct Other(u64);";
+    assert_eq!(count_violations(serde, "core/src/ids.rs", other), 0);
+    assert_eq!(count_violations(serde, "core/src/time.rs", wall), 0);
+    assert_eq!(count_violations(serde, "core/src/time.rs", other), 1);
+    assert_eq!(count_violations(serde, "core/src/node.rs", wall), 1);
+    assert_eq!(count_violations(serde, "core/src/node.rs", plain), 0);
+}
+
+#[test]
+fn detects_anyhow_in_a_library() {
+    let text = "use anyhow::Context;";
+    assert_eq!(count_violations(typed_errors, "io/src/start.rs", text), 1);
+    assert_eq!(count_violations(typed_errors, "server/src/bin/sprawl.rs", text), 0);
+}
