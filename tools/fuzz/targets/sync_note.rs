@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use libfuzzer_sys::fuzz_target;
 use tempfile::TempDir;
 
- use note::Note;
+use note::Note;
 
 /// Provides the `crate::storage` path that the included module imports from.
 mod storage {
@@ -29,7 +29,11 @@ fuzz_target!(|data: &[u8]| {
     if let Some(number) = data.first_chunk::<8>() {
         let checksum = crc32c::crc32c(number).to_le_bytes();
         let sealed = [&number[..], &checksum].concat();
-        assert_eq!(read_marker(&sealed), Some(u64::from_le_bytes(*number)), "a valid marker was rejected");
+        assert_eq!(
+            read_marker(&sealed),
+            Some(u64::from_le_bytes(*number)),
+            "a valid marker was rejected"
+        );
     }
 });
 

@@ -3,9 +3,9 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-      use sprawl_core::broker::log::{ControlRecord, Envelope};
-            use sprawl_core::cluster::metadata::Change;
-      use sprawl_core::wire;
+use sprawl_core::broker::log::{ControlRecord, Envelope};
+use sprawl_core::cluster::metadata::Change;
+use sprawl_core::wire;
 
 /// Decodes bytes as the given type, and checks the round trip.
 macro_rules! same_again {

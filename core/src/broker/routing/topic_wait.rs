@@ -60,7 +60,7 @@ impl TopicWaiters {
     ///
     /// # Errors
     ///
-    /// [`Refused::Overloaded`] beyond [`WANTED_MAX`] or [`WANTED_BYTES_MAX`].
+    /// [`Refused::Overloaded`] beyond [`AWAITING_TOPIC_MAX`] or [`AWAITING_TOPIC_BYTES_MAX`].
     pub(crate) fn push(
         &mut self,
         reply: ReplyTo,

@@ -198,7 +198,7 @@ fn parse_headers(headers: &HeaderMap) -> Result<NewMessage, Problem> {
             "key" => message.key = Some(value),
             "ttl" => message.ttl = Some(parse_duration(name, &value)?),
             "delay" => message.delay = parse_duration(name, &value)?,
-            "priority" => message.priority = Some(parse_priority(name, &value)?),
+            "priority" => message.priority = Some(priority_header(name, &value)?),
             "producer" => message.producer = Some(value),
             "sequence" => message.sequence = Some(parse_number(name, &value)?),
             "expected-offset" => {
@@ -239,6 +239,6 @@ fn parse_expected_offset(name: &HeaderName, value: &str) -> Result<Offset, Probl
     offset.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
 }
 
-fn parse_priority(name: &HeaderName, value: &str) -> Result<u64, Problem> {
+fn priority_header(name: &HeaderName, value: &str) -> Result<u64, Problem> {
     Ok(parse_priority(parse_number(name, value)?)?.number().into())
 }

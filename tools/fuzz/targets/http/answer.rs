@@ -28,7 +28,8 @@ pub(crate) fn check(response: &[u8], publishes: bool) {
         return;
     }
     assert_eq!(kind, "application/problem+json", "{head}");
-    let problem: Value = serde_json::from_slice(&response[end..]).expect("a problem document is JSON");
+    let problem: Value =
+        serde_json::from_slice(&response[end..]).expect("a problem document is JSON");
     assert_eq!(problem["status"], status, "problem status differs from the HTTP status");
     assert!(problem["detail"].as_str().is_some_and(|text| !text.is_empty()), "{problem}");
     if publishes && status != 404 && status != 405 {

@@ -11,7 +11,7 @@ use std::mem::ManuallyDrop;
 
 use libfuzzer_sys::fuzz_target;
 
-      use node::World;
+use node::World;
 
 /// Requests per simulation before it is recreated. Limits the state that accumulates.
 const REQUESTS_MAX: u32 = 500;

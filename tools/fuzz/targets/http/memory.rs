@@ -7,12 +7,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-      use sprawl_core::broker::log::Record;
-      use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
-                              use sprawl_core::time::WallTime;
-      use sprawl_io::peer::{Halves, Sockets};
-            use sprawl_io::storage::{Batch, Cell, CommitError, Disk, Files, OpenError, Progress, ReadError, ReadRange, Reclaim, Storage, Usage};
-                                                                  
+use sprawl_core::broker::log::Record;
+use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::time::WallTime;
+use sprawl_io::peer::{Halves, Sockets};
+use sprawl_io::storage::{
+    Batch, Cell, CommitError, Disk, Files, OpenError, Progress, ReadError, ReadRange, Reclaim,
+    Storage, Usage,
+};
+
 /// An in-memory disk. Clones share the same content.
 #[derive(Clone, Default)]
 pub(crate) struct MemoryDisk(Arc<Mutex<DiskContent>>);

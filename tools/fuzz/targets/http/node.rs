@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use madsim::runtime::{Handle, NodeHandle, Runtime};
-      use sprawl_core::broker::ShardOptions;
-      use sprawl_core::time::{Now, Time, WallTime};
-                  use sprawl_io::clock::Clock;
-      use sprawl_io::data_dir::Name;
-      use sprawl_io::peer::Sockets as _;
-      use sprawl_io::start::{Cluster, Options, start};
-                  use sprawl_io::trace::Untraced;
-      use sprawl_server::serve::{Listeners, serve};
-  use sprawl_server::settings::{Limits, Settings};
-                use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use sprawl_core::broker::ShardOptions;
+use sprawl_core::time::{Now, Time, WallTime};
+use sprawl_io::clock::Clock;
+use sprawl_io::data_dir::Name;
+use sprawl_io::peer::Sockets as _;
+use sprawl_io::start::{Cluster, Options, start};
+use sprawl_io::trace::Untraced;
+use sprawl_server::serve::{Listeners, serve};
+use sprawl_server::settings::{Limits, Settings};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-      use crate::memory::{MemoryDisk, NullSockets};
-      
+use crate::memory::{MemoryDisk, NullSockets};
+
 /// The node's HTTP address.
 const NODE: &str = "10.0.0.1:9070";
 /// Wall-clock time at the start: 2026-01-01.
@@ -77,7 +77,9 @@ impl World {
             let _ = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
             response
         };
-        self.runtime.block_on(async { self.client.spawn(client_task).await.expect("the client does not panic") })
+        self.runtime.block_on(async {
+            self.client.spawn(client_task).await.expect("the client does not panic")
+        })
     }
 }
 
@@ -114,7 +116,8 @@ struct WorldClock(Instant);
 
 impl Clock for WorldClock {
     fn now(&self) -> Now {
-        let elapsed_ms = u64::try_from(self.0.elapsed().as_millis()).expect("elapsed time fits in u64");
+        let elapsed_ms =
+            u64::try_from(self.0.elapsed().as_millis()).expect("elapsed time fits in u64");
         let (since_start, wall) = (Time(0) + self.0.elapsed(), WallTime(EPOCH_MS + elapsed_ms));
         Now { since_start, wall }
     }
