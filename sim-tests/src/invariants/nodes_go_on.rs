@@ -1,6 +1,8 @@
 //! NodesGoOn: a node exits permanently only if it was decommissioned, its version is too old, or
 //! its disk is defective.
 
+use sprawl_core::cluster::event::Halt;
+
 use super::Findings;
 
 /// The exit of a process that was not killed.
@@ -16,8 +18,9 @@ pub(crate) struct ProcessExit {
 }
 
 impl ProcessExit {
+    /// Whether the node halted after a decommission, or was rejected for a retired disk id.
     pub(crate) fn is_decommissioned(&self) -> bool {
-        self.reason.contains("retired")
+        self.reason.contains(&Halt::Retired.to_string()) || self.reason.contains("retired")
     }
 
     /// Whether the node exited because of a requested decommission.
@@ -47,8 +50,10 @@ mod tests {
 
     #[test]
     fn only_decommissioned_or_outdated_nodes_may_exit_permanently() {
+        let halted = format!("halted: {}", Halt::Retired);
         for (reason, [ordinary, leaves, is_old]) in [
             ("the disk failed", [true, true, true]),
+            (halted.as_str(), [false, true, false]),
             ("it is retired", [false, true, false]),
             ("it does not start: feature level", [false, false, true]),
             ("it does not start", [false, false, false]),
