@@ -106,10 +106,10 @@ struct TimelineData {
     /// Indexes of messages in flight, by destination lane and message hash. Identical messages are
     /// assumed to arrive in the order in which they were sent.
     #[serde(skip)]
-    under_way: BTreeMap<(usize, u64), VecDeque<usize>>,
+    in_flight: BTreeMap<(usize, u64), VecDeque<usize>>,
     /// The source lane of each pending request, by destination lane and request id.
     #[serde(skip)]
-    asked: BTreeMap<(usize, RequestId), Lane>,
+    requesters: BTreeMap<(usize, RequestId), Lane>,
 }
 
 /// A handle that records a timeline. Clones share it, and the default is disabled.
@@ -177,14 +177,14 @@ impl Timeline {
             let flight =
                 TimelineMessage { from, sent_us, to, came_us: None, kind, partition, text };
             data.flights.push(flight);
-            data.under_way.entry((to, message_hash(message))).or_default().push_back(number);
+            data.in_flight.entry((to, message_hash(message))).or_default().push_back(number);
         });
     }
 
     /// Records the arrival of a message. Returns its source lane if its sending was recorded.
     pub(crate) fn on_receive(&self, to: Lane, message: &impl Hash) -> Option<Lane> {
         let from = self.with_data(|data, came_us| {
-            let waiting = data.under_way.get_mut(&(to.number(), message_hash(message)))?;
+            let waiting = data.in_flight.get_mut(&(to.number(), message_hash(message)))?;
             let flight = &mut data.flights[waiting.pop_front()?];
             flight.came_us = Some(came_us);
             Some(flight.from)
@@ -201,13 +201,13 @@ impl Timeline {
     /// Records the arrival of a peer request.
     fn on_request(&self, at: Lane, id: RequestId, request: &impl Hash) {
         if let Some(from) = self.on_receive(at, request) {
-            self.with_data(|data, _| data.asked.insert((at.number(), id), from));
+            self.with_data(|data, _| data.requesters.insert((at.number(), id), from));
         }
     }
 
     /// Records the sending of the response to a peer request.
     fn on_response(&self, at: Lane, id: RequestId, response: &(impl Hash + std::fmt::Debug)) {
-        let requester = self.with_data(|data, _| data.asked.remove(&(at.number(), id)));
+        let requester = self.with_data(|data, _| data.requesters.remove(&(at.number(), id)));
         if let Some(requester) = requester.flatten() {
             self.on_send((at, requester), EventCategory::Call, None, response);
         }

@@ -20,7 +20,7 @@ pub(crate) struct Heading {
 }
 
 /// The placeholder for the data in `page.html`.
-const PLACEHOLDER: &str = "/*STORY*/null";
+const PLACEHOLDER: &str = "/*TIMELINE*/null";
 
 /// Renders the page.
 pub(crate) fn render_page(heading: &Heading, timeline: &Timeline) -> String {
@@ -28,14 +28,14 @@ pub(crate) fn render_page(heading: &Heading, timeline: &Timeline) -> String {
     struct PageData<'a> {
         heading: &'a Heading,
         #[serde(flatten)]
-        told: &'a TimelineData,
+        timeline: &'a TimelineData,
     }
     let empty = TimelineData::default();
     let recorded = timeline
         .data
         .as_ref()
         .map(|recorded| recorded.lock().unwrap_or_else(PoisonError::into_inner));
-    let page_data = PageData { heading, told: recorded.as_deref().unwrap_or(&empty) };
+    let page_data = PageData { heading, timeline: recorded.as_deref().unwrap_or(&empty) };
     let data = serde_json::to_string(&page_data).expect("a timeline serializes to JSON");
     // Escape `</`, so that no text can close the enclosing script element.
     include_str!("page.html").replacen(PLACEHOLDER, &data.replace("</", "<\\/"), 1)

@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn dead_letter_settles_a_message_only_for_its_own_subscription() {
         let with =
-            |buried| violations(&History { dead_letters: buried, ..history_with(90, false, ONCE) });
+            |dead_letters| violations(&History { dead_letters, ..history_with(90, false, ONCE) });
         assert_eq!(with(DeadLetterIndex::of("s", 0, "a")), [""; 0]);
         assert_eq!(with(DeadLetterIndex::of("other", 0, "a")), ["AtLeastOnce"]);
         assert_eq!(with(DeadLetterIndex::of("s", 0, "b")), ["AtLeastOnce"]);

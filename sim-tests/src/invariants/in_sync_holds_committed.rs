@@ -75,16 +75,16 @@ mod tests {
 
     #[test]
     fn every_member_not_marked_lost_must_hold_committed_entries() {
-        let wrongs: [fn(&mut ReplicaOnDisk); 3] = [
+        let defects: [fn(&mut ReplicaOnDisk); 3] = [
             |held| held.end = EntryIndex(4),
             |held| held.entry = Some(Bytes::from_static(b"another")),
             |held| held.has_gaps = true,
         ];
         for isr_state in [IsrState::Whole, IsrState::Unsure, IsrState::Tail] {
             assert!(holds(isr_state, |_| ()) && holds(isr_state, |held| held.entry = None));
-            assert_eq!(wrongs.map(|wrong| holds(isr_state, wrong)), [false; 3], "{isr_state:?}");
+            assert_eq!(defects.map(|wrong| holds(isr_state, wrong)), [false; 3], "{isr_state:?}");
         }
-        assert_eq!(wrongs.map(|wrong| holds(IsrState::Lost, wrong)), [true; 3]);
+        assert_eq!(defects.map(|wrong| holds(IsrState::Lost, wrong)), [true; 3]);
     }
 
     #[test]

@@ -14,20 +14,20 @@ pub(super) fn may_be_removed(
     at_ms: u64,
 ) -> bool {
     let purged = history.purged.get(&message.topic).is_some_and(|below| offset < below.0);
-    let keeping = history.topic_plans.get(message.topic as usize).cloned().unwrap_or_default();
-    let old = keeping.retention_ms.is_some_and(|retention| {
+    let topic_plan = history.topic_plans.get(message.topic as usize).cloned().unwrap_or_default();
+    let old = topic_plan.retention_ms.is_some_and(|retention| {
         // The message was stored after it was sent, so this is an upper bound on its age.
         message.sent_ms + retention <= at_ms + history.tolerance_ms
     });
     // A delayed message is kept for a while after it becomes due.
     let kept_ms =
-        keeping.retention_ms.unwrap_or(u64::MAX).min(RETENTION_AFTER_DUE.as_millis() as u64);
+        topic_plan.retention_ms.unwrap_or(u64::MAX).min(RETENTION_AFTER_DUE.as_millis() as u64);
     let due = Some(message.attributes.delay_ms).filter(|delay| *delay > 0);
     let is_past_due =
         due.is_none_or(|delay| message.sent_ms + delay + kept_ms <= at_ms + history.tolerance_ms);
     // Retention by size moves the start past a delayed message and carries it in the state, where
     // only subscriptions reach it. The replica's own check verifies that (rule T5).
-    purged || (is_past_due && old) || keeping.retention_bytes.is_some()
+    purged || (is_past_due && old) || topic_plan.retention_bytes.is_some()
 }
 
 /// Checks all removals that readers have observed against the messages with known offsets.
@@ -57,7 +57,7 @@ mod tests {
     use crate::plan::TopicPlan;
     use sprawl_core::ids::Offset;
 
-    fn violations(keeping: TopicPlan, start: u64, at_ms: u64, purged: u64) -> Vec<&'static str> {
+    fn violations(topic_plan: TopicPlan, start: u64, at_ms: u64, purged: u64) -> Vec<&'static str> {
         let tries = vec![AttemptOutcome::Acknowledged {
             partition: 0,
             offset: Offset(5),
@@ -66,7 +66,7 @@ mod tests {
         let message =
             PublishedMessage { sent_ms: 1_000, attempts: tries, ..PublishedMessage::default() };
         let mut history =
-            History { tolerance_ms: 50, topic_plans: vec![keeping], ..History::default() };
+            History { tolerance_ms: 50, topic_plans: vec![topic_plan], ..History::default() };
         history.published.insert("a".to_owned(), message);
         history.purged.insert(0, Offset(purged));
         history.observe_start(0, Offset(start), at_ms);

@@ -27,52 +27,46 @@ enum RngStream {
 pub(crate) const CLASSES: [FaultClass<FaultKind>; 13] = [
     FaultClass {
         count_max: 8,
-        sample: |dice| FaultKind::Crash { down_ms: dice.log_range(10, 4_000) },
+        sample: |rng| FaultKind::Crash { down_ms: rng.log_range(10, 4_000) },
     },
     FaultClass {
         count_max: 8,
-        sample: |dice| FaultKind::PowerFailure { down_ms: dice.log_range(50, 6_000) },
+        sample: |rng| FaultKind::PowerFailure { down_ms: rng.log_range(50, 6_000) },
     },
     FaultClass {
         count_max: 5,
-        sample: |dice| FaultKind::Pause { for_ms: dice.log_range(20, 8_000) },
+        sample: |rng| FaultKind::Pause { for_ms: rng.log_range(20, 8_000) },
     },
     FaultClass { count_max: 6, sample: clock_jump },
     FaultClass { count_max: 3, sample: |_| FaultKind::SyncError },
     FaultClass {
         count_max: 4,
-        sample: |dice| FaultKind::NoSpace { for_ms: dice.log_range(50, 8_000) },
+        sample: |rng| FaultKind::NoSpace { for_ms: rng.log_range(50, 8_000) },
     },
     FaultClass {
         count_max: 12,
-        sample: |dice| FaultKind::Stall { for_ms: dice.log_range(20, 5_000) },
+        sample: |rng| FaultKind::Stall { for_ms: rng.log_range(20, 5_000) },
     },
-    FaultClass {
-        count_max: 4,
-        sample: |dice| FaultKind::BitFlip { pick: dice.range(0, u64::MAX) },
-    },
-    FaultClass {
-        count_max: 5,
-        sample: |dice| FaultKind::Cut { for_ms: dice.log_range(20, 5_000) },
-    },
+    FaultClass { count_max: 4, sample: |rng| FaultKind::BitFlip { pick: rng.range(0, u64::MAX) } },
+    FaultClass { count_max: 5, sample: |rng| FaultKind::Cut { for_ms: rng.log_range(20, 5_000) } },
     FaultClass {
         count_max: 3,
-        sample: |dice| FaultKind::Misdirect { pick: dice.range(0, u64::MAX) },
+        sample: |rng| FaultKind::Misdirect { pick: rng.range(0, u64::MAX) },
     },
     FaultClass {
         count_max: 8,
-        sample: |dice| {
-            let (repeat, down_ms) = (dice.percent(50), dice.log_range(50, 2_000));
+        sample: |rng| {
+            let (repeat, down_ms) = (rng.percent(50), rng.log_range(50, 2_000));
             FaultKind::PowerAnswered { repeat, down_ms }
         },
     },
     FaultClass {
         count_max: 3,
-        sample: |dice| FaultKind::LostWrite { pick: dice.range(0, u64::MAX) },
+        sample: |rng| FaultKind::LostWrite { pick: rng.range(0, u64::MAX) },
     },
     FaultClass {
         count_max: 3,
-        sample: |dice| FaultKind::BadSector { pick: dice.range(0, u64::MAX) },
+        sample: |rng| FaultKind::BadSector { pick: rng.range(0, u64::MAX) },
     },
 ];
 

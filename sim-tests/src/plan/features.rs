@@ -10,19 +10,17 @@ const FIRST_STREAM: u64 = 64;
 type Feature = fn(&mut NodePlan, &mut SimRng);
 
 const FEATURES: [Feature; 22] = [
-    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.ttl = usage_percent(dice)),
-    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.delay = usage_percent(dice)),
-    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.priority = usage_percent(dice)),
-    |plan, dice| {
-        plan.publishers.iter_mut().for_each(|one| one.mix.expected = dice.pick(&[0, 5, 30]))
-    },
-    |plan, dice| plan.publishers.iter_mut().for_each(|one| one.mix.raw = usage_percent(dice)),
+    |plan, rng| plan.publishers.iter_mut().for_each(|one| one.mix.ttl = usage_percent(rng)),
+    |plan, rng| plan.publishers.iter_mut().for_each(|one| one.mix.delay = usage_percent(rng)),
+    |plan, rng| plan.publishers.iter_mut().for_each(|one| one.mix.priority = usage_percent(rng)),
+    |plan, rng| plan.publishers.iter_mut().for_each(|one| one.mix.expected = rng.pick(&[0, 5, 30])),
+    |plan, rng| plan.publishers.iter_mut().for_each(|one| one.mix.raw = usage_percent(rng)),
     batches,
     poison,
     filter,
     pattern,
-    |plan, dice| {
-        plan.subscribers.iter_mut().for_each(|one| one.max_deliver = Some(dice.log_range(1, 8)));
+    |plan, rng| {
+        plan.subscribers.iter_mut().for_each(|one| one.max_deliver = Some(rng.log_range(1, 8)));
     },
     backoff,
     nacks,

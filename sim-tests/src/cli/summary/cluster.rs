@@ -249,10 +249,10 @@ mod tests {
     fn exit_code_with(changed: u64, change: impl Fn(&mut Outcome)) -> u8 {
         let mut summary = ClusterSummary::default();
         for seed in 0..100 {
-            let (writable_after, mail) = (WRITABLE_P99_MAX, (100, 100, 0));
+            let (writable_after, message_counts) = (WRITABLE_P99_MAX, (100, 100, 0));
             let mut outcome = Outcome {
                 writable_after,
-                messages: mail,
+                messages: message_counts,
                 stored_before_healing: 50,
                 ..Outcome::default()
             };

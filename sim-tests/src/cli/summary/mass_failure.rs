@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{percentile, speed_line, summary_line};
 use crate::cli::exit;
-use crate::worlds::cluster::{MassFailureStats as Seen, Outcome, Survivors};
+use crate::worlds::cluster::{MassFailureStats, Outcome, Survivors};
 
 /// The statistics of the mass-failure runs so far.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct MassFailureSummary {
 }
 
 impl MassFailureSummary {
-    pub(super) fn add(&mut self, outcome: &Outcome, stats: &Seen) {
+    pub(super) fn add(&mut self, outcome: &Outcome, stats: &MassFailureStats) {
         self.seeds += 1;
         self.simulated += outcome.simulated;
         self.vacuous += u64::from(stats.is_vacuous());

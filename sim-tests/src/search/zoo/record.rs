@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/zoo.txt");
-const HEAD: &str = "# bug, median seeds, median runs, most runs, a seed that shows it\n";
+const HEAD: &str = "# bug, median seeds, median runs, maximum runs, a seed that catches it\n";
 /// Factor by which the median number of seeds may exceed the recorded one.
 const REGRESSION_FACTOR_MAX: u64 = 3;
 

@@ -188,142 +188,127 @@ fn selector(rng: &mut SimRng) -> u64 {
 pub(crate) const CLASSES: [FaultClass<Event>; 40] = [
     FaultClass {
         count_max: 10,
-        sample: |dice| Event::Crash { node: selector(dice), down_ms: dice.log_range(10, 8_000) },
+        sample: |rng| Event::Crash { node: selector(rng), down_ms: rng.log_range(10, 8_000) },
     },
     FaultClass {
         count_max: 8,
-        sample: |dice| Event::PowerFailure {
-            node: selector(dice),
-            down_ms: dice.log_range(50, 8_000),
+        sample: |rng| Event::PowerFailure {
+            node: selector(rng),
+            down_ms: rng.log_range(50, 8_000),
         },
     },
     FaultClass {
         count_max: 4,
-        sample: |dice| Event::PowerSome {
-            draw: selector(dice),
-            down_ms: dice.log_range(50, 6_000),
-        },
+        sample: |rng| Event::PowerSome { draw: selector(rng), down_ms: rng.log_range(50, 6_000) },
     },
     FaultClass {
         count_max: 2,
-        sample: |dice| Event::PowerAll { down_ms: dice.log_range(50, 5_000) },
+        sample: |rng| Event::PowerAll { down_ms: rng.log_range(50, 5_000) },
     },
     FaultClass {
         count_max: 6,
-        sample: |dice| Event::Pause { node: selector(dice), for_ms: dice.log_range(20, 15_000) },
+        sample: |rng| Event::Pause { node: selector(rng), for_ms: rng.log_range(20, 15_000) },
     },
     FaultClass {
         count_max: 3,
-        sample: |dice| Event::Wipe { node: selector(dice), down_ms: dice.log_range(50, 8_000) },
+        sample: |rng| Event::Wipe { node: selector(rng), down_ms: rng.log_range(50, 8_000) },
     },
     FaultClass {
         count_max: 1,
-        sample: |dice| Event::WipeFirst { for_ms: dice.log_range(1_000, 15_000) },
+        sample: |rng| Event::WipeFirst { for_ms: rng.log_range(1_000, 15_000) },
     },
     FaultClass { count_max: 6, sample: clock_jump },
     FaultClass {
         count_max: 3,
-        sample: |dice| Event::Halves { draw: selector(dice), for_ms: dice.log_range(200, 15_000) },
+        sample: |rng| Event::Halves { draw: selector(rng), for_ms: rng.log_range(200, 15_000) },
     },
     FaultClass {
         count_max: 4,
-        sample: |dice| Event::Isolate { node: selector(dice), for_ms: dice.log_range(200, 15_000) },
+        sample: |rng| Event::Isolate { node: selector(rng), for_ms: rng.log_range(200, 15_000) },
     },
     FaultClass { count_max: 4, sample: one_way },
     FaultClass {
         count_max: 3,
-        sample: |dice| Event::Ragged { draw: selector(dice), for_ms: dice.log_range(200, 15_000) },
+        sample: |rng| Event::Ragged { draw: selector(rng), for_ms: rng.log_range(200, 15_000) },
     },
     FaultClass { count_max: 2, sample: flap },
     FaultClass {
         count_max: 2,
-        sample: |dice| Event::Lossy {
-            permille: dice.range(50, 400),
-            for_ms: dice.log_range(500, 15_000),
+        sample: |rng| Event::Lossy {
+            permille: rng.range(50, 400),
+            for_ms: rng.log_range(500, 15_000),
         },
     },
     FaultClass { count_max: 3, sample: |_| Event::Join },
-    FaultClass {
-        count_max: 2,
-        sample: |dice| Event::Leave { node: selector(dice), at_once: true },
-    },
+    FaultClass { count_max: 2, sample: |rng| Event::Leave { node: selector(rng), at_once: true } },
     FaultClass { count_max: 8, sample: power_at },
     FaultClass { count_max: 3, sample: corrupt_metadata },
     FaultClass {
         count_max: 3,
-        sample: |dice| Event::RollBack { node: selector(dice), down_ms: dice.log_range(50, 5_000) },
+        sample: |rng| Event::RollBack { node: selector(rng), down_ms: rng.log_range(50, 5_000) },
     },
     FaultClass {
         count_max: 6,
-        sample: |dice| Event::Stop { node: selector(dice), down_ms: dice.log_range(10, 8_000) },
+        sample: |rng| Event::Stop { node: selector(rng), down_ms: rng.log_range(10, 8_000) },
     },
-    FaultClass {
-        count_max: 2,
-        sample: |dice| Event::Leave { node: selector(dice), at_once: false },
-    },
+    FaultClass { count_max: 2, sample: |rng| Event::Leave { node: selector(rng), at_once: false } },
     FaultClass { count_max: 8, sample: flip },
     FaultClass { count_max: 3, sample: power_answered },
     FaultClass {
         count_max: 1,
-        sample: |dice| Event::PowerAgain {
-            times: dice.range(2, 6),
-            each_ms: dice.log_range(100, 4_000),
+        sample: |rng| Event::PowerAgain {
+            times: rng.range(2, 6),
+            each_ms: rng.log_range(100, 4_000),
         },
     },
     FaultClass { count_max: 3, sample: power_meanwhile },
     FaultClass {
         count_max: 1,
-        sample: |dice| Event::AllAtOnce {
-            draw: selector(dice),
-            for_ms: dice.log_range(500, 15_000),
-        },
+        sample: |rng| Event::AllAtOnce { draw: selector(rng), for_ms: rng.log_range(500, 15_000) },
     },
-    FaultClass { count_max: 3, sample: |dice| Event::SyncError { node: selector(dice) } },
+    FaultClass { count_max: 3, sample: |rng| Event::SyncError { node: selector(rng) } },
     FaultClass {
         count_max: 2,
-        sample: |dice| Event::NoSpace { node: selector(dice), for_ms: dice.log_range(100, 10_000) },
+        sample: |rng| Event::NoSpace { node: selector(rng), for_ms: rng.log_range(100, 10_000) },
     },
     FaultClass {
         count_max: 2,
-        sample: |dice| Event::Grey { node: selector(dice), times: dice.range(1, 8) },
+        sample: |rng| Event::Grey { node: selector(rng), times: rng.range(1, 8) },
     },
     FaultClass {
         count_max: 4,
-        sample: |dice| Event::CutLeader {
-            pick: selector(dice),
-            for_ms: dice.log_range(200, 15_000),
+        sample: |rng| Event::CutLeader { pick: selector(rng), for_ms: rng.log_range(200, 15_000) },
+    },
+    FaultClass {
+        count_max: 5,
+        sample: |rng| Event::LostWrite { node: selector(rng), pick: selector(rng) },
+    },
+    FaultClass {
+        count_max: 5,
+        sample: |rng| Event::BadSector { node: selector(rng), pick: selector(rng) },
+    },
+    FaultClass {
+        count_max: 2,
+        sample: |rng| Event::FileGone { node: selector(rng), down_ms: rng.log_range(50, 5_000) },
+    },
+    FaultClass {
+        count_max: 2,
+        sample: |rng| Event::Narrow {
+            bytes_per_ms: rng.log_range(100, 5_000),
+            for_ms: rng.log_range(500, 15_000),
         },
     },
     FaultClass {
-        count_max: 5,
-        sample: |dice| Event::LostWrite { node: selector(dice), pick: selector(dice) },
-    },
-    FaultClass {
-        count_max: 5,
-        sample: |dice| Event::BadSector { node: selector(dice), pick: selector(dice) },
+        count_max: 2,
+        sample: |rng| Event::Ring { draw: selector(rng), for_ms: rng.log_range(500, 15_000) },
     },
     FaultClass {
         count_max: 2,
-        sample: |dice| Event::FileGone { node: selector(dice), down_ms: dice.log_range(50, 5_000) },
-    },
-    FaultClass {
-        count_max: 2,
-        sample: |dice| Event::Narrow {
-            bytes_per_ms: dice.log_range(100, 5_000),
-            for_ms: dice.log_range(500, 15_000),
-        },
-    },
-    FaultClass {
-        count_max: 2,
-        sample: |dice| Event::Ring { draw: selector(dice), for_ms: dice.log_range(500, 15_000) },
-    },
-    FaultClass {
-        count_max: 2,
-        sample: |dice| Event::Swizzle { draw: selector(dice), for_ms: dice.log_range(500, 15_000) },
+        sample: |rng| Event::Swizzle { draw: selector(rng), for_ms: rng.log_range(500, 15_000) },
     },
     FaultClass {
         count_max: 5,
-        sample: |dice| Event::Misdirect { node: selector(dice), pick: selector(dice) },
+        sample: |rng| Event::Misdirect { node: selector(rng), pick: selector(rng) },
     },
     FaultClass { count_max: 8, sample: power_in },
     FaultClass { count_max: 3, sample: readdress },

@@ -279,9 +279,9 @@ impl World {
     /// so reads have to detect them.
     pub(super) fn repeat_corruptions(&self) {
         let up = self.endpoints.up();
-        let harms = self.plan.faults.iter().filter_map(|fault| fault.what.corruption());
-        for (harm, machine) in harms.zip(up.iter().cycle()) {
-            let _ = self.corrupt_replica(machine, harm);
+        let corruptions = self.plan.faults.iter().filter_map(|fault| fault.what.corruption());
+        for (corruption, machine) in corruptions.zip(up.iter().cycle()) {
+            let _ = self.corrupt_replica(machine, corruption);
         }
     }
 

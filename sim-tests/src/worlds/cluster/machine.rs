@@ -258,12 +258,12 @@ impl Machine {
         if power {
             self.net.lose_power(self.address());
         }
-        let (stand, what) = if power {
+        let (status, what) = if power {
             (MachineStatus::PoweredOff, "loses power")
         } else {
             (MachineStatus::Stopped, "is killed")
         };
-        self.observer.log_process(self.number, stand, what);
+        self.observer.log_process(self.number, status, what);
         let (id, disk) = {
             let mut inner = self.lock();
             (inner.handle, inner.exit) = (None, None);

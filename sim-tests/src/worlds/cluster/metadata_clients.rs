@@ -81,7 +81,7 @@ impl MetadataHistory {
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, node.control(request)).await;
         let undisturbed = machine.disruptions() == touched;
         let mut state = self.lock();
-        let fate = match response {
+        let outcome = match response {
             Err(_) => {
                 if undisturbed {
                     let detail =
@@ -98,9 +98,10 @@ impl MetadataHistory {
                 | ControlResponse::Status(_),
             ) => ChangeOutcome::Unknown,
         };
-        self.observer.log_client(&format!("machine {}: {name} {make}: {fate:?}", machine.number));
-        state.unknown += u64::from(fate == ChangeOutcome::Unknown);
-        if fate == ChangeOutcome::Agreed {
+        self.observer
+            .log_client(&format!("machine {}: {name} {make}: {outcome:?}", machine.number));
+        state.unknown += u64::from(outcome == ChangeOutcome::Unknown);
+        if outcome == ChangeOutcome::Agreed {
             state.committed += 1;
             state.changes.on_committed(name, make);
             // The node that acknowledged the change must have it in its view.
@@ -109,7 +110,7 @@ impl MetadataHistory {
                 state.changes.check(machine.number, [name].into_iter(), has, &self.findings);
             }
         }
-        fate
+        outcome
     }
 }
 

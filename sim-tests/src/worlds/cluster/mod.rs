@@ -42,7 +42,7 @@ use world::World;
 use crate::coverage::CoverageCounts;
 use crate::event_log::EventLog;
 use crate::invariants::Findings;
-use crate::trace::RunOptions as Seen;
+use crate::trace::RunOptions;
 
 /// The result and statistics of a cluster run.
 #[derive(Clone, Debug, Default)]
@@ -125,25 +125,28 @@ async fn run_on_own_node<T: Send + 'static>(world: impl Future<Output = T> + Sen
 }
 
 /// Runs a plan on this thread, including the final checks.
-pub(crate) fn run(plan: &ClusterPlan, watch: Seen) -> Outcome {
-    let (plan, until) = (plan.clone(), watch.until);
-    simulate(plan.seed, watch, |findings, watch| async move {
-        (World::run(plan, findings, watch, until).await, ())
+pub(crate) fn run(plan: &ClusterPlan, options: RunOptions) -> Outcome {
+    let (plan, until) = (plan.clone(), options.until);
+    simulate(plan.seed, options, |findings, observer| async move {
+        (World::run(plan, findings, observer, until).await, ())
     })
     .0
 }
 
 /// Runs a mass-failure plan on this thread, including the final checks.
-pub(crate) fn run_mass_failure(plan: &MassFailurePlan, watch: Seen) -> (Outcome, MassFailureStats) {
+pub(crate) fn run_mass_failure(
+    plan: &MassFailurePlan,
+    options: RunOptions,
+) -> (Outcome, MassFailureStats) {
     let (plan, seed) = (plan.clone(), plan.cluster.seed);
-    let run_world = |findings, watch| mass_failure::run(plan, findings, watch);
-    simulate(seed, watch, run_world)
+    let run_world = |findings, observer| mass_failure::run(plan, findings, observer);
+    simulate(seed, options, run_world)
 }
 
 /// Runs a world from a seed. A panic is reported as `NoPanic`, with default statistics.
 fn simulate<T, F>(
     seed: u64,
-    Seen { log, timeline, hashes: ticks, until, .. }: Seen,
+    RunOptions { log, timeline, hashes, until, .. }: RunOptions,
     run_world: impl FnOnce(Findings, ClusterObserver) -> F,
 ) -> (Outcome, T)
 where
@@ -151,23 +154,24 @@ where
     F: Future<Output = (Outcome, T)> + Send + 'static,
 {
     let findings = Findings::with_timeline(timeline.clone());
-    let watch = ClusterObserver::new(findings.clone(), EventLog::new(log, until, ticks), timeline);
+    let observer =
+        ClusterObserver::new(findings.clone(), EventLog::new(log, until, hashes), timeline);
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     let ran = catch_unwind(AssertUnwindSafe(|| {
-        runtime.block_on(run_on_own_node(run_world(findings.clone(), watch.clone())))
+        runtime.block_on(run_on_own_node(run_world(findings.clone(), observer.clone())))
     }));
-    let (mut outcome, seen) = ran.unwrap_or_else(|panic| {
+    let (mut outcome, stats) = ran.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text =
             text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
         findings.violated("NoPanic", text.to_owned());
         Default::default()
     });
-    (outcome.chain, outcome.events) = watch.chain();
-    (outcome.raft, outcome.compared) = watch.counts();
-    outcome.reached = watch.coverage();
+    (outcome.chain, outcome.events) = observer.chain();
+    (outcome.raft, outcome.compared) = observer.counts();
+    outcome.reached = observer.coverage();
     outcome.violations = findings.violations();
-    (outcome, seen)
+    (outcome, stats)
 }
 
 #[cfg(test)]
@@ -186,7 +190,7 @@ mod tests {
             let mut plan = calm.healed_after(Duration::from_secs(10));
             let what = Event::Wipe { node, down_ms: 10 };
             plan.faults.push(ClusterFault { at_ms: 9_990, what });
-            on_new_thread(|| run(&plan, Seen::quiet()))
+            on_new_thread(|| run(&plan, RunOptions::quiet()))
         });
         assert!(
             outcomes.iter().any(|outcome| !outcome.leader_after.is_zero()),

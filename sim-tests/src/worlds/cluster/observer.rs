@@ -146,16 +146,16 @@ impl ClusterObserver {
     }
 
     /// Records a change in the state of a machine's process.
-    pub(super) fn log_process(&self, machine: usize, stand: MachineStatus, what: &str) {
+    pub(super) fn log_process(&self, machine: usize, status: MachineStatus, what: &str) {
         let mut state = self.lock();
-        state.event_log.columns.set(machine, stand);
+        state.event_log.columns.set(machine, status);
         state.log_process(machine, what);
     }
 
-    pub(super) fn log_pause(&self, machine: usize, still: bool) {
+    pub(super) fn log_pause(&self, machine: usize, is_paused: bool) {
         let mut state = self.lock();
-        state.event_log.columns.set_paused(machine, still);
-        state.log_process(machine, if still { "pauses" } else { "resumes" });
+        state.event_log.columns.set_paused(machine, is_paused);
+        state.log_process(machine, if is_paused { "pauses" } else { "resumes" });
     }
 
     /// Skips `passes` occurrences of `phase`, then resolves to the machine of the next one.
@@ -332,8 +332,8 @@ impl ObserverState {
         }
         self.timeline
             .record(Lane::Machine(machine), EventCategory::Raft, None, || format!("{event:?}"));
-        if let Some(stand) = MachineStatus::after(node, event) {
-            self.event_log.columns.set(machine, stand);
+        if let Some(status) = MachineStatus::after(node, event) {
+            self.event_log.columns.set(machine, status);
         }
         let quiet = matches!(
             event,

@@ -154,28 +154,23 @@ impl World {
     /// Starts the metadata clients, readers, publishers and subscribers.
     fn start_workload(&self) {
         for client in 0..u64::from(self.plan.clients) {
-            let dice = SimRng::new(self.plan.seed, RngStream::Clients as u64 + client);
+            let rng = SimRng::new(self.plan.seed, RngStream::Clients as u64 + client);
             let pause_ms = self.plan.change_pause_ms;
             tokio::spawn(metadata_clients::run_client(
                 self.metadata.clone(),
                 client,
                 pause_ms,
-                dice,
+                rng,
             ));
         }
         for client in 0..u64::from(self.plan.clients) {
-            let dice = SimRng::new(self.plan.seed, RngStream::Readers as u64 + client);
-            tokio::spawn(self.messages.clone().run_reader(self.plan.pause_ms, dice));
+            let rng = SimRng::new(self.plan.seed, RngStream::Readers as u64 + client);
+            tokio::spawn(self.messages.clone().run_reader(self.plan.pause_ms, rng));
         }
         for client in 0..u64::from(self.plan.clients) * 2 {
-            let dice = SimRng::new(self.plan.seed, RngStream::Publishers as u64 + client);
+            let rng = SimRng::new(self.plan.seed, RngStream::Publishers as u64 + client);
             let attributes = SimRng::new(self.plan.seed, RngStream::Attributes as u64 + client);
-            tokio::spawn(self.messages.clone().publish(
-                client,
-                self.plan.clone(),
-                dice,
-                attributes,
-            ));
+            tokio::spawn(self.messages.clone().publish(client, self.plan.clone(), rng, attributes));
         }
         if let Some(pipeline) = self.plan.workload.pipeline {
             let rng = SimRng::new(self.plan.seed, RngStream::Pipeline as u64);
@@ -187,8 +182,8 @@ impl World {
             tokio::spawn(self.messages.clone().enable_compaction(self.plan.seed));
         }
         for (number, plan) in self.plan.subscribers.iter().enumerate() {
-            let dice = SimRng::new(self.plan.seed, RngStream::Subscribers as u64 + number as u64);
-            tokio::spawn(self.subscribers.clone().subscribe(number, plan.clone(), dice));
+            let rng = SimRng::new(self.plan.seed, RngStream::Subscribers as u64 + number as u64);
+            tokio::spawn(self.subscribers.clone().subscribe(number, plan.clone(), rng));
         }
     }
 

@@ -472,7 +472,7 @@ impl World {
 
     fn start(&mut self, node: usize) {
         let seeds = (0..self.settings.nodes.min(SEEDS)).filter(|seed| *seed != node).map(address);
-        let dice = self.rng.range(0, u64::MAX);
+        let rng_seed = self.rng.range(0, u64::MAX);
         let own = &mut self.nodes[node];
         own.boot += 1;
         own.run += 1;
@@ -497,7 +497,7 @@ impl World {
             key: None,
             thresholds: Thresholds::default(),
             contacts,
-            dice,
+            dice: rng_seed,
         };
         own.machine = Some(Gossip::new(seed, Now::default()));
         self.monitor.on_start(node);

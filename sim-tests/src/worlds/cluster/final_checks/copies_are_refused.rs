@@ -17,13 +17,13 @@ pub(super) async fn start_clone(world: &mut World) {
     let copy = machine.with_cloned_disk(world.machines.len());
     copy.start();
     let limit = world.began.elapsed() + COPY_LIMIT;
-    let said = poll_until(world, limit, |_| Some(copy.exit()?.reason)).await;
+    let reason = poll_until(world, limit, |_| Some(copy.exit()?.reason)).await;
     copy.kill(false);
     let refused =
-        said.as_ref().is_some_and(|said| said.contains("copy") || said.contains("copied"));
+        reason.as_ref().is_some_and(|reason| reason.contains("copy") || reason.contains("copied"));
     if !refused {
         let detail = format!(
-            "a clone of machine {} was not rejected within {COPY_LIMIT:?}; exit reason: {said:?}",
+            "a clone of machine {} was not rejected within {COPY_LIMIT:?}; exit reason: {reason:?}",
             machine.number
         );
         world.findings.violated("CopiesAreRefused", detail);

@@ -245,10 +245,10 @@ async fn await_rereplication(
     if poll_until(world, struck + REREPLICATE_LIMIT, replicated).await.is_some() {
         return Some(world.began.elapsed() - struck);
     }
-    let stands = messaging::describe_partition(&running_nodes(world), &lacks(world)?).await;
+    let description = messaging::describe_partition(&running_nodes(world), &lacks(world)?).await;
     world.findings.violated(
         "CopiesAreMade",
-        format!("still under-replicated after {REREPLICATE_LIMIT:?}: {stands}"),
+        format!("still under-replicated after {REREPLICATE_LIMIT:?}: {description}"),
     );
     None
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprawl_io::raft::recover::{recover as go_on, survey};
+use sprawl_io::raft::recover::{recover as recover_metadata, survey};
 
 use crate::worlds::cluster::final_checks::{divergence, poll_until, running_nodes};
 use crate::worlds::cluster::machine::{Machine, MachineState};
@@ -30,7 +30,7 @@ pub(super) async fn recover(world: &mut World) {
     }
     let Some((_, number)) = furthest else { return };
     let machine = world.machines[number].clone();
-    if let Err(error) = go_on(&machine.disk(), &others(&survivors, &machine)).await {
+    if let Err(error) = recover_metadata(&machine.disk(), &others(&survivors, &machine)).await {
         report_failure(world, &machine, &error.to_string());
     }
     survivors.iter().for_each(Machine::start);

@@ -6,9 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sprawl_core::broker::log::{Body, Draft};
-use sprawl_core::broker::request::{
-    AckToken, Delivered as Delivery, Request, Response, Settlement,
-};
+use sprawl_core::broker::request::{AckToken, Delivered, Request, Response, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::dead_letters;
@@ -320,7 +318,7 @@ impl SubscriberClient {
     }
 
     /// Pulls a batch of messages, and checks each delivery.
-    async fn pull(&mut self) -> Vec<Delivery> {
+    async fn pull(&mut self) -> Vec<Delivered> {
         let count_max = if self.is_healed() { CATCH_UP } else { self.plan.max as usize };
         let wait = Duration::from_millis(self.rng.range(0, WAIT_MS));
         let subscription = self.id.clone();
@@ -344,7 +342,7 @@ impl SubscriberClient {
 
     /// Checks a delivery: NoPhantom, NoCorruptByteServed, CommittedIsImmutable, and the rules of
     /// the subscription.
-    fn on_delivery(&self, one: &Delivery, asked_ms: u64, pull: &Pull) {
+    fn on_delivery(&self, one: &Delivered, asked_ms: u64, pull: &Pull) {
         let messages = &self.shared.messages;
         let mut found = BTreeMap::new();
         messages.check_delivery(&self.name, one, pull, &mut found);
@@ -375,7 +373,7 @@ impl SubscriberClient {
     }
 
     /// Processes a batch as the plan says: acks, nacks, dead-letters or drops its messages.
-    async fn process(&mut self, batch: Vec<Delivery>) {
+    async fn process(&mut self, batch: Vec<Delivered>) {
         let (poison, batch): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|one| self.shared.messages.is_poison(&one.record));
         let mut nacked: Vec<_> = poison.iter().map(|one| one.token).collect();
@@ -419,7 +417,7 @@ impl SubscriberClient {
         }
     }
 
-    async fn acknowledge(&mut self, batch: Vec<Delivery>) {
+    async fn acknowledge(&mut self, batch: Vec<Delivered>) {
         if batch.is_empty() {
             return;
         }
