@@ -1,10 +1,14 @@
 //! The Sprawl protocol as pure (sans-IO) state machines.
 //!
-//! A node is one [`Control`](cluster::Control) machine and several [`Shard`](broker::Shard)
-//! machines. They take inputs and emit effects; they read no clock or entropy and do no I/O. Start
-//! with the `Machine` trait, then read [`broker`] (the data plane) and [`cluster`] (the control
-//! plane).
+//! A node is one [`Control`](cluster::Control) machine, one [`Gossip`](cluster::Gossip) machine and
+//! several [`Shard`](broker::Shard) machines. They take inputs and emit effects; they read no clock
+//! or entropy and do no I/O.
+//!
+//! Start with the [`Machine`](state_machine::Machine) trait, then read [`broker`] (the data plane)
+//! and [`cluster`] (the control plane). [`testing`] and [`zoo`] hold the checkers and planted bugs
+//! for the simulator. The other modules are the types and helpers that both planes share.
 
+pub mod backoff;
 pub mod broker;
 pub mod cluster;
 #[cfg(not(no_compat))]

@@ -3,6 +3,9 @@
 //! A machine handles one input at a time and appends effects to a list. The driver executes them in
 //! order, makes no decisions, and feeds the results back as inputs. Matches on inputs and effects
 //! have no catch-all arm, so a new variant does not compile until it is handled everywhere.
+//!
+//! Each machine defines its inputs and effects in an `event` module. [`DiskSpace`] is here because
+//! it is a driver input that is not specific to one machine.
 
 use std::fmt;
 use std::hash::Hash;

@@ -1,18 +1,18 @@
 //! The context that a shard passes to a partition for one input: the time, the effect list, and the
-//! resources that all partitions of the shard share.
+//! resources that all partitions of the shard share. These include the reads in flight, so the
+//! state that a fetch or pull keeps during a read is defined here too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::delivery::{DeadLetter, InputTime};
+use super::delivery::{DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange};
 use super::event::ShardEffect;
 use super::log::{PublishRequest, Record};
 use super::options::ShardOptions;
 use super::replication::{Action, TransferSlots};
 use super::request::{ReplyTo, Response};
 use super::status::Counters;
-use crate::broker::delivery::{DELIVERY_BYTES_MAX, OffsetRange};
 use crate::cluster::ClusterClock;
 use crate::cluster::metadata::View;
 use crate::error::Refused;

@@ -298,7 +298,8 @@ mod tests {
         ) {
             // The seed lists are arbitrary. Two nodes may both bootstrap only if neither lists the
             // other.
-            let mut harness = Harness::new(&[3, 1, 4, 2, 5], |at| lists[at].iter().copied().collect());
+            let mut harness =
+                Harness::new(&[3, 1, 4, 2, 5], |at| lists[at].iter().copied().collect());
             let mut founders: Vec<usize> = Vec::new();
             for (at, seed) in order {
                 let before = harness.clusters;

@@ -2,6 +2,7 @@
 
 mod fencing;
 mod handover;
+mod leader_change;
 mod nodes;
 mod ordering;
 
@@ -15,7 +16,6 @@ use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::HOPS_MAX;
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::subscription::{Delivery, StartFrom};
-use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::state_machine::DiskSpace;
@@ -470,7 +470,10 @@ fn dead_letter_is_forwarded_to_the_leader_of_its_topic() {
 proptest! {
     /// Malformed requests and responses from a peer must not cause a panic.
     #[test]
-    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), head in 0_u8..64) {
+    fn arbitrary_bytes_do_not_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..200),
+        head in 0_u8..64,
+    ) {
         let framed = [&[head, 0, 0, 0, 1][..], &bytes].concat();
         for bytes in [bytes, framed] {
             let _ = wire::decode_request(bytes.clone().into());
@@ -520,123 +523,4 @@ fn frozen_partition_rejects_new_messages_and_confirms_duplicates() {
     nodes.commit(Change::Revive { nodes: failed });
     let pending = nodes.publish(3, "t1", "new");
     assert!(!nodes.responses.contains_key(&pending));
-}
-
-/// The leader changes while messages are waiting for their commit on the old leader.
-#[test]
-fn pending_publishes_are_resolved_by_the_next_leader() {
-    for replicated in [true, false] {
-        let mut nodes = Nodes::new(3);
-        nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
-        nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-        let before = nodes.partition("t");
-        let [first, next, _] = before.replicas[..] else { panic!("expected 3 replicas") };
-        let stored = nodes.publish(first.0, "t", "a");
-        assert_eq!(published(nodes.responses.get(&stored)), Some((0, false)));
-        nodes.partitioned = true;
-        let pending = ["b", "c"].map(|id| nodes.publish(first.0, "t", id));
-        if replicated {
-            nodes.replicate_once();
-        }
-        let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
-        let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
-        let change = PartitionChange {
-            partition,
-            epoch,
-            version,
-            leader,
-            filled,
-            removed,
-            lost,
-            placed,
-            dropped,
-        };
-        nodes.commit(Change::Rule { rulings: vec![change] });
-        assert_eq!(nodes.partition("t").led_by(), Some(next));
-        assert!(pending.iter().all(|id| !nodes.responses.contains_key(id)));
-        nodes.partitioned = false;
-        nodes.advance(Duration::from_secs(1));
-        for (offset, id) in (1..).zip(pending) {
-            let response = nodes.responses.get(&id);
-            match replicated {
-                true => assert_eq!(published(response), Some((offset, false))),
-                // The new leader wrote another entry at or before this index.
-                false => assert!(matches!(response, Some(Response::Refused(Refused::NotReady)))),
-            }
-        }
-        let again = nodes.publish(first.0, "t", "b");
-        assert_eq!(published(nodes.responses.get(&again)), Some((1, replicated)));
-    }
-}
-
-#[test]
-fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
-    let mut nodes = Nodes::new(3);
-    nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
-    nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-    let before = nodes.partition("t");
-    let [first, next, via] = before.replicas[..] else { panic!("expected 3 replicas") };
-    nodes.set_link(first.0, Link::Blackhole);
-    let pending = nodes.publish(via.0, "t", "a");
-    nodes.advance(Duration::from_secs(1));
-    assert!(!nodes.responses.contains_key(&pending));
-    let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
-    let (removed, [filled, lost, placed, dropped]) = (vec![first], [const { Vec::new() }; 4]);
-    let change = PartitionChange {
-        partition,
-        epoch,
-        version,
-        leader,
-        filled,
-        removed,
-        lost,
-        placed,
-        dropped,
-    };
-    let (failed, at) = (vec![(first, Boot(1))], WallTime(9));
-    nodes.commit(Change::Fail { nodes: failed, at, rulings: vec![change] });
-    nodes.advance(Duration::from_millis(1));
-    assert_eq!(published(nodes.responses.get(&pending)), Some((0, false)));
-}
-
-/// The new leader has the ack's log entry, but has not applied it yet.
-#[test]
-fn new_leader_rejects_settlements_until_it_is_ready() {
-    let mut nodes = Nodes::new(3);
-    nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
-    nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
-    subscribe(&mut nodes, &["t"]);
-    nodes.advance(Duration::from_secs(1));
-    let before = nodes.partition("t");
-    let [first, next, via] = before.replicas[..] else { panic!("expected 3 replicas") };
-    nodes.publish(first.0, "t", "a");
-    let id = pull(&mut nodes, first.0, Duration::ZERO);
-    let tokens: Vec<_> = pulled(&mut nodes, id).into_iter().map(|one| one.token).collect();
-    assert_eq!(settle(&mut nodes, first.0, tokens.clone(), Settlement::Ack), (1, 0));
-    nodes.advance(Duration::from_secs(1));
-    nodes.partitioned = true;
-    let (partition, epoch, version, leader) = (before.id, Epoch(1), 1, Some(next));
-    let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
-    let change = PartitionChange {
-        partition,
-        epoch,
-        version,
-        leader,
-        filled,
-        removed,
-        lost,
-        placed,
-        dropped,
-    };
-    nodes.commit(Change::Rule { rulings: vec![change] });
-    let (subscription, verdict) = (subscription(), Settlement::Ack);
-    let request = Request::Settle { subscription, tokens, verdict };
-    let here = nodes.send(next.0, request.clone());
-    assert!(matches!(nodes.responses[&here], Response::Refused(Refused::NotReady)));
-    let there = nodes.send(via.0, request);
-    assert!(!nodes.responses.contains_key(&there), "{:?}", nodes.responses[&there]);
-    nodes.partitioned = false;
-    nodes.advance(Duration::from_secs(1));
-    let response = &nodes.responses[&there];
-    assert!(matches!(response, Response::Settled { count: 1, .. }), "{response:?}");
 }

@@ -218,7 +218,11 @@ proptest! {
         let slack = total / 10 + 2 * after.len();
         prop_assert!(moves.len() <= wanted + slack, "{} moves, {} are needed", moves.len(), wanted);
         apply_moves(&mut assignments, &moves);
-        prop_assert!(spread(&assignments).iter().all(|found| *found == factor), "{:?}", spread(&assignments));
+        prop_assert!(
+            spread(&assignments).iter().all(|found| *found == factor),
+            "{:?}",
+            spread(&assignments)
+        );
         let once: BTreeSet<_> = moves.iter().map(|step| (step.partition, step.from)).collect();
         prop_assert_eq!(once.len(), moves.len());
     }

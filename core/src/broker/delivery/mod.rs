@@ -4,6 +4,7 @@
 //! leader. After a crash, leased messages are redelivered and none is skipped. A planned handover
 //! writes the state to the log first.
 
+mod dead_letter;
 mod delays;
 mod handover;
 mod priorities;
@@ -14,11 +15,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::log::{Attempt, ControlRecord, Cursor, RangeSet, Record};
 pub use super::request::AckToken;
 use super::request::Settlement;
+use super::status::Backlog;
+use crate::cluster::subscription::Subscription;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::delivery::*;
+use crate::ids::{Offset, Priority, SubscriptionId};
+use crate::time::{Time, WallTime};
+use crate::zoo::{Bug, planted};
+pub(crate) use dead_letter::DeadLetter;
 use delays::DelayQueue;
 use priorities::PriorityIndex;
 use subscriber::LogIndex;
@@ -27,40 +35,18 @@ pub use subscriber::{
 };
 pub(crate) use subscriber::{OffsetRange, RetryStep, Subscriber};
 
-use super::log::{Attempt, ControlRecord, Cursor, RangeSet, Record};
-use super::status::Backlog;
-use crate::cluster::subscription::Subscription;
-use crate::ids::{ChangeIndex, Offset, Priority, SubscriptionId};
-use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
-
 /// The time for which acknowledgements are batched before they are written as one entry.
 pub const PROGRESS_DELAY: Duration = Duration::from_millis(50);
 /// The maximum bytes in one delivery. The last message may exceed the limit.
 pub const DELIVERY_BYTES_MAX: usize = 4 << 20;
 /// The maximum attempts, lease changes or acknowledged ranges in one control record.
 const RECORD_ITEMS_MAX: usize = 1_000;
-/// The backoff after a failure to store a dead letter.
-const DEAD_LETTER_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The time of an input, on the node's monotonic clock and in cluster time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InputTime {
     pub(crate) time: Time,
     pub(crate) cluster: WallTime,
-}
-
-/// A message to be dead-lettered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DeadLetter {
-    pub(crate) subscription: SubscriptionId,
-    /// The metadata change that created the subscription.
-    pub(crate) created: ChangeIndex,
-    pub(crate) offset: Offset,
-    /// The number of deliveries.
-    pub(crate) attempts: u32,
-    /// Whether a consumer rejected the message.
-    pub(crate) rejected: bool,
 }
 
 #[derive(Debug, Default)]
@@ -464,44 +450,6 @@ impl Deliveries {
         let next: Vec<(Offset, RetryStep)> = attempts.iter().filter_map(next).collect();
         next.into_iter().for_each(|(offset, next)| self.schedule(id, offset, next));
         self.touched.insert(id.clone());
-    }
-
-    pub(crate) fn next_dead_letter(&mut self) -> Option<DeadLetter> {
-        while let Some((subscription, offset)) = self.dead_letters.pop_front() {
-            let subscriber = self.subscribers.get(&subscription);
-            let dead_lettering =
-                subscriber.and_then(|entry| Some((entry.dead_letter_state(offset)?, entry)));
-            if let Some((rejected, subscriber)) = dead_lettering {
-                let attempts = subscriber.cursor().attempts(offset).saturating_sub(1);
-                let created = subscriber.subscription().created;
-                return Some(DeadLetter { subscription, created, offset, attempts, rejected });
-            }
-        }
-        None
-    }
-
-    /// Puts a dead letter back at the front of the queue.
-    pub(crate) fn defer_dead_letter(&mut self, dead_letter: DeadLetter) {
-        self.dead_letters.push_front((dead_letter.subscription, dead_letter.offset));
-    }
-
-    /// Acknowledges the original of a stored dead letter, or schedules a retry if storing failed.
-    /// Does nothing if the subscription has since been recreated under the same id.
-    pub(crate) fn on_dead_letter_done(
-        &mut self,
-        dead_letter: &DeadLetter,
-        stored: bool,
-        now: Time,
-    ) {
-        let DeadLetter { subscription: id, created, offset, .. } = dead_letter;
-        if self.served(id).is_none_or(|served| served.created != *created) {
-            return;
-        }
-        if stored {
-            self.acknowledge(id, *offset, now);
-        } else {
-            self.dead_letter_retries.insert((now + DEAD_LETTER_BACKOFF, id.clone(), *offset));
-        }
     }
 
     /// Drops the state of the messages below `below`.

@@ -4,9 +4,8 @@ use bytes::Bytes;
 
 use crate::broker::log::{CompactionOptions, Segment};
 use crate::cluster::remote::Origin;
-use crate::ids::{Boot, DiskId, EntryIndex, Epoch, Offset};
-
 use crate::error::ReadFailure;
+use crate::ids::{Boot, DiskId, EntryIndex, Epoch, Offset};
 use crate::time::WallTime;
 
 /// An object store operation requested by a partition's leader.

@@ -1,7 +1,8 @@
 //! Inputs and effects of the shard state machine.
 //!
-//! The driver performs effects in order and decides nothing. Matches over these enums have no
-//! catch-all arm, so a new variant must be handled everywhere before the code compiles.
+//! The driver performs effects in order, and reports each result as the input that the effect's
+//! documentation names. This module also defines the messages between the shards of a node
+//! ([`Message`]) and the object store operations ([`ArchiveWork`]).
 
 mod archive;
 

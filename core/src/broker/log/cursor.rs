@@ -204,7 +204,8 @@ mod tests {
             let mut cursor = Cursor::at(ChangeIndex(1), Offset(start));
             let mut set: BTreeSet<u64> = (0..start).collect();
             for &offset in &tried {
-                cursor.record_attempt(&Attempt { offset: Offset(offset), number: 2, due: WallTime(0) });
+                let attempt = Attempt { offset: Offset(offset), number: 2, due: WallTime(0) };
+                cursor.record_attempt(&attempt);
             }
             for &offset in &acks {
                 let (touches, runs) = (cursor.touches(Offset(offset)), cursor.range_count());

@@ -171,13 +171,13 @@ mod tests {
             .map(|(index, (time, message))| entry_delta(index, time, message))
             .collect();
         let whole = window_of(&deltas, 0);
-        for parted in 0..=entries.len() {
-            let (older, newer) = deltas.split_at(parted);
+        for split in 0..=entries.len() {
+            let (older, newer) = deltas.split_at(split);
             let mut window = window_of(older, 0);
             window.extend(window_of(newer, older.last().map_or(0, |last| last.time.0)));
-            assert_eq!(window.len(), whole.len(), "split at {parted}");
+            assert_eq!(window.len(), whole.len(), "split at {split}");
             assert_eq!((window.first(), window.time), (whole.first(), whole.time));
-            assert_eq!(window.elapsed, whole.elapsed, "split at {parted}");
+            assert_eq!(window.elapsed, whole.elapsed, "split at {split}");
             assert!((1..=3).all(|one| window.find(id(one)) == whole.find(id(one))));
             assert_eq!(window.check(), Ok(()));
         }

@@ -190,7 +190,8 @@ mod tests {
                 || leaders[shared.len()] != before;
             prop_assume!(one_leader);
             let same = mine.iter().zip(&leaders).take_while(|(a, b)| a == b).count();
-            prop_assert_eq!(divergence(&mine, &leaders), Divergence::After(EntryIndex(same as u64)));
+            let expected = Divergence::After(EntryIndex(same as u64));
+            prop_assert_eq!(divergence(&mine, &leaders), expected);
         }
     }
 }

@@ -297,7 +297,8 @@ mod tests {
     fn operations() -> impl Strategy<Value = Vec<Operation>> {
         let number = 0..3_000_u64;
         let step = prop_oneof![
-            4 => (number.clone(), 1..400_u64).prop_map(|(from, count)| Operation::Push(from, count)),
+            4 => (number.clone(), 1..400_u64)
+                .prop_map(|(from, count)| Operation::Push(from, count)),
             3 => (1..300_usize).prop_map(Operation::Pop),
             1 => (2_000..4_000_usize).prop_map(Operation::Pop),
             1 => number.prop_map(Operation::PopIf),

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Partition;
+use crate::backoff::Backoff;
 use crate::broker::context::Context;
 use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
 use crate::broker::log::{CompactionOptions, ControlRecord, DeltaKind, StateDelta};
@@ -90,7 +91,7 @@ struct ArchiveBackoff {
 
 impl ArchiveBackoff {
     fn record(&mut self, result: Result<(), String>, now: Time, backoff_max: Duration) {
-        let longer = (2 * self.delay).max(POLL_INTERVAL).min(backoff_max);
+        let longer = Backoff::new(POLL_INTERVAL, backoff_max).after(self.delay);
         self.delay = if result.is_ok() { Duration::ZERO } else { longer };
         (self.not_before, self.problem) = (now + self.delay, result.err());
     }

@@ -12,16 +12,16 @@ use bytes::Bytes;
 use super::message::{APPEND_BYTES_MAX, ReplicaMessage};
 use super::snapshot::TransferSlot;
 use super::{Action, Replication, ReplicationContext, ReplicationRole};
+use crate::backoff::Backoff;
 use crate::broker::log::{Record, Replica, WriteBatch};
 use crate::error::ReadFailure;
 use crate::ids::{DiskId, EntryIndex};
 use crate::time::Time;
 
 /// Initial and maximum interval between attempts to get a transfer slot.
-const SLOT_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(50), Duration::from_millis(1_600));
+const SLOT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(1_600));
 /// Initial and maximum time to wait for a response before trying another replica.
-const RESPONSE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(5));
+const RESPONSE_TIMEOUT: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_secs(5));
 
 /// The request and retry state of a backfill.
 #[derive(Debug)]
@@ -48,9 +48,9 @@ impl Default for BackfillFetcher {
         Self {
             requested,
             at,
-            timeout: RESPONSE_TIMEOUT.0,
+            timeout: RESPONSE_TIMEOUT.min,
             timed_out,
-            slot_backoff: SLOT_BACKOFF.0,
+            slot_backoff: SLOT_BACKOFF.min,
             failures,
             slot,
         }
@@ -61,8 +61,11 @@ impl BackfillFetcher {
     /// Handles a received chunk. The next request follows once it is durable. The timeout shrinks
     /// only if no request timed out.
     fn on_chunk(&mut self, now: Time) {
-        let timeout =
-            if self.timed_out { self.timeout } else { RESPONSE_TIMEOUT.0.max(self.timeout / 2) };
+        let timeout = if self.timed_out {
+            self.timeout
+        } else {
+            (self.timeout / 2).max(RESPONSE_TIMEOUT.min)
+        };
         (self.requested, self.at, self.timeout, self.timed_out) = (None, now, timeout, false);
     }
 
@@ -74,7 +77,7 @@ impl BackfillFetcher {
         let has_untried_source = !self.failures.is_multiple_of(source_count.max(1));
         self.at = if has_untried_source { now } else { now + self.timeout };
         if !has_untried_source {
-            self.timeout = (2 * self.timeout).min(RESPONSE_TIMEOUT.1);
+            self.timeout = RESPONSE_TIMEOUT.after(self.timeout);
         }
     }
 
@@ -82,14 +85,14 @@ impl BackfillFetcher {
     fn on_timeout(&mut self, now: Time) {
         (self.requested, self.slot, self.timed_out) = (None, None, true);
         self.failures += 1;
-        self.timeout = (2 * self.timeout).min(RESPONSE_TIMEOUT.1);
-        self.at = now + SLOT_BACKOFF.0;
+        self.timeout = RESPONSE_TIMEOUT.after(self.timeout);
+        self.at = now + SLOT_BACKOFF.min;
     }
 
     /// Backs off because no slot or source is available.
     fn back_off(&mut self, now: Time) {
         self.at = now + self.slot_backoff;
-        self.slot_backoff = (2 * self.slot_backoff).min(SLOT_BACKOFF.1);
+        self.slot_backoff = SLOT_BACKOFF.after(self.slot_backoff);
     }
 }
 
@@ -133,7 +136,7 @@ impl Replication {
         };
         let at = ctx.now + self.fetcher.timeout;
         (self.fetcher.requested, self.fetcher.at, self.fetcher.slot_backoff) =
-            (Some(from), at, SLOT_BACKOFF.0);
+            (Some(from), at, SLOT_BACKOFF.min);
         self.fetcher.slot = Some(slot);
         let bytes_max = self.thresholds.older_bytes;
         let (partition, message) = (self.id, ReplicaMessage::Lacks { from, bytes_max });

@@ -152,8 +152,8 @@ impl Replication {
                 self.follow(leader, (epoch, round), FollowerStage::Ahead, ctx);
                 if self.is_in_isr(ctx) {
                     // This log is verified up to its commit index, so the leader's is at fault.
-                    let complaint = ReplicaReport::Damaged { partition, epoch, member: leader };
-                    ctx.duties.push(Action::Complain(complaint));
+                    let report = ReplicaReport::Damaged { partition, epoch, member: leader };
+                    ctx.duties.push(Action::Complain(report));
                 }
             }
             Divergence::After(at) => {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::snapshot::SnapshotSender;
+use crate::backoff::Backoff;
 use crate::ids::{Boot, EntryIndex};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
@@ -14,7 +15,7 @@ pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// Maximum `Append` messages with entries in flight to one follower of a partition.
 pub const IN_FLIGHT_MAX: usize = 64;
 /// Initial and maximum time to wait for a response before resending.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// Delay before a new commit index is sent on its own. Under load, the next entries carry it first.
 pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(20);
 /// Interval between attempts to get a slot for sending a snapshot.
@@ -22,10 +23,10 @@ const SLOT_RETRY: Duration = Duration::from_millis(50);
 /// Time without progress after which a catching-up follower no longer pins the log.
 const PIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Initial and maximum time before a follower that was removed for lag may rejoin the ISR.
-const REJOIN_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const REJOIN_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// A follower is nearly caught up for this long after it last had the whole log.
-const CAUGHT_UP_WINDOW: Duration = RETRY_BACKOFF.0;
+const CAUGHT_UP_WINDOW: Duration = RETRY_BACKOFF.min;
 
 /// The stage of replication to one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +136,7 @@ impl Progress {
             commit_notify_at: None,
             progressed_at: now,
             retry_at: now,
-            retry_backoff: RETRY_BACKOFF.0,
+            retry_backoff: RETRY_BACKOFF.min,
             rejoin_at: Time(0),
             rejoin_backoff: Duration::ZERO,
             is_up: true,
@@ -165,7 +166,7 @@ impl Progress {
         (self.stage, self.round, self.snapshot) = (stage, None, None);
         (self.arrived, self.caught_up_at) = (EntryIndex(0), None);
         self.clear_in_flight();
-        (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.0);
+        (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.min);
     }
 
     /// Enters a stage and discards all progress that the follower has reported.
@@ -197,7 +198,7 @@ impl Progress {
 
     /// Handles snapshot progress: the next chunk is due now, and the backoff is reset.
     pub(super) fn on_chunk_acked(&mut self, now: Time) {
-        (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.0);
+        (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.min);
     }
 
     /// The first entry that the leader must keep for this follower, while it makes progress.
@@ -221,7 +222,7 @@ impl Progress {
     /// Schedules a retry for a request that was just sent, and doubles the backoff.
     pub(super) fn schedule_retry(&mut self, now: Time) {
         self.retry_at = now + self.retry_backoff;
-        self.retry_backoff = (2 * self.retry_backoff).min(RETRY_BACKOFF.1);
+        self.retry_backoff = RETRY_BACKOFF.after(self.retry_backoff);
     }
 
     /// Schedules another attempt to get a transfer slot.
@@ -265,7 +266,7 @@ impl Progress {
         let at = self.commit_notify_at.map_or(now + after, |at| at.min(now + after));
         self.commit_notify_at = Some(at);
         if at <= now {
-            self.retry_backoff = RETRY_BACKOFF.0;
+            self.retry_backoff = RETRY_BACKOFF.min;
             self.schedule_retry(now);
         }
         at <= now
@@ -321,7 +322,7 @@ impl Progress {
         self.next = self.next.max(index.next());
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(last, _)| *last <= index) {
             self.in_flight_bytes -= bytes;
-            (self.retry_at, self.retry_backoff) = (now + RETRY_BACKOFF.0, RETRY_BACKOFF.0);
+            (self.retry_at, self.retry_backoff) = (now + RETRY_BACKOFF.min, RETRY_BACKOFF.min);
         }
     }
 
@@ -343,7 +344,7 @@ impl Progress {
     /// Records that entries up to `last` were sent.
     pub(super) fn on_entries_sent(&mut self, last: EntryIndex, bytes: usize, now: Time) {
         if self.in_flight.is_empty() {
-            self.retry_backoff = RETRY_BACKOFF.0;
+            self.retry_backoff = RETRY_BACKOFF.min;
             self.retry_at = now + self.retry_backoff;
         }
         self.in_flight.push_back((last, bytes));
@@ -354,7 +355,7 @@ impl Progress {
     /// Records a gap after `last`, and returns whether it is new.
     pub(super) fn record_gap(&mut self, last: EntryIndex, now: Time) -> bool {
         let is_known =
-            |(at, found): (EntryIndex, Time)| at == last && now.since(found) < RETRY_BACKOFF.0;
+            |(at, found): (EntryIndex, Time)| at == last && now.since(found) < RETRY_BACKOFF.min;
         let is_new = !self.gap.is_some_and(is_known);
         if is_new {
             self.gap = Some((last, now));
@@ -383,7 +384,7 @@ impl Progress {
 
     /// Delays rejoining the ISR after a removal for lag. The backoff doubles each time.
     pub(super) fn start_rejoin_backoff(&mut self, now: Time) {
-        self.rejoin_backoff = (2 * self.rejoin_backoff).clamp(REJOIN_BACKOFF.0, REJOIN_BACKOFF.1);
+        self.rejoin_backoff = REJOIN_BACKOFF.after(self.rejoin_backoff);
         self.rejoin_at = now + self.rejoin_backoff;
     }
 
@@ -403,7 +404,9 @@ impl Progress {
             ProgressStage::Streaming if self.reading.is_some() => None,
             ProgressStage::Streaming if self.is_commit_unacked() => Some(self.retry_at),
             // Backfill progress is reported only when it advances, and the report may be lost.
-            ProgressStage::Streaming => self.backfill.map(|_| self.responded_at + RETRY_BACKOFF.1),
+            ProgressStage::Streaming => {
+                self.backfill.map(|_| self.responded_at + RETRY_BACKOFF.max)
+            }
             ProgressStage::Diverged => None,
         };
         at.filter(|_| self.is_up)

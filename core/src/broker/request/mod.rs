@@ -1,4 +1,7 @@
 //! Client requests to a shard, and their responses.
+//!
+//! `target` selects the shard and partition for a request; `token` defines the ack tokens that
+//! identify delivered messages.
 
 mod target;
 mod token;

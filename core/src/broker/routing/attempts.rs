@@ -150,7 +150,7 @@ impl Forwarder {
         now: Time,
     ) -> Option<(PeerRequest, bool)> {
         let forwarded = self.pending.get_mut(&id)?;
-        let ForwardTarget { disk: to, believed: epochs } = forwarded.to.clone()?;
+        let ForwardTarget { disk: to, epochs } = forwarded.to.clone()?;
         let hops = forwarded.retry.hops.next()?;
         if !self.breakers.admits(to, now) {
             return None;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::backoff::Backoff;
 use crate::cluster::metadata::NODES_MAX;
 use crate::ids::DiskId;
 use crate::time::Time;
@@ -102,7 +103,7 @@ impl Breaker {
     }
 
     fn open(&mut self, now: Time) {
-        self.interval = (self.interval * 2).clamp(OPEN_MIN, OPEN_MAX);
+        self.interval = Backoff::new(OPEN_MIN, OPEN_MAX).after(self.interval);
         self.until = now + self.interval;
         self.probes = self.probes.saturating_sub(1);
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::breaker::Breakers;
 use super::wire::MESSAGES_BYTES_MAX;
+use crate::backoff::Backoff;
 use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Request, Response, Settlement};
 use crate::broker::rpc::Hops;
@@ -99,7 +100,7 @@ impl ForwardedRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ForwardTarget {
     pub(crate) disk: DiskId,
-    pub(crate) believed: Vec<(PartitionId, Epoch)>,
+    pub(crate) epochs: Vec<(PartitionId, Epoch)>,
 }
 
 /// The requests between one shard and other nodes, in both directions.
@@ -188,7 +189,7 @@ impl Forwarder {
         };
         let is_stranded = |forwarded: &ForwardedRequest| {
             let of =
-                |to: &ForwardTarget| to.believed.iter().any(|(id, _)| is_unresponsive(id, to.disk));
+                |to: &ForwardTarget| to.epochs.iter().any(|(id, _)| is_unresponsive(id, to.disk));
             forwarded.to.as_ref().is_some_and(of) && is_idempotent(&forwarded.request)
         };
         let all = self.pending.iter().filter(|(_, forwarded)| is_stranded(forwarded));
@@ -202,7 +203,7 @@ impl Forwarder {
         let retry = &mut forwarded.retry;
         let mut at = now;
         if !immediately {
-            retry.backoff = (retry.backoff * 2).clamp(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX);
+            retry.backoff = Backoff::new(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX).after(retry.backoff);
             at = now + self.rng.jitter(retry.backoff);
         }
         let fits = at < retry.deadline;

@@ -106,7 +106,7 @@ impl Shard {
                 }
                 Location::Remote(leader) if self.batches.may_leave_node(batch) => {
                     let part = nodes.entry(leader.disk).or_default();
-                    part.epochs.extend(leader.believed.iter().copied());
+                    part.epochs.extend(leader.epochs.iter().copied());
                     part.push(position, message);
                 }
                 Location::Remote(_) | Location::Unknown => {
@@ -120,7 +120,7 @@ impl Shard {
         }
         for (disk, BatchPart { positions, messages, epochs }) in nodes {
             let request = Request::PublishBatch(messages, Routed::default());
-            let leader = ForwardTarget { disk, believed: epochs.into_iter().collect() };
+            let leader = ForwardTarget { disk, epochs: epochs.into_iter().collect() };
             self.start_forward(
                 ForwardPurpose::Items(batch, positions),
                 request,

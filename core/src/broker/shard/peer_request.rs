@@ -128,7 +128,7 @@ impl Shard {
             self.locate_in_node(id)
         } else if recency.is_gt() && self.view.nodes.contains_key(&leader) {
             let epochs = vec![(route.partition, route.epoch)];
-            Location::Remote(ForwardTarget { disk: leader, believed: epochs })
+            Location::Remote(ForwardTarget { disk: leader, epochs })
         } else {
             Location::Unknown
         })

@@ -227,7 +227,7 @@ impl Shard {
             }
             PullSource::Node(disk) => {
                 let request = Request::Pull { subscription, count_max, wait };
-                let leader = ForwardTarget { disk, believed: Vec::new() };
+                let leader = ForwardTarget { disk, epochs: Vec::new() };
                 let retry = RetryState::new(ctx.now.since_start + REMOTE_POLL_WAIT);
                 self.start_forward(ForwardPurpose::Pull(id), request, leader, retry, ctx);
             }

@@ -25,7 +25,7 @@ impl Shard {
         if let Some(id) =
             self.forwarder.start_watch(subscription, node, REMOTE_WATCH_DURATION, allocate_id)
         {
-            self.send_attempt(id, ForwardTarget { disk: node, believed: Vec::new() }, ctx);
+            self.send_attempt(id, ForwardTarget { disk: node, epochs: Vec::new() }, ctx);
         }
     }
 
@@ -58,7 +58,7 @@ impl Shard {
         if self.client_pulls_of(&subscription).is_empty() || !self.view.nodes.contains_key(&node) {
             self.forwarder.remove_watch(id, subscription, node);
         } else {
-            self.send_attempt(id, ForwardTarget { disk: node, believed: Vec::new() }, ctx);
+            self.send_attempt(id, ForwardTarget { disk: node, epochs: Vec::new() }, ctx);
         }
     }
 

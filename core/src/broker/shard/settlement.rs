@@ -101,7 +101,7 @@ impl Shard {
         }
         if let Some(retry) = retry {
             for (disk, RemoteTokens { tokens, epochs }) in routed.nodes {
-                let leader = ForwardTarget { disk, believed: epochs.into_iter().collect() };
+                let leader = ForwardTarget { disk, epochs: epochs.into_iter().collect() };
                 self.start_forward(ForwardPurpose::Tokens(id), request(tokens), leader, retry, ctx);
             }
         }
@@ -129,7 +129,7 @@ impl Shard {
                 }
                 Some(Location::Remote(leader)) if retry.is_some() => {
                     let part = routed.nodes.entry(leader.disk).or_default();
-                    part.epochs.extend(leader.believed);
+                    part.epochs.extend(leader.epochs);
                     part.tokens.push(token);
                 }
                 Some(Location::Remote(_) | Location::Unknown) => {

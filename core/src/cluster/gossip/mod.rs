@@ -23,6 +23,28 @@ mod table;
 mod thresholds;
 mod update;
 
+use core::net::SocketAddr;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::digest::Digest;
+use crate::ids::{Boot, ClusterId, DiskId};
+use crate::rng::SeededRng;
+use crate::state_machine::{InvariantViolation, Machine};
+use crate::time::{Now, Time};
+use crate::zoo::{Bug, planted};
+use datagram::{Datagram, DatagramKind, Header};
+use dissemination::{Dissemination, Urgency};
+use envelope::Envelope;
+use exchange::Exchanges;
+use probe::Prober;
+use suspicion::Suspicions;
+use table::{MemberTable, UpdateOutcome};
+use update::{MemberUpdate, ReportedState};
+
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::cluster::gossip::*;
@@ -38,28 +60,6 @@ pub use members::{CONTACTS_MAX, Members, read_contacts};
 pub use probe::{HEALTH_MAX, RELAYS_MAX};
 pub use table::{MEMBERS_MAX, RETIRED_MAX, TOMBSTONES_MAX};
 pub use thresholds::Thresholds;
-
-use core::net::SocketAddr;
-use datagram::{Datagram, DatagramKind, Header};
-use dissemination::{Dissemination, Urgency};
-use envelope::Envelope;
-use exchange::Exchanges;
-use probe::Prober;
-use std::hash::Hash;
-use std::sync::Arc;
-use std::time::Duration;
-use suspicion::Suspicions;
-use table::{MemberTable, UpdateOutcome};
-use update::{MemberUpdate, ReportedState};
-
-use bytes::Bytes;
-
-use crate::digest::Digest;
-use crate::ids::{Boot, ClusterId, DiskId};
-use crate::rng::SeededRng;
-use crate::state_machine::{InvariantViolation, Machine};
-use crate::time::{Now, Time};
-use crate::zoo::{Bug, planted};
 
 /// The wake-up delay above which missing responses are blamed on this process.
 const LATE_MAX: Duration = Duration::from_millis(50);
@@ -195,9 +195,8 @@ impl Gossip {
         }
     }
 
-    fn encode(&self, kind: DatagramKind, news: Vec<MemberUpdate>) -> Bytes {
-        let datagram =
-            self.envelope.encode(&Datagram { header: self.header(), kind, updates: news });
+    fn encode(&self, kind: DatagramKind, updates: Vec<MemberUpdate>) -> Bytes {
+        let datagram = self.envelope.encode(&Datagram { header: self.header(), kind, updates });
         let length = datagram.len();
         assert!(length <= DATAGRAM_BYTES_MAX, "a datagram of {length} bytes exceeds the limit");
         datagram
@@ -219,10 +218,10 @@ impl Gossip {
         &mut self,
         to: SocketAddr,
         kind: DatagramKind,
-        news: Vec<MemberUpdate>,
+        updates: Vec<MemberUpdate>,
         effects: &mut Vec<GossipEffect>,
     ) {
-        let datagram = self.encode(kind, news);
+        let datagram = self.encode(kind, updates);
         self.send(to, datagram, effects);
     }
 
@@ -237,18 +236,18 @@ impl Gossip {
         if !datagram.is_plausible() {
             return self.counters.record_drop(DropReason::Malformed);
         }
-        let Datagram { header, kind, updates: news } = datagram;
+        let Datagram { header, kind, updates } = datagram;
         if !self.admit(&header) {
             return;
         }
-        for update in news {
+        for update in updates {
             self.apply_update(update, Urgency::Eager, effects);
         }
         self.apply_header(&header, effects);
         match kind {
             DatagramKind::Ping { number, to } if to == self.own() => {
-                let news = self.updates_for_ack(header.from);
-                self.send_message(from, DatagramKind::Ack { number }, news, effects);
+                let updates = self.updates_for_ack(header.from);
+                self.send_message(from, DatagramKind::Ack { number }, updates, effects);
             }
             DatagramKind::Ping { .. } => self.counters.record_drop(DropReason::Misdirected),
             DatagramKind::PingReq { number, target, address } => {
@@ -299,9 +298,9 @@ impl Gossip {
         let known = member.incarnation();
         if header.incarnation > known && header.incarnation.boot == known.boot {
             let Header { from: disk, incarnation, .. } = *header;
-            let news =
+            let update =
                 MemberUpdate { disk, incarnation, reported: ReportedState::Healthy, about: None };
-            self.apply_update(news, Urgency::Eager, effects);
+            self.apply_update(update, Urgency::Eager, effects);
         }
     }
 
@@ -316,29 +315,30 @@ impl Gossip {
             }
             (_, _) => None,
         };
-        let mut news =
+        let mut updates =
             self.take_piggyback(1, accusation.as_ref().map_or(0, MemberUpdate::bytes_max));
-        news.extend(accusation);
-        news
+        updates.extend(accusation);
+        updates
     }
 
     /// Applies a membership update.
     fn apply_update(
         &mut self,
-        news: MemberUpdate,
+        update: MemberUpdate,
         urgency: Urgency,
         effects: &mut Vec<GossipEffect>,
     ) {
-        if news.disk == self.own() {
-            return self.on_update_about_self(&news, effects);
+        if update.disk == self.own() {
+            return self.on_update_about_self(&update, effects);
         }
-        match self.table.apply(&news, self.now) {
+        match self.table.apply(&update, self.now) {
             UpdateOutcome::Full => self.counters.record_drop(DropReason::Full),
             UpdateOutcome::Known => {
-                if let ReportedState::Suspect(by) = &news.reported
-                    && self.table.get(news.disk).map(Member::incarnation) == Some(news.incarnation)
+                if let ReportedState::Suspect(by) = &update.reported
+                    && self.table.get(update.disk).map(Member::incarnation)
+                        == Some(update.incarnation)
                 {
-                    self.confirm_suspicion(news.disk, by);
+                    self.confirm_suspicion(update.disk, by);
                 }
             }
             UpdateOutcome::Changed(kind) => {
@@ -347,20 +347,20 @@ impl Gossip {
                 let joined = kind == MemberEventKind::Joined;
                 let urgency =
                     if joined && urgency == Urgency::Lazy { Urgency::Never } else { urgency };
-                match &news.reported {
+                match &update.reported {
                     ReportedState::Suspect(by) if !joined => {
-                        self.open_suspicion(news.disk, news.incarnation, by);
+                        self.open_suspicion(update.disk, update.incarnation, by);
                     }
                     ReportedState::Healthy
                     | ReportedState::Suspect(_)
                     | ReportedState::Failed
                     | ReportedState::Left => {
-                        self.suspicions.close(news.disk);
+                        self.suspicions.close(update.disk);
                     }
                 }
-                self.on_member_changed(kind, news.disk, urgency, effects);
-                if joined && matches!(news.reported, ReportedState::Suspect(_)) {
-                    self.apply_update(news, urgency, effects);
+                self.on_member_changed(kind, update.disk, urgency, effects);
+                if joined && matches!(update.reported, ReportedState::Suspect(_)) {
+                    self.apply_update(update, urgency, effects);
                 }
             }
         }
@@ -392,24 +392,24 @@ impl Gossip {
 
     /// Handles an update about this node. Refutes it with a higher incarnation if it reports the
     /// node as unhealthy, or has a counter that this boot never announced.
-    fn on_update_about_self(&mut self, news: &MemberUpdate, effects: &mut Vec<GossipEffect>) {
+    fn on_update_about_self(&mut self, update: &MemberUpdate, effects: &mut Vec<GossipEffect>) {
         let own = self.table.own();
         let (disk, incarnation) = (own.disk, own.incarnation());
         let leaves = !own.state().is_live();
-        let ours = news.incarnation.boot == incarnation.boot;
-        let good = news.reported == ReportedState::Healthy && news.incarnation == incarnation;
-        if leaves || !ours || news.incarnation < incarnation || good {
+        let ours = update.incarnation.boot == incarnation.boot;
+        let good = update.reported == ReportedState::Healthy && update.incarnation == incarnation;
+        if leaves || !ours || update.incarnation < incarnation || good {
             return;
         }
         let counter = match planted(Bug::RefutesWithoutRaise) {
             true => incarnation.counter,
-            false => news.incarnation.counter + 1,
+            false => update.incarnation.counter + 1,
         };
         let incarnation = Incarnation { counter, ..incarnation };
         self.table.set(disk, MemberState::Healthy, incarnation, self.now);
         self.counters.refutations += 1;
         self.probing.worsen_health();
-        if let ReportedState::Suspect(by) = &news.reported {
+        if let ReportedState::Suspect(by) = &update.reported {
             by.iter().for_each(|accuser| self.dissemination.add_push_target(*accuser));
         }
         self.on_member_changed(MemberEventKind::Refuted, disk, Urgency::Eager, effects);

@@ -235,7 +235,8 @@ mod tests {
         ) {
             let mut priorities = PriorityIndex::default();
             for (offset, number) in (0..).zip(&numbers) {
-                priorities.insert(Offset(offset), Priority::new(*number).expect("a valid priority"));
+                let priority = Priority::new(*number).expect("a valid priority");
+                priorities.insert(Offset(offset), priority);
             }
             let mut subscriber = subscriber(Cursor::at(ChangeIndex(1), Offset(0)));
             let (end, delayed) = (Offset(numbers.len() as u64), &BTreeSet::new());

@@ -281,8 +281,8 @@ impl Leader {
         // It must not become leader before it has all committed entries again.
         if is_incomplete && self.relied_on.contains(&from) {
             let (partition, epoch) = (self.id, self.epoch);
-            let complaint = ReplicaReport::Damaged { partition, epoch, member: from };
-            ctx.duties.push(Action::Complain(complaint));
+            let report = ReplicaReport::Damaged { partition, epoch, member: from };
+            ctx.duties.push(Action::Complain(report));
         }
         self.poll(ctx);
     }
@@ -424,8 +424,8 @@ impl Leader {
         ctx.replica.record_corruption(corruption);
         self.replicate_all(ctx);
         let (partition, epoch, member) = (self.id, self.epoch, self.me.0);
-        let complaint = ReplicaReport::Damaged { partition, epoch, member };
-        ctx.duties.push(Action::Complain(complaint));
+        let report = ReplicaReport::Damaged { partition, epoch, member };
+        ctx.duties.push(Action::Complain(report));
     }
 
     fn replicate_all(&mut self, ctx: &mut ReplicationContext<'_>) {

@@ -274,12 +274,12 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
 pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
     let (RequestFrame { left, taken, lasts, believed, request }, mut rest) = decode_frame(bytes)?;
     let request = match request {
-        RequestHead::Publish(parcel) => Request::Publish(parcel.decode(&mut rest)?),
+        RequestHead::Publish(message) => Request::Publish(message.decode(&mut rest)?),
         RequestHead::Batch(messages) if messages.len() > BATCH_ITEMS_MAX => {
             return Err(malformed("the batch has too many messages"));
         }
         RequestHead::Batch(messages) => {
-            let items = messages.into_iter().map(|parcel| parcel.decode(&mut rest));
+            let items = messages.into_iter().map(|message| message.decode(&mut rest));
             Request::PublishBatch(items.collect::<Result<_, _>>()?, Routed::default())
         }
         RequestHead::Fetch { topic, partition, from, count_max, wait } => {

@@ -1,0 +1,63 @@
+//! The queue of messages to be dead-lettered, and the retry of those that could not be stored.
+
+use std::time::Duration;
+
+use super::Deliveries;
+use crate::ids::{ChangeIndex, Offset, SubscriptionId};
+use crate::time::Time;
+
+/// The backoff after a failure to store a dead letter.
+const DEAD_LETTER_BACKOFF: Duration = Duration::from_secs(1);
+
+/// A message to be dead-lettered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DeadLetter {
+    pub(crate) subscription: SubscriptionId,
+    /// The metadata change that created the subscription.
+    pub(crate) created: ChangeIndex,
+    pub(crate) offset: Offset,
+    /// The number of deliveries.
+    pub(crate) attempts: u32,
+    /// Whether a consumer rejected the message.
+    pub(crate) rejected: bool,
+}
+
+impl Deliveries {
+    pub(crate) fn next_dead_letter(&mut self) -> Option<DeadLetter> {
+        while let Some((subscription, offset)) = self.dead_letters.pop_front() {
+            let subscriber = self.subscribers.get(&subscription);
+            let dead_lettering =
+                subscriber.and_then(|entry| Some((entry.dead_letter_state(offset)?, entry)));
+            if let Some((rejected, subscriber)) = dead_lettering {
+                let attempts = subscriber.cursor().attempts(offset).saturating_sub(1);
+                let created = subscriber.subscription().created;
+                return Some(DeadLetter { subscription, created, offset, attempts, rejected });
+            }
+        }
+        None
+    }
+
+    /// Puts a dead letter back at the front of the queue.
+    pub(crate) fn defer_dead_letter(&mut self, dead_letter: DeadLetter) {
+        self.dead_letters.push_front((dead_letter.subscription, dead_letter.offset));
+    }
+
+    /// Acknowledges the original of a stored dead letter, or schedules a retry if storing failed.
+    /// Does nothing if the subscription has since been recreated under the same id.
+    pub(crate) fn on_dead_letter_done(
+        &mut self,
+        dead_letter: &DeadLetter,
+        stored: bool,
+        now: Time,
+    ) {
+        let DeadLetter { subscription: id, created, offset, .. } = dead_letter;
+        if self.served(id).is_none_or(|served| served.created != *created) {
+            return;
+        }
+        if stored {
+            self.acknowledge(id, *offset, now);
+        } else {
+            self.dead_letter_retries.insert((now + DEAD_LETTER_BACKOFF, id.clone(), *offset));
+        }
+    }
+}
