@@ -132,7 +132,7 @@ fn missing_object_is_uploaded_again_before_eviction() {
             .then_some(())
     });
     let health = get(&node.address, "/health").json()["findings"].to_string();
-    assert!(health.contains("gone or damaged"), "{health}");
+    assert!(health.contains("missing or corrupt"), "{health}");
 }
 
 /// Removes the segment objects.

@@ -13,7 +13,7 @@ use crate::process::Node;
 mod rows;
 mod slow;
 
-use rows::{BODY_BYTES_MAX, Row};
+use rows::{BODY_BYTES_MAX, PRIORITY_TOO_HIGH, Row};
 
 /// The number of times that all cases are sent while memory is measured.
 const ROUNDS: usize = 10;
@@ -158,7 +158,7 @@ fn unknown_paths_and_invalid_publishes_get_problem_documents() {
     for (header, status, detail) in [
         ("sprawl-ttl: x", 400, "sprawl-ttl: "),
         ("sprawl-delay: -1", 400, "sprawl-delay: "),
-        ("sprawl-priority: 10", 422, "priority: 10"),
+        ("sprawl-priority: 10", 422, PRIORITY_TOO_HIGH),
         ("sprawl-priority: 18446744073709551616", 400, "sprawl-priority: "),
         ("sprawl-expected-offset: -1", 400, "sprawl-expected-offset: "),
         ("sprawl-expected-offset: 18446744073709551615", 422, "sprawl-expected-offset: "),
@@ -170,11 +170,11 @@ fn unknown_paths_and_invalid_publishes_get_problem_documents() {
         ("sprawl-producer: p\r\nsprawl-sequence: -1", 400, "sprawl-sequence: "),
         ("sprawl-producer: p\r\nsprawl-sequence: 9223372036854775808", 422, "sequence: "),
         ("sprawl-colour: red", 400, "'sprawl-colour'"),
-        ("sprawl-key: a\r\nsprawl-key: b", 400, "sprawl-key: the header is there twice"),
+        ("sprawl-key: a\r\nsprawl-key: b", 400, "sprawl-key: the header appears more than once"),
         ("sprawl-id: ", 422, "id: "),
         ("sprawl-key: \u{e9}\u{ff}", 200, ""),
-        (&format!("sprawl-key: {many}"), 422, "key: longer than"),
-        (&format!("content-type: {many}"), 422, "content_type: longer than"),
+        (&format!("sprawl-key: {many}"), 422, "key: must not be longer than"),
+        (&format!("content-type: {many}"), 422, "content_type: must not be longer than"),
     ] {
         let head = "POST /topics/t/messages HTTP/1.1\r\nhost: h\r\ncontent-length: 1\r\n";
         let mut connection = Connection::open(at).expect("connect to the node");
@@ -191,7 +191,7 @@ fn unknown_paths_and_invalid_publishes_get_problem_documents() {
     let mut connection = Connection::open(at).expect("connect to the node");
     let reply =
         connection.send_raw(&[&head[..], b"\xff\r\n\r\n"].concat()).expect("get a response");
-    assert_problem(&reply, 400, "sprawl-key: the header is not UTF-8", "a header of Latin-1");
+    assert_problem(&reply, 400, "sprawl-key: the header value is not UTF-8", "a header of Latin-1");
 }
 
 #[test]
@@ -218,14 +218,14 @@ fn oversized_requests_are_rejected_and_the_connection_stays_usable() {
     let mut connection = Connection::open(at).expect("connect to the node");
     let large = format!(r#"{{"topic":"t","payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX));
     let reply = connection.send("POST", "/publish", large.as_bytes()).expect("get a response");
-    assert_problem(&reply, 413, "at most 1048576 bytes", "a large body");
+    assert_problem(&reply, 413, "limit of 1048576 bytes", "a large body");
     let fits = format!(r#"{{"topic":"t","payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX - 64));
     let reply = connection.send("POST", "/publish", fits.as_bytes()).expect("get a response");
     assert_eq!(reply.status, 200);
     let head = "POST /publish HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n";
     let chunks = format!("{head}{:x}\r\n{large}\r\n0\r\n\r\n", large.len());
     let reply = connection.send_raw(chunks.as_bytes()).expect("get a response");
-    assert_problem(&reply, 413, "at most 1048576 bytes", "large chunks");
+    assert_problem(&reply, 413, "limit of 1048576 bytes", "large chunks");
     let headers = "x: y\r\n".repeat(200);
     for (head, statuses) in [
         (format!("GET /health HTTP/1.1\r\nhost: h\r\n{headers}\r\n"), &[431][..]),

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::http::{Connection, get, request};
-use crate::nodes::{Nodes, all_healthy, boot_number, cluster_status, has_voters, nodes_of, owners};
+use crate::nodes::{
+    Nodes, all_healthy, boot_number, cluster_status, has_voters, is_retired_error, nodes_of, owners,
+};
 use crate::process::{Node, SPRAWLCTL, command, eventually, run};
 
 const COPIED: &str = "sprawl: a node with this data directory's identity is running at ";
-const RETIRED: &str = "retired from the cluster";
 /// The pause between a client's publishes.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(10);
 
@@ -161,7 +162,8 @@ fn directory_with_a_stale_boot_number_is_refused_permanently() {
     let line = nodes.expect_refusal(&twin);
     assert!(
         line.contains("was copied or rolled back")
-            && line.contains("start with an empty directory"),
+            && (line.contains("start with an empty directory")
+                || line.contains("start with an empty data directory")),
         "{line}"
     );
     let line = nodes.expect_refusal(&old);
@@ -191,9 +193,9 @@ fn decommissioned_or_replaced_node_is_refused_permanently() {
     assert!(output.status.success(), "{output:?}");
     nodes.wait_for("a cluster of three", |status| all_healthy(status, 3) && has_voters(status, 3));
     let line = nodes.expect_refusal(&nodes.data(3));
-    assert!(line.contains(RETIRED) && line.contains("start"), "{line}");
+    assert!(is_retired_error(&line), "{line}");
     let again = nodes.expect_refusal(&nodes.data(3));
-    assert!(again.contains(RETIRED) && again.contains("start"), "{again}");
+    assert!(is_retired_error(&again), "{again}");
     // A node that has been replaced by another with the same name.
     nodes.kill(2);
     let old = nodes.clone_data_dir(2, "old");
@@ -202,7 +204,7 @@ fn decommissioned_or_replaced_node_is_refused_permanently() {
     nodes
         .wait_for("the replacement node", |status| all_healthy(status, 3) && has_voters(status, 3));
     let line = nodes.expect_refusal(&old);
-    assert!(line.contains(RETIRED) && line.contains("start"), "{line}");
+    assert!(is_retired_error(&line), "{line}");
     nodes.wait_for("the cluster as it was", |status| {
         all_healthy(status, 3) && has_voters(status, 3)
     });

@@ -93,7 +93,10 @@ fn health_port_responds_during_shutdown() {
     assert_eq!(get(&health, "/health/ready").status, 200);
     let detail = |reply: &Reply| reply.json()["detail"].to_string();
     let other = get(&health, "/topics");
-    assert!(other.status == 404 && detail(&other).contains("port for health"), "{other:?}");
+    assert!(
+        other.status == 404 && detail(&other).contains("not served on the health port"),
+        "{other:?}"
+    );
     // Shutdown waits for a started request. The `100 Continue` shows that this one has started.
     let mut client = TcpStream::connect(&node.address).expect("connect to the node");
     let body = br#"{"topic":"t","payload":"x"}"#;
@@ -107,7 +110,7 @@ fn health_port_responds_during_shutdown() {
         let ready = get(&health, "/health/ready");
         (ready.status == 503).then(|| detail(&ready))
     });
-    assert!(message.contains("the node is stopping"), "{message}");
+    assert!(message.contains("the node is shutting down"), "{message}");
     client.write_all(body).expect("write to the socket");
     assert_eq!(node.wait_for_exit().code(), Some(0));
 }
@@ -151,15 +154,17 @@ fn in_memory_node_leaves_no_data() {
 
 #[test]
 fn invalid_options_fail_startup_with_one_line() {
-    let foreign = "it is nothing without --storage-type s3";
+    let foreign = "requires --storage-type s3";
     assert!(startup_error(&["-s3Bucket=b"], &[]).contains(foreign));
     assert!(startup_error(&[], &[("SPRAWL_STORAGE_S3_BUCKET", "x")]).contains(foreign));
     assert!(
-        startup_error(&["-storageType=s3"], &[]).contains("the storage type needs --s3-bucket")
+        startup_error(&["-storageType=s3"], &[]).contains("this storage type requires --s3-bucket")
     );
     assert!(startup_error(&["-storageType=tape"], &[]).contains("disk, memory, folder or s3"));
-    assert!(startup_error(&["-storageType=memory", "--seeds=a:1"], &[]).contains("is alone"));
-    assert!(startup_error(&["--seeds=a"], &[]).contains("'a' is no seed"));
+    assert!(
+        startup_error(&["-storageType=memory", "--seeds=a:1"], &[]).contains("runs a single node")
+    );
+    assert!(startup_error(&["--seeds=a"], &[]).contains("invalid seed 'a'"));
     assert!(startup_error(&["--colour=red"], &[]).contains("--colour"));
     assert!(startup_error(&[], &[("SPRAWL_HTTP_PORT", "x")]).contains("SPRAWL_HTTP_PORT: 'x'"));
 }
@@ -182,7 +187,11 @@ fn node_without_s3_credentials_warns_and_serves() {
     starting.arg(folder.path().join("data"));
     starting.envs([("AWS_EC2_METADATA_DISABLED", "true"), ("HOME", "/nowhere")]);
     let node = Node::spawn(starting, folder.path().join("log"));
-    assert!(node.log().contains("no keys for the bucket: give --s3-access-key"), "{}", node.log());
+    assert!(
+        node.log().contains("no credentials for the bucket: set --s3-access-key"),
+        "{}",
+        node.log()
+    );
     let response = request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
     assert_eq!(response.status, 200);
 }

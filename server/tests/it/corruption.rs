@@ -49,7 +49,7 @@ fn assert_startup_fails(data: &Path, what: &str) {
     let stderr = String::from_utf8(output.stderr).expect("valid text");
     assert_eq!(output.status.code(), Some(1), "{what}: {stderr}");
     let last = stderr.trim_end().lines().last().unwrap_or_default();
-    assert!(last.starts_with("sprawl: ") && last.contains("damaged"), "{what}: {stderr}");
+    assert!(last.starts_with("sprawl: ") && last.contains("is corrupt"), "{what}: {stderr}");
     assert!(output.stdout.is_empty(), "{what}: the node must not have started serving");
 }
 

@@ -1,5 +1,5 @@
-//! Runs the examples in the README and the guide against a real node, and compares their output
-//! with the documented output.
+//! Runs the examples in the README, the guide and the operations page against a real node, and
+//! compares their output with the documented output.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use crate::websocket::python;
 
 const README: &str = include_str!("../../../README.md");
 const GUIDE: &str = include_str!("../../../docs/guide.md");
+const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 /// The node address that the documents use.
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:9070";
 /// Matches any text in documented output.
@@ -54,6 +55,12 @@ fn examples(document: &str) -> Vec<Example> {
             },
         })
         .collect()
+}
+
+/// Returns the section of the operations page that has runnable examples.
+fn inspection_section() -> &'static str {
+    let (_, rest) = OPERATIONS.split_once("\n## Inspect a node\n").expect("the section exists");
+    rest.split_once("\n## ").map_or(rest, |(section, _)| section)
 }
 
 /// Removes insignificant white space from JSON.
@@ -159,7 +166,13 @@ fn guide_examples_work() {
     run_examples(GUIDE, 50);
 }
 
-/// The guide's examples run as tests, so they must cover every command and endpoint.
+#[test]
+fn operations_examples_work() {
+    run_examples(inspection_section(), 20);
+}
+
+/// The examples of the guide and the operations page run as tests, so together they must cover
+/// every command and endpoint.
 #[test]
 fn guide_covers_every_command_and_endpoint() {
     let folder = tempfile::tempdir().expect("create temp dir");
@@ -178,9 +191,9 @@ fn guide_covers_every_command_and_endpoint() {
         let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });
         uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
     }
-    let examples = examples(GUIDE);
+    let examples: Vec<_> = [GUIDE, inspection_section()].into_iter().flat_map(examples).collect();
     uncovered.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
-    assert!(uncovered.is_empty(), "the guide has no example for {uncovered:?}");
+    assert!(uncovered.is_empty(), "the docs have no example for {uncovered:?}");
 }
 
 #[test]

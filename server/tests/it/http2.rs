@@ -113,7 +113,7 @@ async fn stalled_stream_is_reset_and_its_connection_survives() {
         loop {
             let health = requests.send_request(get_request(&node.address, "/health")).await;
             assert_eq!(health.expect("get a response").status(), 200);
-            if node.log().contains("takes nothing is reset") {
+            if node.log().contains("resetting HTTP/2 stream because the client stopped reading") {
                 return;
             }
             pause.tick().await;

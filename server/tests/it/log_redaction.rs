@@ -35,7 +35,7 @@ fn logs_never_contain_payloads() {
     let tokens = json!({"tokens": [pulled["messages"][0]["ack_token"]]});
     assert_eq!(request(at, "POST", "/subscriptions/s/ack", &tokens.to_string()).status, 200);
     let log = node.log();
-    assert!(log.contains("answered"), "the log is at level trace: {log}");
+    assert!(log.contains("request completed"), "the log is at level trace: {log}");
     assert_no_secret("the log", &log);
     assert!(node.stop().success());
     for entry in fs::read_dir(data.join("db")).expect("a database") {

@@ -189,7 +189,8 @@ impl Nodes {
     #[track_caller]
     pub(crate) fn wait_for_voter_change(&self, count: usize) {
         let condition = |line: &str| {
-            line.contains("has changed change=Voters") && line.matches("NodeId(").count() == count
+            line.contains("membership changed change=Voters")
+                && line.matches("NodeId(").count() == count
         };
         eventually("the voter change completes", || {
             self.live().any(|at| self.node(at).log().lines().any(condition)).then_some(())
@@ -281,4 +282,11 @@ pub(crate) fn effective_replicas(nodes: &Nodes, at: usize, topic: &str) -> u64 {
         return 0;
     }
     view.json()["replication_in_effect"].as_u64().expect("a number")
+}
+
+/// Whether an error line says that the node was removed from the cluster. The node learns this from
+/// a rejected join or from the metadata, whichever comes first.
+pub(crate) fn is_retired_error(line: &str) -> bool {
+    line.contains("was retired from the cluster; start with an empty directory")
+        || line.contains("was decommissioned or replaced; start it with an empty directory")
 }

@@ -6,7 +6,9 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::http::{get, request};
-use crate::nodes::{Nodes, all_healthy, cluster_status, effective_replicas, has_voters, nodes_of};
+use crate::nodes::{
+    Nodes, all_healthy, cluster_status, effective_replicas, has_voters, is_retired_error, nodes_of,
+};
 use crate::process::{SPRAWLCTL, command, eventually, run};
 
 /// Runs `sprawlctl cluster recover` on a node's directory. Returns the exit code and the output.
@@ -59,7 +61,7 @@ fn last_node_recovers_without_the_lost_ones() {
         assert!(printed.contains(&nodes.name(lost)), "{printed}");
     }
     assert!(printed.matches("WARNING").count() >= 3, "{printed}");
-    assert!(printed.contains("every partition is on a node that stays"), "{printed}");
+    assert!(printed.contains("every partition has a replica on a surviving node"), "{printed}");
     // The dry run changed nothing, so the node still has no quorum.
     nodes.start_bare(2, &[]);
     let own_view =
@@ -93,7 +95,7 @@ fn last_node_recovers_without_the_lost_ones() {
         (first, second)
     });
     for line in [first, second] {
-        assert!(line.contains("retired from the cluster"), "{line}");
+        assert!(is_retired_error(&line), "{line}");
     }
     let after = nodes
         .wait_for("the same cluster", |status| all_healthy(status, 1) && has_voters(status, 1));
@@ -143,6 +145,6 @@ fn kept_nodes_follow_the_recovered_node() {
     }
     for at in lost {
         let line = nodes.expect_refusal_on_port(&nodes.data(*at), &nodes.ports[*at]);
-        assert!(line.contains("retired from the cluster"), "{line}");
+        assert!(is_retired_error(&line), "{line}");
     }
 }

@@ -94,7 +94,7 @@ fn start_position_in_the_future_is_rejected() {
 #[test]
 fn topic_settings_that_cannot_take_effect_are_reported() {
     let (node, _folder) = start(&[]);
-    let above = (422, "min_in_sync: 3 is above replication");
+    let above = (422, "min_in_sync (3) is above replication");
     assert_rejected(&node, "PUT", "/topics/t", json!({"replication": 1, "min_in_sync": 3}), above);
     let response = ok(&node, "PUT", "/topics/t", json!({"min_in_sync": 3}));
     assert!(response["warnings"][0].to_string().contains("only 1 is in effect"), "{response}");

@@ -75,10 +75,10 @@ fn failures_print_one_line_and_exit_nonzero() {
         (&unreachable, &["publish", "-t", "t", "-p", "x", "--patience", "1s"], 1, "cannot reach"),
         (&unreachable, &["topics"], 1, "is a node running there?"),
         (&unreachable, &["status", "--output", "json"], 1, "cannot reach"),
-        (at, &["publish", "-t", "a b", "-p", "x"], 1, "is not stored: topic: a name"),
+        (at, &["publish", "-t", "a b", "-p", "x"], 1, "was not stored: topic: a name"),
         (at, &["publish", "-t", "t", "--file", "/nowhere"], 1, "the file /nowhere"),
         (at, &["subscribe", "-t", "t", "--from", "never"], 1, "a time is written as RFC 3339"),
-        (at, &["fetch", "-t", "absent"], 1, "there is no topic 'absent'"),
+        (at, &["fetch", "-t", "absent"], 1, "topic 'absent' does not exist"),
         (at, &["fetch", "-t", "a b"], 2, "a b"),
         (&unreachable, &["test", "--patience", "1s"], 1, "cannot reach"),
         (&unreachable, &["bench", "--patience", "1s"], 1, "is a node running there?"),
@@ -164,7 +164,7 @@ fn topics_status_and_diagnose_report_the_node() {
 
     let output = run(ctl(at).arg("diagnose"));
     assert!(output.status.success(), "{:?}", lines(&output));
-    assert_eq!(lines(&output).last().map(String::as_str), Some("nothing is wrong"));
+    assert_eq!(lines(&output).last().map(String::as_str), Some("no problems found"));
     let unreachable = format!("127.0.0.1:{}", free_port());
     let output = run(ctl(&unreachable).args(["diagnose", "--output", "json"]));
     assert_eq!(output.status.code(), Some(1));

@@ -49,7 +49,7 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
 
     succeeds(at, "publish -t t -p x -c 30 --id m");
     assert_eq!(succeeds(at, "tail t --from earliest --max 30"), ["x"; 30]);
-    fails(at, "tail absent", "no topic");
+    fails(at, "tail absent", "topic 'absent' does not exist");
     assert_eq!(get(at, "/subscriptions").json()["count"], 0);
 
     succeeds(at, "topics purge t");
@@ -65,7 +65,7 @@ fn subscriptions_are_described_changed_and_deleted() {
     request(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"],"filter":{"key":"k"}}"#);
     assert_eq!(json_output(at, "subscriptions describe s")["filter"], json!({"key": "k"}));
     succeeds(at, "subscriptions delete s");
-    fails(at, "subscriptions describe s", "no subscription");
+    fails(at, "subscriptions describe s", "subscription 's' does not exist");
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn report_matches_what_the_node_stored() {
     let output = run(ctl(&node.address).args(["bench", "--rate", "50", "--duration", "200ms"]));
     let printed = lines(&output);
     assert!(
-        output.status.success() && printed[0].starts_with("50 messages/s asked"),
+        output.status.success() && printed[0].starts_with("50 messages/s requested"),
         "{printed:?}"
     );
     assert!(printed[1].contains("p50") && printed[1].contains("p99.9"), "{printed:?}");

@@ -28,7 +28,7 @@ fn healthy_node_passes() {
     assert_eq!(printed.len(), 6, "{printed:?}");
     let steps = printed[..5].iter().all(|line| line.starts_with("ok ") && line.contains(" s "));
     assert!(steps && printed[0].contains(" 1000 messages"), "{printed:?}");
-    assert_eq!(printed[5], "nothing was lost, doubled or altered");
+    assert_eq!(printed[5], "no messages were lost, duplicated or altered");
 
     let output = run(ctl(&node.address).args(["test", "-c", "3", "--output", "json"]));
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
@@ -103,13 +103,13 @@ fn each_fault_is_reported_in_one_line() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let cases: [(Fault, &str, &str); 7] = [
-        (drop_publish(1_000_000), "lost: acknowledged, and not there when read back", "-7 "),
-        (drop_publish(3), "lost: acknowledged, and not there when read back", "-7 "),
-        (skip_deduplication(), "doubled, though its id was known", "-10 "),
+        (drop_publish(1_000_000), "lost: acknowledged but missing from the log", "-7 "),
+        (drop_publish(3), "lost: acknowledged but missing from the log", "-7 "),
+        (skip_deduplication(), "duplicated: stored again under the same id", "-10 "),
         (alter_payloads("/topics/"), "altered when read back: the payload", "-3"),
         (alter_payloads("/subscriptions/"), "altered when delivered: the payload", "-3"),
         (withhold_delivery(), "lost: not delivered", "-5 "),
-        (drop_acks(), "doubled: delivered again after its acknowledgement", "-"),
+        (drop_acks(), "duplicated: redelivered after its acknowledgement", "-"),
     ];
     for (fault, expected, number) in cases {
         let address = node.address.clone();
@@ -118,6 +118,9 @@ fn each_fault_is_reported_in_one_line() {
         assert_eq!(output.status.code(), Some(1), "{expected}: {actual}");
         assert!(actual.contains(expected) && actual.contains(number), "{expected}: {actual}");
         assert_eq!(actual.trim_end().lines().count(), 1, "{expected}: {actual}");
-        assert!(!lines(&output).iter().any(|line| line.contains("nothing was lost")), "{expected}");
+        assert!(
+            !lines(&output).iter().any(|line| line.contains("no messages were lost")),
+            "{expected}"
+        );
     }
 }

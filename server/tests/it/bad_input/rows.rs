@@ -20,31 +20,33 @@ pub(super) struct Row {
 
 /// The body size limit of the node under test.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
+/// The `detail` for priority 10.
+pub(super) const PRIORITY_TOO_HIGH: &str = "priority: must be between 0 and 9, got 10";
 const METHODS: [&str; 7] = ["GET", "PUT", "POST", "PATCH", "DELETE", "OPTIONS", "BREW"];
 
 /// Invalid topic and subscription names, percent-encoded.
 const NAMES: [(&str, u16, &str); 9] = [
     ("%FF", 400, "not UTF-8"),
     ("%C3%28", 400, "not UTF-8"),
-    ("%00", 422, "a name consists of"),
-    ("a%2Fb", 422, "a name consists of"),
-    ("a%0D%0Ab", 422, "a name consists of"),
-    ("%F0%9F%A6%80", 422, "a name consists of"),
-    ("..%2F..%2Fetc%2Fpasswd", 422, "a name consists of"),
+    ("%00", 422, "a name may contain only"),
+    ("a%2Fb", 422, "a name may contain only"),
+    ("a%0D%0Ab", 422, "a name may contain only"),
+    ("%F0%9F%A6%80", 422, "a name may contain only"),
+    ("..%2F..%2Fetc%2Fpasswd", 422, "a name may contain only"),
     ("a..b", 422, "no empty level"),
     (".a", 422, "no empty level"),
 ];
 
 /// Bodies that every endpoint that takes a JSON object must reject.
 const BODIES: [(&[u8], &str); 12] = [
-    (b"{", "not JSON"),
+    (b"{", "invalid JSON"),
     (b"\"t\"", "expected form"),
-    (b"[]", "must be a JSON object"),
+    (b"[]", "expected a JSON object, but the body is a JSON array"),
     (b"7", "expected form"),
     (b"null", "expected form"),
-    (b"\0", "not JSON"),
-    (b"\x1f\x8b\x08\0", "not JSON"),
-    (b"{\"\xff\":1}", "not JSON"),
+    (b"\0", "invalid JSON"),
+    (b"\x1f\x8b\x08\0", "invalid JSON"),
+    (b"{\"\xff\":1}", "invalid JSON"),
     (b"\xff\xfe{\0}\0", "UTF-16"),
     (b"{\"caf\xe9\":1}", "not UTF-8"),
     (b"\xef\xbb\xbf{\"colour\":\"red\"}", "field 'colour'"),
@@ -63,16 +65,16 @@ const PUBLISH: [(&str, u16, &str); 43] = [
     (r#"{"topic":7,"payload":"x"}"#, 400, "topic"),
     (r#"{"topic":null,"payload":"x"}"#, 400, "topic"),
     (r#"{"topic":"t","topic":"u","payload":"x"}"#, 400, "topic"),
-    (r#"{"topic":"","payload":"x"}"#, 422, "topic: a name has 1 to 249"),
-    (r#"{"topic":"a b","payload":"x"}"#, 422, "topic: a name consists of"),
-    (r#"{"topic":"a/b","payload":"x"}"#, 422, "topic: a name consists of"),
-    (r#"{"topic":"a\u0000","payload":"x"}"#, 422, "topic: a name consists of"),
-    (r#"{"topic":"ü","payload":"x"}"#, 422, "topic: a name consists of"),
-    (r#"{"topic":"..","payload":"x"}"#, 422, "topic: a name has no empty"),
-    (r#"{"topic":"_sys","payload":"x"}"#, 422, "the system's own"),
-    (r#"{"topic":"t","payload":"x"} y"#, 400, "not JSON"),
+    (r#"{"topic":"","payload":"x"}"#, 422, "topic: a name must have 1 to 249"),
+    (r#"{"topic":"a b","payload":"x"}"#, 422, "topic: a name may contain only"),
+    (r#"{"topic":"a/b","payload":"x"}"#, 422, "topic: a name may contain only"),
+    (r#"{"topic":"a\u0000","payload":"x"}"#, 422, "topic: a name may contain only"),
+    (r#"{"topic":"ü","payload":"x"}"#, 422, "topic: a name may contain only"),
+    (r#"{"topic":"..","payload":"x"}"#, 422, "topic: a name must have no empty"),
+    (r#"{"topic":"_sys","payload":"x"}"#, 422, "reserved for the system"),
+    (r#"{"topic":"t","payload":"x"} y"#, 400, "invalid JSON"),
     (r#"{"topic":"t","payload":"\ud800"}"#, 400, "payload"),
-    (r#"{"topic":"t","payload":"x","payload_base64":""}"#, 422, "both"),
+    (r#"{"topic":"t","payload":"x","payload_base64":""}"#, 422, "cannot be used together"),
     (r#"{"topic":"t","payload_base64":"!"}"#, 422, "payload_base64"),
     (r#"{"topic":"t","payload_base64":7}"#, 400, "payload_base64"),
     (r#"{"topic":"t","payload":"x","id":""}"#, 422, "id: a message id"),
@@ -84,11 +86,11 @@ const PUBLISH: [(&str, u16, &str); 43] = [
     (r#"{"topic":"t","payload":"x","ttl":"soon"}"#, 400, "ttl: "),
     (r#"{"topic":"t","payload":"x","ttl":-1}"#, 400, "ttl: "),
     (r#"{"topic":"t","payload":"x","ttl":1e300}"#, 400, "ttl: "),
-    (r#"{"topic":"t","payload":"x","ttl":0}"#, 422, "ttl: it is at least 1 ms"),
+    (r#"{"topic":"t","payload":"x","ttl":0}"#, 422, "ttl: must be at least 1 ms"),
     (r#"{"topic":"t","payload":"x","delay":"18446744073709551616s"}"#, 400, "delay: "),
     (r#"{"topic":"t","payload":"x","delay":true}"#, 400, "delay: "),
     (r#"{"topic":"t","payload":"x","ttl":"1s","delay":"2s"}"#, 422, "ttl"),
-    (r#"{"topic":"t","payload":"x","priority":10}"#, 422, "priority: 10"),
+    (r#"{"topic":"t","payload":"x","priority":10}"#, 422, PRIORITY_TOO_HIGH),
     (r#"{"topic":"t","payload":"x","priority":-1}"#, 400, "priority: "),
     (r#"{"topic":"t","payload":"x","expected_offset":18446744073709551616}"#, 400, "expected_off"),
     (r#"{"topic":"t","payload":"x","expected_offset":18446744073709551615}"#, 422, "expected_off"),
@@ -108,18 +110,18 @@ const SUBSCRIBE: [(&str, u16, &str); 27] = [
     ("{}", 400, "missing field `topics`"),
     (r#"{"topics":"t"}"#, 400, "topics: "),
     (r#"{"topics":[7]}"#, 400, "topics[0]: "),
-    (r#"{"topics":[]}"#, 422, "topics: a subscription names 1 to"),
+    (r#"{"topics":[]}"#, 422, "topics: a subscription needs 1 to"),
     (r#"{"topics":["a b"]}"#, 422, "topics: 'a b'"),
     (r#"{"topics":["a.>.b"]}"#, 422, "topics: 'a.>.b'"),
-    (r#"{"topics":["_sys"]}"#, 422, "the system's own"),
-    (r#"{"topics":["t"],"id":"a b"}"#, 422, "id: a name consists"),
+    (r#"{"topics":["_sys"]}"#, 422, "reserved for the system"),
+    (r#"{"topics":["t"],"id":"a b"}"#, 422, "id: a name may contain"),
     (r#"{"topics":["t"],"id":7}"#, 400, "id: "),
     (r#"{"topics":["t"],"from":"never"}"#, 422, "from: "),
     (r#"{"topics":["t"],"from":-1}"#, 422, "from: "),
     (r#"{"topics":["t"],"from":{}}"#, 422, "from: "),
     (r#"{"topics":["t"],"from":18446744073709551615}"#, 422, "from: "),
     (r#"{"topics":["t"],"group":"g"}"#, 400, "field 'group'"),
-    (r#"{"topics":["t"],"ack_wait":"0"}"#, 422, "ack_wait: it is from"),
+    (r#"{"topics":["t"],"ack_wait":"0"}"#, 422, "ack_wait: must be from"),
     (r#"{"topics":["t"],"ack_wait":"soon"}"#, 400, "ack_wait: "),
     (r#"{"topics":["t"],"ack_wait":"99999d"}"#, 400, "ack_wait: "),
     (r#"{"topics":["t"],"max_deliver":0}"#, 422, "max_deliver: "),
@@ -168,7 +170,14 @@ const PULL: &str = "/subscriptions/{id}/messages";
 
 const FIELDS: [FieldCase; 43] = [
     ("GET", MESSAGES, "?offset=x", "", 400, "offset: 'x'"),
-    ("GET", MESSAGES, "?offset=0&offset=1", "", 400, "offset: the parameter is there twice"),
+    (
+        "GET",
+        MESSAGES,
+        "?offset=0&offset=1",
+        "",
+        400,
+        "offset: the parameter appears more than once",
+    ),
     ("GET", MESSAGES, "?offset=-1", "", 400, "offset: '-1'"),
     ("GET", MESSAGES, "?offset=18446744073709551616", "", 400, "offset: "),
     ("GET", MESSAGES, "?offset=18446744073709551615", "", 422, "offset: "),
@@ -177,8 +186,8 @@ const FIELDS: [FieldCase; 43] = [
     ("GET", MESSAGES, "?max=0", "", 422, "max: 0"),
     ("GET", MESSAGES, "?max=1001", "", 422, "max: 1001"),
     ("GET", MESSAGES, "?wait=31s", "", 422, "wait: '31s'"),
-    ("GET", MESSAGES, "?wait=soon", "", 400, "wait: 'soon'"),
-    ("GET", MESSAGES, "?at=now", "", 400, "at: 'now'"),
+    ("GET", MESSAGES, "?wait=soon", "", 400, "wait: invalid duration 'soon'"),
+    ("GET", MESSAGES, "?at=now", "", 400, "at: invalid time 'now'"),
     ("GET", MESSAGES, "?at=2026-01-01T00:00:00Z&offset=0", "", 422, "at and offset"),
     ("GET", MESSAGES, "?id=", "", 422, "id: "),
     ("GET", MESSAGES, "?id=x&offset=0", "", 422, "offset: "),
@@ -186,7 +195,7 @@ const FIELDS: [FieldCase; 43] = [
     ("DELETE", MESSAGES, "?before=1", "", 422, "before: "),
     ("DELETE", MESSAGES, "?partition=0&before=x", "", 400, "before: "),
     ("DELETE", MESSAGES, "?partition=0&before=18446744073709551615", "", 422, "before: "),
-    ("DELETE", MESSAGES, "", r#"{"partition":0,"before":2}"#, 400, "the body is not read here"),
+    ("DELETE", MESSAGES, "", r#"{"partition":0,"before":2}"#, 400, "this endpoint takes no body"),
     ("DELETE", MESSAGES, "?partition=4294967295", "", 404, "no partition 4294967295"),
     ("DELETE", MESSAGES, "?partition=9", "", 404, "no partition 9"),
     ("GET", PULL, "?max=x", "", 400, "max: 'x'"),
@@ -199,16 +208,23 @@ const FIELDS: [FieldCase; 43] = [
     ("POST", "/subscriptions/{id}/extend", "", r#"{"tokens":[],"by":"x"}"#, 400, "by: "),
     ("POST", "/topics/{topic}/redrive", "", r#"{"max":0}"#, 422, "max: 0"),
     ("POST", "/topics/{topic}/redrive", "", r#"{"max":-1}"#, 400, "max: "),
-    ("POST", "/topics/{topic}/redrive", "", "{}", 422, "no dead letter"),
+    ("POST", "/topics/{topic}/redrive", "", "{}", 422, "not a dead letter"),
     ("GET", "/subscriptions/{id}/ws", "", "", 426, "WebSocket"),
     ("POST", "/store/tiers", "", r#"{"topic":"t","tier":"moon"}"#, 422, "tier: "),
-    ("POST", "/store/tiers", "", r#"{"topic":"none","tier":"disk"}"#, 404, "there is no topic"),
+    (
+        "POST",
+        "/store/tiers",
+        "",
+        r#"{"topic":"none","tier":"disk"}"#,
+        404,
+        "topic 'none' does not exist",
+    ),
     ("POST", "/store/tiers", "", r#"{"topic":"t","tier":"cloud"}"#, 409, "no object store"),
     ("POST", "/store/archives/check", "", r#"{"topic":"t","cluster_id":"x"}"#, 422, "'x'"),
     ("POST", "/store/archives/restore", "", r#"{"topic":"t","cluster_id":"7"}"#, 409, "no object"),
-    ("GET", "/metrics", "?format=xml", "", 422, "format: 'xml'"),
-    ("GET", "/dht", "?detailed=very", "", 422, "detailed: 'very'"),
-    ("POST", "/cluster/leave", "?at_once=2", "", 422, "at_once: '2'"),
+    ("GET", "/metrics", "?format=xml", "", 422, "format: must be json or text, got 'xml'"),
+    ("GET", "/dht", "?detailed=very", "", 422, "detailed: must be true or false, got 'very'"),
+    ("POST", "/cluster/leave", "?at_once=2", "", 422, "at_once: must be true or false, got '2'"),
     ("POST", "/cluster/leave", "", "", 409, "the last node"),
 ];
 
@@ -247,7 +263,8 @@ impl Rows {
                 _ if template.contains("{id}") => r#"{"tokens":["1-0-1"]}"#,
                 _ => "{}",
             };
-            let expected = (404, "there is no");
+            let is_node = template.starts_with("/cluster/nodes/");
+            let expected = (404, if is_node { "there is no node" } else { "does not exist" });
             self.add(operation, fill_template(template, "none", "none"), body.as_bytes(), expected);
         }
     }
@@ -256,7 +273,7 @@ impl Rows {
     fn add_body_cases(&mut self, operation: (&str, &str)) {
         let path = fill_template(operation.1, "t", "s");
         let large = vec![b' '; BODY_BYTES_MAX + 1];
-        self.add(operation, path.clone(), &large, (413, "at most 1048576 bytes"));
+        self.add(operation, path.clone(), &large, (413, "limit of 1048576 bytes"));
         if OTHER_BODIES.contains(&operation.1) {
             return;
         }
@@ -284,7 +301,7 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
             }
         }
         for method in METHODS.into_iter().filter(|method| !operations.contains_key(*method)) {
-            let detail = format!("does not take {method}");
+            let detail = format!("does not support {method}");
             rows.add((method, template), fill_template(template, "t", "s"), b"", (405, &detail));
         }
     }
@@ -308,8 +325,10 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
         rows.add((method, template), path, body.as_bytes(), (status, detail));
     }
     let deep = [br#"{"topic":"t","payload":"#.as_slice(), &[b'['; 100_000]].concat();
-    rows.add(("POST", "/publish"), "/publish".to_owned(), &deep, (400, "not JSON"));
-    for (body, detail) in [("", "the body is empty"), ("[{]", "not JSON"), ("[1", "not JSON")] {
+    rows.add(("POST", "/publish"), "/publish".to_owned(), &deep, (400, "invalid JSON"));
+    for (body, detail) in
+        [("", "the body is empty"), ("[{]", "invalid JSON"), ("[1", "invalid JSON")]
+    {
         let operation = ("POST", "/publish/batch");
         rows.add(operation, operation.1.to_owned(), body.as_bytes(), (400, detail));
     }
