@@ -4,9 +4,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::trace::*;
 use sprawl_core::broker::Shard;
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::gossip::Gossip;
@@ -14,6 +11,10 @@ use sprawl_core::ids::NodeId;
 use sprawl_core::state_machine::Machine;
 use sprawl_core::testing::raft_model::RaftEvent;
 use sprawl_core::time::Now;
+
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::trace::*;
 
 /// Observes a state machine before and after each step.
 pub trait Trace<M: Machine>: Send + Sync + 'static {

@@ -2,12 +2,13 @@
 //!
 //! The shards share a process, so messages travel over channels without serialization.
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::transport::*;
 use sprawl_core::broker::event::Message;
 use sprawl_core::ids::ShardId;
 use tokio::sync::mpsc;
+
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::transport::*;
 
 /// Delivers messages between shards: at most once, and in order for each pair of shards.
 pub trait Transport: Clone + Send + Sync + 'static {

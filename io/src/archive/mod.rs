@@ -14,6 +14,7 @@ mod metadata_backup;
 mod metered;
 pub mod objects;
 mod probe_cache;
+mod read;
 mod read_failures;
 #[cfg(not(madsim))]
 pub mod s3;
@@ -34,8 +35,7 @@ use sprawl_core::broker::log::{Record, Segment};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::error::ReadFailure;
-use sprawl_core::ids::{ClusterId, EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::time::WallTime;
+use sprawl_core::ids::{ClusterId, EntryIndex, Epoch, PartitionId};
 use sprawl_core::wire;
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{Mutex, Semaphore};
@@ -53,7 +53,7 @@ use metered::MeteredStore;
 pub use metered::RequestCounts;
 use objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
 use read_failures::ReadFailures;
-use segment::{EncodedSegment, FOOTER_BYTES, SegmentBuilder, SegmentIndex, unpack};
+use segment::{EncodedSegment, SegmentBuilder};
 use store_marker::StoreMarkerCache;
 use verify::NodeMarkerCache;
 
@@ -430,162 +430,6 @@ impl ArchiveClient {
             }
         }
         Ok(())
-    }
-
-    /// Reads messages from offset `from` on. Returns at least one if there is one.
-    pub(crate) async fn read_messages(
-        &self,
-        location: &SegmentLocation,
-        from: Offset,
-        (count_max, bytes_max): (usize, usize),
-    ) -> Result<Vec<Record>, String> {
-        let name = location.name();
-        let index = self.index(&name, location).await?;
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        for number in index.block_of(from)..index.rows.len() {
-            let block = self.block(&name, location, (&index, number), bytes_max).await?;
-            for record in block.iter().filter(|one| one.header().is_message) {
-                if record.header().offset < from {
-                    continue;
-                }
-                bytes += record.len();
-                if found.len() >= count_max || bytes > bytes_max && !found.is_empty() {
-                    return Ok(found);
-                }
-                found.push(record.clone());
-            }
-        }
-        Ok(found)
-    }
-
-    /// Returns the offset at the first entry with a timestamp at or after `at`.
-    pub(crate) async fn seek_time(
-        &self,
-        location: &SegmentLocation,
-        at: WallTime,
-    ) -> Result<Option<Offset>, String> {
-        let name = location.name();
-        let index = self.index(&name, location).await?;
-        let number = index.rows.partition_point(|row| row.to < at);
-        if number == index.rows.len() {
-            // Compaction removed the entries from that time; the next message follows the segment.
-            return Ok(Some(location.segment.end).filter(|_| location.segment.to >= at));
-        }
-        let block = self.block(&name, location, (&index, number), 0).await?;
-        Ok(block.iter().find(|one| one.header().time >= at).map(|one| one.header().offset))
-    }
-
-    async fn index(
-        &self,
-        name: &Arc<str>,
-        location: &SegmentLocation,
-    ) -> Result<Arc<SegmentIndex>, String> {
-        if let Some(index) = self.cache.index(name) {
-            return Ok(index);
-        }
-        let index = self.read_index(name, location).await;
-        self.read_failures.record(name, &index, Instant::now());
-        let index = Arc::new(index?);
-        self.cache.insert_index(name, &index);
-        Ok(index)
-    }
-
-    async fn read_index(
-        &self,
-        name: &Arc<str>,
-        location: &SegmentLocation,
-    ) -> Result<SegmentIndex, ArchiveReadError> {
-        let (partition, end) = (location.home.partition, location.segment.object_bytes);
-        let mut at = end.saturating_sub(TAIL_BYTES);
-        let mut tail = self.read_range(name, at..end).await?;
-        let corrupt =
-            |error| ArchiveReadError::Damaged(format!("failed to read the object {name}: {error}"));
-        let start = SegmentIndex::position(partition, &tail).map_err(corrupt)?;
-        if start < at {
-            at = start;
-            tail = self.read_range(name, at..end).await?;
-        }
-        let skipped = usize::try_from(start - at).unwrap_or(usize::MAX);
-        let tail = tail.get(skipped..).filter(|tail| tail.len() >= FOOTER_BYTES);
-        let tail = tail
-            .ok_or_else(|| ArchiveReadError::Damaged(format!("the object {name} is truncated")))?;
-        SegmentIndex::open(partition, tail).map_err(corrupt)
-    }
-
-    /// Reads a byte range of an object. A short read is an error.
-    async fn read_range(
-        &self,
-        name: &str,
-        part: std::ops::Range<u64>,
-    ) -> Result<Bytes, ArchiveReadError> {
-        let (wanted, until) = (part.end - part.start, part.end);
-        let describe = |error| format!("failed to read the object {name}: {error}");
-        let (bytes, end) = match self.timed(self.objects.get(name, part)).await {
-            Ok(read) => read,
-            Err(error @ ObjectError::Absent) => {
-                return Err(ArchiveReadError::Damaged(describe(error)));
-            }
-            Err(error @ ObjectError::Failed(_)) => {
-                return Err(ArchiveReadError::Away(describe(error)));
-            }
-        };
-        match bytes.len() as u64 == wanted {
-            true => Ok(bytes),
-            false if end < until => {
-                Err(ArchiveReadError::Damaged(format!("the object {name} is truncated")))
-            }
-            false => {
-                Err(ArchiveReadError::Away(format!("incomplete response for the object {name}")))
-            }
-        }
-    }
-
-    /// Returns a block from the cache, or reads and caches it with read-ahead.
-    async fn block(
-        &self,
-        name: &Arc<str>,
-        location: &SegmentLocation,
-        (index, number): (&SegmentIndex, usize),
-        bytes_max: usize,
-    ) -> Result<Arc<[Record]>, String> {
-        if let Some(block) = self.cache.block(name, number) {
-            return Ok(block);
-        }
-        let blocks = self.read_blocks(name, location, (index, number), bytes_max).await;
-        self.read_failures.record(name, &blocks, Instant::now());
-        let blocks = blocks?;
-        let blocks: Vec<Arc<[Record]>> = blocks.into_iter().map(Arc::from).collect();
-        (number..).zip(&blocks).for_each(|(at, block)| self.cache.insert_block(name, at, block));
-        Ok(blocks[0].clone())
-    }
-
-    /// Reads a block and the blocks after it, until they hold `bytes_max` bytes of entries.
-    async fn read_blocks(
-        &self,
-        name: &Arc<str>,
-        location: &SegmentLocation,
-        (index, number): (&SegmentIndex, usize),
-        bytes_max: usize,
-    ) -> Result<Vec<Vec<Record>>, ArchiveReadError> {
-        let (rows, mut raw, mut bytes) = (&index.rows[number..], 0, 0);
-        let wanted = rows.iter().take_while(|row| {
-            let is_first = raw == 0;
-            let is_wanted = raw < bytes_max && bytes < READ_AHEAD_BYTES;
-            (raw, bytes) = (raw + row.raw as usize, bytes + u64::from(row.bytes));
-            is_first || is_wanted
-        });
-        let rows = &rows[..wanted.count()];
-        let (begin, last) = (rows[0].at, &rows[rows.len() - 1]);
-        let all = self.read_range(name, begin..last.at + u64::from(last.bytes)).await?;
-        let is_compacted = location.segment.compaction > 0;
-        let unpacked = rows.iter().map(|row| {
-            let block = &all[(row.at - begin) as usize..][..row.bytes as usize];
-            let records = unpack(location.home.partition, (row, is_compacted), block);
-            records.map_err(|error| {
-                ArchiveReadError::Damaged(format!("failed to read the object {name}: {error}"))
-            })
-        });
-        unpacked.collect()
     }
 }
 

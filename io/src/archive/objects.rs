@@ -5,10 +5,11 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::archive::objects::*;
-use bytes::Bytes;
 
 /// Maximum number of names that `ObjectStore::list` returns per call.
 pub const LISTED_MAX: usize = 1_000;

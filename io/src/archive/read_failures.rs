@@ -59,12 +59,12 @@ mod tests {
         let (failures, [one, other]) = (ReadFailures::default(), ["a", "b"].map(Arc::from));
         let now = Instant::now();
         let gone = |reason: &str| Err::<(), _>(ArchiveReadError::Damaged(reason.to_owned()));
-        failures.record(&one, &gone("it is gone"), now);
-        failures.record(&other, &gone("it is cut off"), now);
-        failures.record(&other, &Err::<(), _>(ArchiveReadError::Away("no answer".to_owned())), now);
-        assert_eq!(failures.all(now), ["it is gone", "it is cut off"]);
+        failures.record(&one, &gone("missing"), now);
+        failures.record(&other, &gone("truncated"), now);
+        failures.record(&other, &Err::<(), _>(ArchiveReadError::Away("timed out".to_owned())), now);
+        assert_eq!(failures.all(now), ["missing", "truncated"]);
         failures.record(&one, &Ok(()), now);
-        assert_eq!(failures.all(now), ["it is cut off"]);
+        assert_eq!(failures.all(now), ["truncated"]);
         assert!(failures.all(now + FAILURE_TTL).is_empty());
     }
 }

@@ -117,7 +117,9 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
             self.runner.update_deadline();
             let input = tokio::select! {
                 biased;
-                reason = self.inbox.stopped.wait_for(Option::is_some) => return self.on_stop(reason),
+                reason = self.inbox.stopped.wait_for(Option::is_some) => {
+                    return self.on_stop(reason);
+                }
                 Some(decision) = self.raft.decisions.recv() => Some(match decision {
                     Decision::Change { index, change, view } => {
                         ControlInput::Decided { index, change, view }
@@ -127,12 +129,14 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                 status = self.raft.status.changed() => Some(ControlInput::Raft(status)),
                 Some(incoming) = self.inbox.peers.recv() => self.on_peer_message(&incoming),
                 verdicts = self.inbox.verdicts.changed() => Some(ControlInput::Judged(verdicts)),
-                Some(visitor) = self.raft.join_requests.recv() => Some(self.on_join_request(visitor)),
+                Some(request) = self.raft.join_requests.recv() => {
+                    Some(self.on_join_request(request))
+                }
                 Some((from, report)) = self.inbox.reports.recv() => {
                     Some(ControlInput::Reported { from, report })
                 }
                 space = self.writer.space.changed() => Some(ControlInput::DiskSpace(space)),
-                asked = self.inbox.requests.recv() => match asked {
+                call = self.inbox.requests.recv() => match call {
                     Some(Call { request, reply: answer }) => {
                         let id = self.responders.insert(answer);
                         Some(ControlInput::Requested { id, request })
@@ -169,7 +173,11 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                 }
                 ControlEffect::Reconfigure(change) => self.raft.reconfigure(change),
                 ControlEffect::Joined(joined) => {
-                    tracing::info!(node = joined.node.0, cluster = %joined.cluster, "registered with the cluster");
+                    tracing::info!(
+                        node = joined.node.0,
+                        cluster = %joined.cluster,
+                        "registered with the cluster"
+                    );
                     self.outputs.registered.set(true);
                 }
                 ControlEffect::Tell(clock) => self.broadcast_to_shards(&ControlUpdate::Time(clock)),

@@ -112,7 +112,11 @@ impl InboundLoop {
             Ok(messages) => messages,
             Err(error) => {
                 self.traffic.not_understood.increment();
-                return tracing::debug!(%error, node = %from.disk, "failed to decode replication messages");
+                return tracing::debug!(
+                    %error,
+                    node = %from.disk,
+                    "failed to decode replication messages"
+                );
             }
         };
         let mut parts: BTreeMap<ShardId, Vec<(PartitionId, ReplicaMessage)>> = BTreeMap::new();

@@ -6,11 +6,6 @@ pub(crate) mod gossip;
 pub(crate) mod inbound;
 pub(crate) mod shard;
 
-pub(crate) use control::ControlLoop;
-pub(crate) use gossip::GossipLoop;
-pub(crate) use inbound::InboundLoop;
-pub(crate) use shard::ShardLoop;
-
 use std::collections::BTreeMap;
 
 use sprawl_core::ids::RequestId;
@@ -21,6 +16,10 @@ use tokio::sync::oneshot;
 use crate::clock::Clock;
 use crate::sync::deadline::Deadline;
 use crate::trace::Trace;
+pub(crate) use control::ControlLoop;
+pub(crate) use gossip::GossipLoop;
+pub(crate) use inbound::InboundLoop;
+pub(crate) use shard::ShardLoop;
 
 /// Maximum number of inputs handled before their effects are performed as one batch.
 const INPUTS_MAX: usize = 1_024;

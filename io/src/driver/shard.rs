@@ -163,11 +163,15 @@ where
             let (mut requests, mut peers) = (Vec::new(), Vec::new());
             tokio::select! {
                 biased;
-                reason = self.inbox.stopped.wait_for(Option::is_some) => return self.on_stop(reason),
-                Some(told) = self.inbox.control.recv() => self.handle(match told {
+                reason = self.inbox.stopped.wait_for(Option::is_some) => {
+                    return self.on_stop(reason);
+                }
+                Some(update) = self.inbox.control.recv() => self.handle(match update {
                     ControlUpdate::View(view) => ShardInput::Viewed(view),
                     ControlUpdate::Time(clock) => ShardInput::Timed(clock),
-                    ControlUpdate::LogEndsRequest { by, ask } => ShardInput::LogEndsAsked { by, ask },
+                    ControlUpdate::LogEndsRequest { by, ask } => {
+                        ShardInput::LogEndsAsked { by, ask }
+                    }
                 }),
                 _ = self.inbox.completions.recv_many(&mut completions, INPUTS_MAX) => {}
                 Some((from, message)) = self.inbox.local_messages.recv() => {
@@ -421,7 +425,11 @@ where
                 None => Err(NO_OBJECT_STORE.to_owned()),
             };
             if let Err(error) = &result {
-                tracing::warn!(%error, partition = %place.1, "object store operation failed; will retry");
+                tracing::warn!(
+                    %error,
+                    partition = %place.1,
+                    "object store operation failed; will retry"
+                );
             }
             // The shard stops only when the node does.
             let _ = completions.send(Completion::Archived(place.1, number, result));

@@ -214,14 +214,22 @@ async fn serve_connection<S: Sockets>(
         biased;
         _ = close_signal.wait_for(|close| *close) => CloseReason::Replaced,
         ended = read_requests(hub, &caller, frames, &outbox) => ended,
-        ended = framed::write(&outbox, &mut halves.1, settings, &hub.counters, should_send) => ended,
+        ended = framed::write(&outbox, &mut halves.1, settings, &hub.counters, should_send) => {
+            ended
+        }
     };
     drop(guard);
     hub.connections.unregister(&caller, serial);
     hub.counters.answers_dropped.add(outbox.close().len());
     ended.count(&hub.counters);
     let class = caller.class;
-    tracing::debug!(%from, node = %caller.peer.disk, ?class, ?ended, "inbound peer connection closed");
+    tracing::debug!(
+        %from,
+        node = %caller.peer.disk,
+        ?class,
+        ?ended,
+        "inbound peer connection closed"
+    );
 }
 
 /// Counts a failed handshake, and logs it once per address and reason.

@@ -174,7 +174,12 @@ async fn reconnect_loop<S: Sockets>(hub: &Hub<S>, link: &Link) {
                 let ended = run_connection(hub, link, halves, &peer, &mut identity).await;
                 link.calls.on_disconnect();
                 ended.count(&hub.counters);
-                tracing::debug!(to = %link.address, class = ?link.class, ?ended, "outbound peer connection closed");
+                tracing::debug!(
+                    to = %link.address,
+                    class = ?link.class,
+                    ?ended,
+                    "outbound peer connection closed"
+                );
                 match ended {
                     CloseReason::Idle | CloseReason::IdentityChanged => continue,
                     CloseReason::Closed
@@ -272,7 +277,9 @@ async fn run_connection<S: Sockets>(
         biased;
         _ = identity.changed() => CloseReason::IdentityChanged,
         ended = link.read_responses(frames) => ended,
-        ended = framed::write(&link.outbox, &mut writer, settings, &hub.counters, should_send) => ended,
+        ended = framed::write(&link.outbox, &mut writer, settings, &hub.counters, should_send) => {
+            ended
+        }
         () = link.wait_until_idle(hub.timeouts.idle_max) => CloseReason::Idle,
     }
 }
@@ -292,7 +299,12 @@ impl FailureLog {
     fn failed(&mut self, link: &Link, why: &NotDelivered) {
         let why = why.to_string();
         if self.0.as_ref() != Some(&why) {
-            tracing::warn!(to = %link.address, class = ?link.class, why, "failed to connect to peer");
+            tracing::warn!(
+                to = %link.address,
+                class = ?link.class,
+                why,
+                "failed to connect to peer"
+            );
             self.0 = Some(why);
         }
     }

@@ -132,7 +132,9 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
         tokio::select! {
             biased;
             () = outbox.wait_for_frame() => outbox.take(WRITE_BYTES_MAX, &mut batch),
-            () = &mut keepalive => batch.push(QueuedFrame { frame: Frame::alive(), required_disk: None }),
+            () = &mut keepalive => {
+                batch.push(QueuedFrame { frame: Frame::alive(), required_disk: None });
+            }
         }
         batch.retain(&mut should_send);
         if let Err(error) =

@@ -108,7 +108,9 @@ impl<N: Network> Joiner<'_, N> {
             tokio::select! {
                 biased;
                 resolved = &mut resolving => return resolved,
-                Some(incoming) = self.join_lane.recv() => respond_without_cluster(&answer, incoming),
+                Some(incoming) = self.join_lane.recv() => {
+                    respond_without_cluster(&answer, incoming);
+                }
             }
         }
     }
@@ -143,7 +145,9 @@ impl<N: Network> Joiner<'_, N> {
                     Some((_, None)) => {}
                     None => break,
                 },
-                Some(incoming) = self.join_lane.recv() => respond_without_cluster(&answer, incoming),
+                Some(incoming) = self.join_lane.recv() => {
+                    respond_without_cluster(&answer, incoming);
+                }
             }
         }
         let seeds = answers.iter().map(|(seed, _)| seed).chain(&resolved.required);
@@ -158,7 +162,9 @@ impl<N: Network> Joiner<'_, N> {
             tokio::select! {
                 biased;
                 () = tokio::time::sleep_until(end) => return,
-                Some(incoming) = self.join_lane.recv() => respond_without_cluster(&answer, incoming),
+                Some(incoming) = self.join_lane.recv() => {
+                    respond_without_cluster(&answer, incoming);
+                }
             }
         }
     }
@@ -169,8 +175,10 @@ impl<N: Network> Joiner<'_, N> {
         loop {
             tokio::select! {
                 biased;
-                told = &mut calls => return told,
-                Some(incoming) = self.join_lane.recv() => respond_without_cluster(&answer, incoming),
+                responses = &mut calls => return responses,
+                Some(incoming) = self.join_lane.recv() => {
+                    respond_without_cluster(&answer, incoming);
+                }
             }
         }
     }

@@ -208,10 +208,17 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
                 _ = self.stopped.wait_for(Option::is_some) => break,
                 () = ticks.wait_for_expiry() => {}
                 Some(incoming) = self.lanes.requests.recv() => {
-                    rpc_server.on_request(incoming).into_iter().for_each(|leader| ticks.on_leader_message(leader));
+                    rpc_server
+                        .on_request(incoming)
+                        .into_iter()
+                        .for_each(|leader| ticks.on_leader_message(leader));
                 }
-                Some(incoming) = self.lanes.snapshot_chunks.recv() => rpc_server.on_snapshot_message(incoming),
-                Some(incoming) = self.lanes.join_lane.recv() => self.on_join_request(incoming, membership),
+                Some(incoming) = self.lanes.snapshot_chunks.recv() => {
+                    rpc_server.on_snapshot_message(incoming);
+                }
+                Some(incoming) = self.lanes.join_lane.recv() => {
+                    self.on_join_request(incoming, membership);
+                }
                 Some(proposal) = self.proposals.next(), if leader.is_some() => {
                     if let Some(leader) = leader {
                         self.proposals.submit(proposal, leader, &raft, &self.lanes.network);

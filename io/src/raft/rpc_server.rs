@@ -46,7 +46,7 @@ impl RpcServer {
             if let RaftRequest::Append(request) = &rpc { Some(request.vote) } else { None };
         let (raft, events) = (self.raft.clone(), self.events.clone());
         tokio::spawn(async move {
-            let told = match rpc {
+            let response = match rpc {
                 RaftRequest::Append(request) => {
                     let last = request.entries.last().map(|entry| entry.log_id);
                     let (leader, last) = (request.vote, last.or(request.prev_log_id));
@@ -76,7 +76,7 @@ impl RpcServer {
                     encode_response::<(), _>(Err("snapshot chunks must use the snapshot lane"))
                 }
             };
-            answer.answer(told);
+            answer.answer(response);
         });
         leader_vote
     }

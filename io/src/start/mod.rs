@@ -6,6 +6,7 @@ mod membership;
 // Excluded from unit tests, which start no node.
 #[cfg(not(any(madsim, test)))]
 mod real;
+mod supervisor;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -32,16 +33,15 @@ use crate::driver::inbound::InboundLanes;
 use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
 use crate::load::{Gauge, Gauges};
-use crate::membership::Membership;
 use crate::partition_stats::StatsCollector;
-use crate::peer::{Counters, Inbound, Incoming, Lane, Network, Peers, Refusal, Sockets};
+use crate::peer::{Counters, Inbound, Incoming, Lane, Network, Peers, Sockets};
 use crate::raft::{BadMetadata, EventReporter, RaftHandle, RaftLanes, RaftMember, StoredState};
 use crate::spawn::{spawn, spawn_task};
 use crate::storage::{Disk, OpenError, ReadError, Storage};
 use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::trace::NodeObserver;
 use crate::transport::LocalTransport;
-use crate::writer::{Job, Writer, WriterHandle};
+use crate::writer::{Writer, WriterHandle};
 use crate::{contacts, peer};
 use channels::ShardChannels;
 pub use cluster::Cluster;
@@ -49,6 +49,7 @@ use cluster::spawn_discovery;
 use membership::GossipHandle;
 #[cfg(not(any(madsim, test)))]
 pub use real::start_here;
+use supervisor::{Supervisor, SupervisorEvents};
 
 /// Approximate number of log bytes that recovery reads at a time.
 const RECOVERY_READ_BYTES: usize = 4 << 20;
@@ -323,8 +324,10 @@ async fn recover<S: Storage>(
         }
         let replica = recovery.finish();
         if let Some(unreadable) = replica.damaged() {
-            tracing::error!(%unreadable, "stored data is corrupt; the partition will not be \
-                 served");
+            tracing::error!(
+                %unreadable,
+                "stored data is corrupt; the partition will not be served"
+            );
         }
         let accepted = storage.accepted(partition).await?.unwrap_or_default();
         replicas.entry(shard_of(partition, shards)).or_default().push((replica, accepted));
@@ -370,11 +373,11 @@ impl<S: Sockets> ClusterLinks<Peers<S>> {
         discovery: Discovery,
         fence: &WatchSender<Option<String>>,
     ) -> Self {
-        let (asks, replicas) = (inbound.lane(Lane::Data), inbound.lane(Lane::Replica));
+        let (requests, replicas) = (inbound.lane(Lane::Data), inbound.lane(Lane::Replica));
         Self {
             network: network.clone(),
             peers: inbound.lane(Lane::Control),
-            data: InboundLanes { requests: asks, replicas },
+            data: InboundLanes { requests, replicas },
             stats_requests: inbound.lane(Lane::Census),
             raft: group,
             traffic: network.counters().clone(),
@@ -418,11 +421,11 @@ where
         let ShardChannels {
             control_updates: views,
             requests: request_senders,
-            local_messages: neighbours,
+            local_messages,
             inbound: inbound_senders,
             inboxes,
         } = ShardChannels::open(options.shards, &self.stop);
-        let transport = LocalTransport::new(neighbours);
+        let transport = LocalTransport::new(local_messages);
         let shard_links =
             shard::ShardLinks { transport, network: network.clone(), traffic: traffic.clone() };
         let archive = options.archive.as_ref();
@@ -452,7 +455,7 @@ where
         let stats =
             StatsCollector::spawn(me, (stats_network, stats_requests), shards.clone(), &self.stop);
         let (control_sender, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
-        let GossipHandle { membership, verdicts, retired, is_leaving: leaves, registered } = gossip;
+        let GossipHandle { membership, verdicts, retired, is_leaving, registered } = gossip;
         let stopped = self.stop.subscribe();
         let inbox = control::Inbox { reports: reported, requests, peers, verdicts, stopped };
         let (control_view, writer) = (shared_view.clone(), self.to_writer.clone());
@@ -460,7 +463,7 @@ where
             shards: views,
             view: control_view,
             retired,
-            is_leaving: leaves,
+            is_leaving,
             registered,
             fence,
         };
@@ -535,93 +538,5 @@ fn shard_budget(budget: ShardOptions, shards: u16) -> ShardOptions {
             .max(WAITING_BYTES_MIN.min(budget.waiting_bytes)),
         older_rate: budget.older_rate.map(|rate| rate.div_ceil(parts)),
         ..budget
-    }
-}
-
-/// The events that the supervisor waits for.
-struct SupervisorEvents {
-    /// The members, whose addresses are saved for the next start.
-    membership: WatchReceiver<Arc<Membership>>,
-    shutdown_requests: mpsc::Receiver<()>,
-    /// Resolves when the database is closed.
-    database_closed: oneshot::Receiver<()>,
-    /// Resolves when the gossip loop has stopped.
-    gossip_stopped: oneshot::Receiver<()>,
-    /// Set when another node reports that this directory is a copy or is stale.
-    fenced: WatchReceiver<Option<Refusal>>,
-    /// Whether this boot has been registered.
-    registered: WatchReceiver<bool>,
-}
-
-/// Runs the shutdown sequence, and keeps the data directory locked until the node has stopped.
-struct Supervisor<D, F> {
-    directory: Arc<Directory<D>>,
-    events: SupervisorEvents,
-    writer: WriterHandle,
-    stop: WatchSender<Option<ExitReason>>,
-    ended: WatchSender<Option<ExitReason>>,
-    /// Set to a reason if this directory must never be started again.
-    fence: WatchSender<Option<String>>,
-    /// Closes the peer network.
-    close_network: F,
-}
-
-impl<D: Disk, F: FnOnce()> Supervisor<D, F> {
-    async fn run(self) {
-        let SupervisorEvents {
-            membership,
-            mut shutdown_requests,
-            database_closed: closed,
-            gossip_stopped,
-            mut fenced,
-            registered,
-        } = self.events;
-        let mut stopped = self.stop.subscribe();
-        tokio::select! {
-            biased;
-            _ = stopped.wait_for(Option::is_some) => {}
-            _ = shutdown_requests.recv() => {
-                // First sync and acknowledge everything already submitted to the writer.
-                flush(&self.writer).await;
-                self.stop.set_if(Option::is_none, Some(ExitReason::Shutdown));
-            }
-            refusal = fenced.wait_for(Option::is_some) => {
-                let why = refusal.map_or_else(String::new, |refusal| refusal.to_string());
-                self.fence.set(Some(why.clone()));
-                self.stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
-            }
-            never = contacts::save_on_change(self.directory.disk.files(), membership) => match never {},
-        }
-        // The gossip loop drops the sender when it stops.
-        let _ = gossip_stopped.await;
-        (self.close_network)();
-        drop(self.writer);
-        // The writer drops the sender after closing the database.
-        let _ = closed.await;
-        if let Some(why) = self.fence.subscribe().get() {
-            crate::data_dir::fence(self.directory.disk.files(), &why).await;
-        }
-        // After an unclean shutdown, the flag stays unclean until a registration has reported it to
-        // the cluster.
-        let is_reported = self.directory.identity.clean || registered.get();
-        if stopped.get() == Some(ExitReason::Shutdown) && is_reported {
-            self.directory.mark_clean_shutdown().await;
-        }
-        drop(self.directory);
-        // A disk failure during shutdown overrides the original reason.
-        self.ended.set(stopped.get());
-    }
-}
-
-/// Waits until everything already submitted to the writer is durable, or the disk has failed.
-async fn flush(writer: &WriterHandle) {
-    let (sender, receiver) = oneshot::channel();
-    let done = Box::new(move || {
-        // The receiver is awaited below.
-        let _ = sender.send(());
-    });
-    if writer.submit(Job::stores(Vec::new(), done)).await {
-        // An error means that the disk failed, which `ended` reports.
-        let _ = receiver.await;
     }
 }

@@ -6,15 +6,16 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::storage::*;
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, WriteBatch};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::level::Versioned;
 use sprawl_core::time::WallTime;
+
+#[cfg(not(no_compat))]
+#[doc(hidden)]
+pub use crate::compat::storage::*;
 
 #[cfg(not(madsim))]
 pub mod rocks;

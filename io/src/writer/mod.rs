@@ -186,7 +186,9 @@ impl<D: Disk> Writer<D> {
                 self.retry_at.map_or(self.next_usage_check, |at| at.min(self.next_usage_check));
             tokio::select! {
                 biased;
-                count = self.jobs.recv_many(&mut fresh, capacity), if !is_closed && capacity > 0 => {
+                count = self.jobs.recv_many(&mut fresh, capacity),
+                    if !is_closed && capacity > 0 =>
+                {
                     is_closed = count == 0;
                 }
                 () = tokio::time::sleep_until(until) => {}

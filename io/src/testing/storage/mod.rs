@@ -3,6 +3,7 @@
 //! Each test is a function that starts with an empty disk, and panics with the expected result on
 //! failure.
 
+mod corruption;
 mod log;
 mod metadata;
 
@@ -16,7 +17,8 @@ use sprawl_core::broker::log::{Checkpoint, Record, WriteBatch};
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 
-use crate::storage::{Batch, Disk, ReadError, ReadRange, Storage};
+use crate::storage::{Batch, Disk, ReadRange, Storage};
+use corruption::{corrupt_control_record_hides_no_message, corrupt_message_is_never_served};
 use log::ModelLog;
 use metadata::{
     cell_holds_its_latest_value, entry, metadata_log_is_read_in_order,
@@ -404,73 +406,6 @@ async fn partitions_are_isolated<B: Harness>(harness: &mut B) {
     }
 }
 
-/// A read that starts at a corrupt message fails and names the entry. A read that starts earlier
-/// stops before it. A read that starts later is unaffected.
-async fn corrupt_message_is_never_served<B: Harness>(harness: &mut B) {
-    for corrupt in [1, 2, 30, 59, 60] {
-        let disk = harness.fresh().await;
-        let storage = open(&disk).await;
-        let (log, other) = (ModelLog::mixed(1, 60, 1_000), ModelLog::mixed(2, 60, 1_000));
-        commit(&storage, &log.batch()).await;
-        commit(&storage, &other.batch()).await;
-        ok("usage", storage.usage().await);
-        drop(storage);
-        let index = EntryIndex(corrupt);
-        let disk = harness.damage(disk, log.partition, index).await;
-        let storage = open(&disk).await;
-        for from in 0..60 {
-            // Without control records, offset and index differ by one.
-            let (range, at) = (log.from(from), corrupt - 1);
-            let result = storage.read(range).await;
-            if from == at {
-                assert_unreadable_at(&log, index, result);
-            } else {
-                let below = if from < at { index } else { log.end() };
-                let expected = log.expected(&ReadRange { below, ..range });
-                assert_same(
-                    "messages around the corrupt entry",
-                    &ok("read around the corrupt entry", result),
-                    &expected,
-                );
-            }
-        }
-        assert_holds(&storage, &other).await;
-        let raw = scan(&storage, log.partition, EntryIndex(1), usize::MAX).await;
-        assert_eq!(raw.len(), log.records.len(), "a scan returns corrupt entries too");
-        let bad = raw.into_iter().find(|(at, _)| *at == index).map(|(_, bytes)| bytes);
-        let opened = bad.map(|bytes| Record::open(log.partition, bytes));
-        assert!(matches!(opened, Some(Err(_))), "recovery detects the corruption: {opened:?}");
-    }
-}
-
-fn assert_unreadable_at(log: &ModelLog, index: EntryIndex, result: Result<Vec<Record>, ReadError>) {
-    match result {
-        Err(ReadError::Unreadable(unreadable)) => {
-            assert_eq!((unreadable.partition, unreadable.index), (log.partition, index));
-            assert!(!unreadable.to_string().contains('\n'), "the error is a single line");
-        }
-        other => panic!("entry {index} is corrupt, but the read returned {other:?}"),
-    }
-}
-
-async fn corrupt_control_record_hides_no_message<B: Harness>(harness: &mut B) {
-    let disk = harness.fresh().await;
-    let storage = open(&disk).await;
-    let log = ModelLog::mixed(1, 64, 4);
-    commit(&storage, &log.batch()).await;
-    drop(storage);
-    let corrupt = EntryIndex(32);
-    let disk = harness.damage(disk, log.partition, corrupt).await;
-    let storage = open(&disk).await;
-    let offset = |index: u64| log.records[index as usize - 1].header().offset.0;
-    let before = log.from(offset(29));
-    let expected = log.expected(&ReadRange { below: corrupt, ..before });
-    assert_same("before the control record", &read(&storage, before).await, &expected);
-    // Read from the message after the control record. The corrupt entry cannot be a requested one.
-    let after = log.from(offset(33));
-    assert_same("after the control record", &read(&storage, after).await, &log.expected(&after));
-}
-
 async fn clones_share_one_disk<B: Harness>(harness: &mut B) {
     let disk = harness.fresh().await;
     let storage = open(&disk).await;
@@ -523,7 +458,7 @@ async fn truncate_and_append_in_one_batch<B: Harness>(harness: &mut B) {
     log.truncate_after(EntryIndex(20));
     let kept = log.records.len();
     for _ in 0..5 {
-        log.message("another reign");
+        log.message("later epoch");
     }
     let cut = WriteBatch { cut_after: Some(EntryIndex(20)), ..log.part(kept, kept + 2) };
     let stores = vec![cut, log.part(kept + 2, kept + 5)];
@@ -539,10 +474,10 @@ async fn snapshot_install_replaces_the_log<B: Harness>(harness: &mut B) {
     let mut disk = harness.fresh().await;
     let (old, other) = (ModelLog::mixed(7, 40, 3), ModelLog::mixed(8, 5, 9));
     let mut new = ModelLog::starting(7, EntryIndex(50), Offset(30));
-    (0..6).for_each(|_| new.message("what is retained"));
+    (0..6).for_each(|_| new.message("retained"));
     let stores = vec![old.store(), other.store()];
     commit(&open(&disk).await, &Batch { stores, ..Batch::default() }).await;
-    let snapshot = checkpoint_write(old.partition, 52, "given");
+    let snapshot = checkpoint_write(old.partition, 52, "snapshot");
     let (cut_after, cut) = (Some(EntryIndex(0)), Some(EntryIndex(50)));
     let snapshot = WriteBatch { accepted: Some(Epoch(4)), cut_after, cut, ..snapshot };
     // The snapshot is written alone, and the entries follow in later batches.
@@ -555,7 +490,7 @@ async fn snapshot_install_replaces_the_log<B: Harness>(harness: &mut B) {
         let found = scan(&storage, old.partition, EntryIndex(0), usize::MAX).await;
         assert_same("entries of the new log", &found, &new.raw(EntryIndex(0))[..holds_entries]);
         let stored = ok("checkpoint", storage.checkpoint(old.partition).await);
-        assert_eq!(stored.as_deref(), Some(&b"given"[..]));
+        assert_eq!(stored.as_deref(), Some(&b"snapshot"[..]));
         assert_eq!(ok("epoch", storage.accepted(old.partition).await), Some(Epoch(4)));
         assert_holds(&storage, &other).await;
     }
