@@ -13,12 +13,12 @@ const ENTRIES_MAX: usize = 64;
 
 fuzz_target!(|data: &[u8]| {
     let mut parts = Parts(data);
-    let Some((believed, state)) = parts.next() else { return };
-    let state = if believed { sealed_state(state) } else { state.to_vec() };
+    let Some((has_checksum, state)) = parts.next() else { return };
+    let state = if has_checksum { sealed_state(state) } else { state.to_vec() };
     let mut recovery = Recovery::begin(PARTITION, Some(&state));
-    for (believed, entry) in parts.take(ENTRIES_MAX) {
+    for (has_checksum, entry) in parts.take(ENTRIES_MAX) {
         let index = recovery.from();
-        let entry = if believed { sealed_entry(entry, index.0) } else { entry.to_vec() };
+        let entry = if has_checksum { sealed_entry(entry, index.0) } else { entry.to_vec() };
         if !recovery.feed(index, Bytes::from(entry)) {
             break;
         }

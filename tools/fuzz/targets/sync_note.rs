@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use libfuzzer_sys::fuzz_target;
 use tempfile::TempDir;
 
-use note::Note;
+use sync_marker::SyncMarker;
 
 /// Provides the `crate::storage` path that the included module imports from.
 mod storage {
@@ -16,7 +16,7 @@ mod storage {
 
 #[path = "../../../io/src/storage/rocks/sync_marker.rs"]
 #[expect(dead_code, reason = "only reading is fuzzed")]
-mod note;
+mod sync_marker;
 
 static FOLDER: LazyLock<TempDir> = LazyLock::new(|| {
     let memory = PathBuf::from("/dev/shm");
@@ -40,5 +40,5 @@ fuzz_target!(|data: &[u8]| {
 fn read_marker(content: &[u8]) -> Option<u64> {
     let path = FOLDER.path().join("synced");
     std::fs::write(&path, content).expect("write marker file");
-    Note::read(&path).ok().map(|sequence| sequence.expect("the marker file exists"))
+    SyncMarker::read(&path).ok().map(|sequence| sequence.expect("the marker file exists"))
 }

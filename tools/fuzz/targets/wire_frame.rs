@@ -8,7 +8,7 @@ use sprawl_core::cluster::metadata::Change;
 use sprawl_core::wire;
 
 /// Decodes bytes as the given type, and checks the round trip.
-macro_rules! same_again {
+macro_rules! check_round_trip {
     ($kind:ty, $frame:expr) => {
         if let Ok(value) = wire::decode::<$kind>($frame) {
             let again = wire::decode::<$kind>(&wire::encode(&value));
@@ -18,7 +18,7 @@ macro_rules! same_again {
 }
 
 fuzz_target!(|frame: &[u8]| {
-    same_again!(Change, frame);
-    same_again!(Envelope, frame);
-    same_again!(ControlRecord, frame);
+    check_round_trip!(Change, frame);
+    check_round_trip!(Envelope, frame);
+    check_round_trip!(ControlRecord, frame);
 });

@@ -2,9 +2,9 @@
 //! report every failure as a problem document.
 #![no_main]
 
-mod answer;
 mod memory;
 mod node;
+mod response;
 
 use std::cell::RefCell;
 use std::mem::ManuallyDrop;
@@ -45,14 +45,14 @@ fuzz_target!(|data: &[u8]| {
         None => rest.to_vec(),
     };
     let response = WORLD.with_borrow_mut(|world| {
-        if let Some(old) = world.take_if(|world| world.asked() >= REQUESTS_MAX) {
+        if let Some(old) = world.take_if(|world| world.requests() >= REQUESTS_MAX) {
             drop(ManuallyDrop::into_inner(old));
         }
-        world.get_or_insert_with(|| ManuallyDrop::new(World::begin())).ask(request)
+        world.get_or_insert_with(|| ManuallyDrop::new(World::start())).send(request)
     });
     let publishes = matches!(choice, 0 | 2);
     if choice <= REQUEST_LINES.len() {
-        answer::check(&response, publishes);
+        response::check(&response, publishes);
     }
 });
 

@@ -34,7 +34,7 @@ impl MemoryDisk {
 
 impl Storage for MemoryDisk {
     async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
-        let mut content = self.held();
+        let mut content = self.content();
         for store in &batch.stores {
             for record in &store.records {
                 content.log.insert((store.partition, record.header().index), record.clone());
@@ -51,7 +51,7 @@ impl Storage for MemoryDisk {
 
     async fn read(&self, range: ReadRange) -> Result<Vec<Record>, ReadError> {
         let ReadRange { partition, from, first, below, count_max, bytes_max } = range;
-        let content = self.held();
+        let content = self.content();
         let all = content.log.range((partition, first)..(partition, below));
         let matching = all.map(|(_, record)| record).filter(|record| {
             let header = record.header();
@@ -73,7 +73,7 @@ impl Storage for MemoryDisk {
         first: EntryIndex,
         below: EntryIndex,
     ) -> Result<Option<Offset>, ReadError> {
-        let content = self.held();
+        let content = self.content();
         let mut all = content.log.range((partition, first)..(partition, below));
         let found = all.find(|(_, record)| record.header().time >= at);
         Ok(found.map(|(_, record)| record.header().offset))
@@ -121,11 +121,11 @@ impl Storage for MemoryDisk {
 
 impl Files for MemoryDisk {
     async fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.held().files.get(name).cloned())
+        Ok(self.content().files.get(name).cloned())
     }
 
     async fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        self.held().files.insert(name.to_owned(), content.to_vec());
+        self.content().files.insert(name.to_owned(), content.to_vec());
         Ok(())
     }
 

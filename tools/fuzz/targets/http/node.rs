@@ -50,17 +50,17 @@ impl World {
             ready.await.expect("the client does not panic");
             (node, client)
         });
-        Self { runtime, node, client, asked: 0 }
+        Self { runtime, node, client, requests: 0 }
     }
 
     /// Number of requests sent so far.
     pub(crate) fn requests(&self) -> u32 {
-        self.asked
+        self.requests
     }
 
     /// Sends `request` on a new connection and returns all response bytes.
     pub(crate) fn send(&mut self, request: Vec<u8>) -> Vec<u8> {
-        self.asked += 1;
+        self.requests += 1;
         let client_task = async move {
             let mut stream = TcpStream::connect(NODE).await.expect("the node listens");
             let mut response = Vec::new();

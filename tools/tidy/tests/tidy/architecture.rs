@@ -118,7 +118,8 @@ fn detects_unchecked_or_unlisted_invariant() {
     assert_eq!(names, ["KeyOrder", "NoSkip"]);
     assert_eq!(listed_once(&names).len(), 0);
     assert_eq!(listed_once(&["NoSkip", "NoSkip"]).len(), 1);
-    let machine = Source::new("core/src/a.rs", "Broken { invariant: \"KeyOrder\", detail }");
+    let machine =
+        Source::new("core/src/a.rs", "InvariantViolation { invariant: \"KeyOrder\", detail }");
     let checker = Source::new("sim-tests/src/a.rs", "findings.violated(\n  \"NoSkip\", detail)");
     let reported: BTreeSet<&str> = [&machine, &checker].into_iter().flat_map(reported).collect();
     assert_eq!(reported, BTreeSet::from(["KeyOrder", "NoSkip"]));

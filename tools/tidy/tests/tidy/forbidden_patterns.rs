@@ -122,8 +122,8 @@ fn lint_reasons(source: &Source) -> Vec<String> {
 
 /// No workspace member uses `unsafe`.
 fn unsafe_code(source: &Source) -> Vec<String> {
-    words(&source.code, "unsafe code is forbidden")
-        .map(|at| source.violation(at, "unsafe"))
+    words(&source.code, "unsafe")
+        .map(|at| source.violation(at, "unsafe code is forbidden"))
         .collect()
 }
 

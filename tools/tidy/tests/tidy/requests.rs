@@ -26,7 +26,9 @@ fn bounded_decoding(source: &Source) -> Vec<String> {
     let code = source.code.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
     for decoder in DECODERS.iter().filter(|_| !source.path.starts_with(DECODER)) {
         for (at, _) in code.match_indices(decoder) {
-            found.push(source.violation(at, "decode requests with api::decode, which bounds them"));
+            found.push(
+                source.violation(at, "decode requests with api::codec::decode, which bounds them"),
+            );
         }
     }
     for at in TREES.iter().flat_map(|tree| words(code, tree)) {
