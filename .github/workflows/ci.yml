@@ -14,8 +14,7 @@ concurrency:
 
 jobs:
   everything:
-    # Formatting, lints, every test, the simulation and its planted bugs: what .ci/run does on any
-    # machine.
+    # Formatting, lints, all tests, the simulation and its planted bugs: the same as .ci/run.
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -46,7 +45,7 @@ jobs:
           if-no-files-found: ignore
 
   scenarios:
-    # 3,000 full cluster scenarios for each push: 500 in each shard, from the commit's own seeds.
+    # 3,000 full cluster scenarios per push: 500 per shard, with seeds derived from the commit.
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     strategy:

@@ -10,10 +10,9 @@ permissions:
 
 jobs:
   simulation:
-    # `make test-all`; seeds that nobody has run, for hours;
-    # then what is too long for each push: each planted bug
-    # from many starts, the table of faults and phases, and two profiles that must give one history;
-    # and the tiers at full size, with MinIO.
+    # `make test-all`; hours of new seeds; and the checks that are too slow for each push: each
+    # planted bug from many start seeds, the table of faults and phases, two build profiles that
+    # must produce the same history, and full-size tiered storage with MinIO.
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     strategy:
