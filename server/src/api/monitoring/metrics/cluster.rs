@@ -1,15 +1,17 @@
-//! Cluster metrics: the metadata Raft group, gossip, and peer connections.
+//! Cluster metrics: totals, the metadata Raft group, gossip, and peer connections.
 
 use std::fmt;
 
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
+use serde::Serialize;
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::gossip::{DropReason, MemberState};
 use sprawl_core::cluster::metadata::View;
 use sprawl_io::membership::Membership;
+use utoipa::ToSchema;
 
-use super::MetricWriter;
+use super::writer::MetricWriter;
 use crate::api::cluster::nodes::state;
 use crate::service::{Caller, Service};
 
@@ -17,13 +19,48 @@ use crate::service::{Caller, Service};
 const STATES: [MemberState; 4] =
     [MemberState::Healthy, MemberState::Suspect, MemberState::Failed, MemberState::Left];
 
+/// Cluster-wide counts.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Cluster {
+    /// Number of nodes.
+    nodes: usize,
+    /// Number of topics.
+    topics: usize,
+    /// Number of partitions.
+    partitions: usize,
+    /// Number of subscriptions.
+    subscriptions: usize,
+    /// Metadata version that this node has applied.
+    metadata_version: u64,
+}
+
+impl Cluster {
+    pub(super) fn of(view: &View) -> Self {
+        Self {
+            nodes: view.nodes.len(),
+            topics: view.topics.len(),
+            partitions: view.partitions.len(),
+            subscriptions: view.subscriptions.len(),
+            metadata_version: view.version.0,
+        }
+    }
+}
+
 impl MetricWriter<'_, '_> {
     pub(super) fn cluster(
         &mut self,
+        cluster: &Cluster,
         service: &Service,
         caller: &Caller,
         raft: &RaftStatus,
     ) -> fmt::Result {
+        self.gauge("sprawl_cluster_nodes", "Nodes in the cluster", cluster.nodes as u64)?;
+        self.gauge("sprawl_topics", "Topics in the cluster", cluster.topics as u64)?;
+        self.gauge(
+            "sprawl_subscriptions",
+            "Subscriptions in the cluster",
+            cluster.subscriptions as u64,
+        )?;
         self.raft(&service.metadata(caller), raft)?;
         let policy = service.creation_policy();
         self.gauge("sprawl_topics_limit", "The value of --max-topics", policy.topics_max as u64)?;
@@ -106,7 +143,7 @@ impl MetricWriter<'_, '_> {
             ),
             (
                 "sprawl_gossip_late_wakes",
-                "Gossip timers that fired too late to judge a probe",
+                "Gossip timers that fired too late to evaluate a probe",
                 counters.late_wakes,
             ),
         ] {

@@ -1,0 +1,44 @@
+//! Object store metrics: requests and transferred bytes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use prometheus_client::metrics::counter::ConstCounter;
+use serde::Serialize;
+use sprawl_io::archive::RequestCounts;
+use utoipa::ToSchema;
+
+use super::writer::MetricWriter;
+
+/// Object store usage.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct ObjectStore {
+    /// Requests by operation: `put`, `get`, `list` or `remove`.
+    #[schema(value_type = BTreeMap<String, u64>)]
+    requests: BTreeMap<&'static str, u64>,
+    /// Bytes uploaded.
+    bytes_sent: u64,
+    /// Bytes downloaded.
+    bytes_read: u64,
+}
+
+impl From<RequestCounts> for ObjectStore {
+    fn from(usage: RequestCounts) -> Self {
+        let RequestCounts { put, get, list, remove, bytes_sent, bytes_read } = usage;
+        let requests = [("put", put), ("get", get), ("list", list), ("remove", remove)].into();
+        Self { requests, bytes_sent, bytes_read }
+    }
+}
+
+impl MetricWriter<'_, '_> {
+    pub(super) fn object_store(&mut self, usage: &ObjectStore) -> fmt::Result {
+        let requests =
+            usage.requests.iter().map(|(operation, count)| (*operation, ConstCounter::new(*count)));
+        let title = ("sprawl_object_requests", "Requests to the object store, by operation");
+        self.family(title, "operation", requests)?;
+        let help = "Bytes sent to the object store";
+        self.counter("sprawl_object_sent_bytes", help, usage.bytes_sent)?;
+        let help = "Bytes read from the object store";
+        self.counter("sprawl_object_read_bytes", help, usage.bytes_read)
+    }
+}

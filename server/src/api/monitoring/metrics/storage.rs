@@ -1,0 +1,169 @@
+//! Storage and load metrics: partitions, archiving, admission queues and the read cache.
+
+use std::fmt;
+
+use prometheus_client::metrics::gauge::ConstGauge;
+use serde::Serialize;
+use sprawl_core::broker::status::{LoadLevel, ShardStatus};
+use sprawl_core::state_machine::DiskSpace;
+use utoipa::ToSchema;
+
+use super::writer::MetricWriter;
+use crate::service::status::NodeStats;
+
+/// Storage and load statistics of a node.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub(super) struct Storage {
+    #[serde(skip)]
+    level: LoadLevel,
+    /// Configured storage type, as in `/store`.
+    storage_type: &'static str,
+    /// Whether publishes are rejected because the disk is full.
+    disk_full: bool,
+    /// Messages in the object store, for the partitions that this node serves.
+    archived: u64,
+    /// Bytes waiting to be uploaded to the object store.
+    archive_waiting_bytes: u64,
+    /// Partitions whose last archive attempt failed.
+    archive_failing: u64,
+    /// Partitions with a replica on this node.
+    partitions: u64,
+    /// Partitions that this node leads and serves.
+    serving: u64,
+    /// Partitions whose local log is corrupt.
+    damaged: u64,
+    /// Messages retained.
+    messages: u64,
+    /// Bytes of entries waiting to be written to disk.
+    in_flight_bytes: u64,
+    /// Load level of the busiest shard: `calm`, `elevated`, `high` or `severe`.
+    load: &'static str,
+    /// Bytes of publishes in the admission queues.
+    waiting_bytes: u64,
+    /// Clients with queued publishes, on the shard that has the most.
+    waiting_clients: u64,
+    /// Size of the admission window: the bytes that may be in flight to the disk.
+    window_bytes: u64,
+    /// Smoothed commit latency of the slowest shard, in seconds.
+    commit_seconds: f64,
+    /// Bytes of entries in the read cache.
+    cached_bytes: u64,
+    /// Reads served from the cache.
+    cache_hits: u64,
+    /// Reads served from disk.
+    cache_misses: u64,
+}
+
+impl Storage {
+    /// Combines the statistics of all shards.
+    pub(super) fn of(stats: &NodeStats) -> Self {
+        let mut storage = Self { storage_type: stats.storage_type, ..Self::default() };
+        for shard in &stats.shards {
+            storage.add(shard);
+        }
+        if stats.object_store.is_none() {
+            storage.archive_waiting_bytes = 0;
+        }
+        storage
+    }
+
+    fn add(&mut self, shard: &ShardStatus) {
+        self.disk_full |= shard.disk == DiskSpace::Full;
+        self.in_flight_bytes += shard.in_flight_bytes;
+        let admission = &shard.admission;
+        self.level = self.level.max(admission.level);
+        self.load = self.level.name();
+        self.waiting_bytes += admission.waiting_bytes;
+        self.waiting_clients = self.waiting_clients.max(admission.waiting_clients);
+        self.window_bytes += admission.window_bytes;
+        self.commit_seconds = self.commit_seconds.max(admission.commit_latency.as_secs_f64());
+        self.cached_bytes += shard.cached_bytes;
+        self.cache_hits += shard.counters.cache_hits;
+        self.cache_misses += shard.counters.cache_misses;
+        for partition in &shard.partitions {
+            self.partitions += 1;
+            self.serving += u64::from(partition.serving);
+            self.damaged += u64::from(partition.damaged.is_some());
+            self.messages += partition.messages();
+            self.archived += partition.archive.held.messages;
+            self.archive_waiting_bytes += partition.archive.waiting_bytes;
+            self.archive_failing += u64::from(partition.archive.problem.is_some());
+        }
+    }
+}
+
+impl MetricWriter<'_, '_> {
+    pub(super) fn storage(&mut self, storage: &Storage) -> fmt::Result {
+        let kind = std::iter::once((storage.storage_type, ConstGauge::new(1_u64)));
+        self.family(
+            ("sprawl_storage_type", "Always 1; the label gives the configured storage type"),
+            "type",
+            kind,
+        )?;
+        let full = u64::from(storage.disk_full);
+        self.gauge(
+            "sprawl_disk_full",
+            "1 if publishes are rejected because the disk is full",
+            full,
+        )?;
+        self.gauge("sprawl_archived_messages", "Messages in the object store", storage.archived)?;
+        let waiting = storage.archive_waiting_bytes;
+        self.gauge(
+            "sprawl_archive_waiting_bytes",
+            "Bytes waiting to be uploaded to the object store",
+            waiting,
+        )?;
+        let failing = storage.archive_failing;
+        self.gauge(
+            "sprawl_archive_failing",
+            "Partitions whose last archive attempt failed",
+            failing,
+        )?;
+        self.gauge(
+            "sprawl_partitions",
+            "Partitions with a replica on this node",
+            storage.partitions,
+        )?;
+        self.gauge(
+            "sprawl_partitions_serving",
+            "Partitions that this node leads and serves",
+            storage.serving,
+        )?;
+        self.gauge(
+            "sprawl_partitions_damaged",
+            "Partitions whose local log is corrupt",
+            storage.damaged,
+        )?;
+        self.gauge("sprawl_messages", "Messages retained", storage.messages)?;
+        let in_flight = storage.in_flight_bytes;
+        self.gauge("sprawl_in_flight_bytes", "Bytes waiting to be written to disk", in_flight)?;
+        let level = storage.level as u64;
+        self.gauge(
+            "sprawl_load_level",
+            "Load of the busiest shard: 0 calm, 1 elevated, 2 high, 3 severe",
+            level,
+        )?;
+        let waiting = storage.waiting_bytes;
+        self.gauge("sprawl_waiting_bytes", "Bytes of publishes in the admission queues", waiting)?;
+        self.gauge(
+            "sprawl_waiting_clients",
+            "Clients with queued publishes, on the shard with the most",
+            storage.waiting_clients,
+        )?;
+        let window = storage.window_bytes;
+        self.gauge(
+            "sprawl_window_bytes",
+            "Admission window: bytes that may be in flight to the disk",
+            window,
+        )?;
+        let seconds = storage.commit_seconds;
+        self.float_gauge(
+            "sprawl_commit_seconds",
+            "Smoothed commit latency of the slowest shard",
+            seconds,
+        )?;
+        self.gauge("sprawl_cached_bytes", "Bytes in the read cache", storage.cached_bytes)?;
+        self.counter("sprawl_cache_hits", "Reads served from the cache", storage.cache_hits)?;
+        self.counter("sprawl_cache_misses", "Reads served from disk", storage.cache_misses)
+    }
+}
