@@ -8,9 +8,9 @@ use crate::random;
 
 /// The maximum size of an ordinary payload, in bytes.
 const PAYLOAD_BYTES_MAX: usize = 2_048;
-/// One in this many messages is given large payload data.
+/// One in this many messages has a large payload.
 const LARGE_EVERY: usize = 100;
-/// The size of a large payload, in bytes.
+/// The minimum size of a large payload, in bytes.
 const LARGE_BYTES: usize = 100_000;
 /// Text that a faulty JSON encoder or decoder would alter.
 const SPECIAL_CHARACTERS: &str = "\"\\/\u{8}\u{c}\n\r\t\0\u{7f} é ß 漢字 🦀 \u{2028} \u{fffd} end";
@@ -63,6 +63,10 @@ impl Payload {
         match number % 6 {
             0 => Self::Bytes(bytes.to_vec()),
             1 => Self::Text(String::new()),
+            2 if number.is_multiple_of(LARGE_EVERY) => {
+                let repeats = LARGE_BYTES.div_ceil(SPECIAL_CHARACTERS.len());
+                Self::Text(format!("{} {number}", SPECIAL_CHARACTERS.repeat(repeats)))
+            }
             2 => Self::Text(format!("{SPECIAL_CHARACTERS} {number}")),
             3 => Self::Json(json!({ "number": number, "list": [null, 1.5, "\n"] })),
             4 => Self::Text(STANDARD.encode(bytes)),
@@ -135,6 +139,14 @@ mod tests {
     fn unaltered_messages_match() {
         for sample in generate("run", 700).expect("samples") {
             assert_eq!(sample.altered_field(&as_returned(&sample)), None, "{sample:?}");
+        }
+    }
+
+    #[test]
+    fn every_hundredth_payload_is_large() {
+        for (number, sample) in generate("run", 700).expect("samples").iter().enumerate() {
+            let is_large = sample.payload.bytes().len() >= LARGE_BYTES;
+            assert_eq!(is_large, number.is_multiple_of(LARGE_EVERY), "message {number}");
         }
     }
 
