@@ -18,14 +18,14 @@ const CLUSTER_STATUS: &str = "/cluster/status";
 /// serves clients and must stay behind its load balancer.
 const CRITICAL_SUBJECTS: [&str; 2] = ["archive", "seeds"];
 
-/// The endpoints to check, each with the advice to print if it fails.
+/// The endpoints to check, each with the advice to print if it fails without findings of its own.
 const CHECKS: [(&str, &str); 12] = [
     (
         "/health/live",
         "the process is running but the node has stopped; check its log and restart it",
     ),
     ("/health/ready", "wait for recovery to finish; if this persists, check the node's log"),
-    ("/health", "see the findings above"),
+    ("/health", "the health check failed without reporting a cause; check the node's log"),
     ("/status", "check for an overloaded machine or a stalled disk"),
     (CLUSTER_STATUS, "the control plane is not responding; check the node's log"),
     ("/health/membership", "check whether the machine is overloaded"),
@@ -68,31 +68,33 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
     }
     for (node, status) in &clusters {
         findings.extend(
-            cluster::find_problems(status).into_iter().map(|wrong| cluster_finding(node, wrong)),
+            cluster::find_problems(status)
+                .into_iter()
+                .map(|problem| cluster_finding(node, problem)),
         );
     }
     let all: Vec<Value> = clusters.into_iter().map(|(_, status)| status).collect();
     findings.extend(
-        cluster::find_disagreements(&all).into_iter().map(|wrong| cluster_finding("", wrong)),
+        cluster::find_disagreements(&all).into_iter().map(|problem| cluster_finding("", problem)),
     );
-    let wrong = findings.iter().filter(|finding| finding.level == "critical").count();
+    let critical = findings.iter().filter(|finding| finding.level == "critical").count();
     match format {
         Format::Json => {
             let checks: Vec<Value> = findings.iter().map(Finding::to_json).collect();
-            output::line(&json!({ "ok": wrong == 0, "checks": checks }).to_string())?;
+            output::line(&json!({ "ok": critical == 0, "checks": checks }).to_string())?;
         }
         Format::Text => {
             for finding in &findings {
                 finding.print()?;
             }
-            output::line(&match wrong {
+            output::line(&match critical {
                 0 => "no problems found".to_owned(),
                 1 => "1 problem found".to_owned(),
-                _ => format!("{wrong} problems found"),
+                _ => format!("{critical} problems found"),
             })?;
         }
     }
-    Ok(wrong == 0)
+    Ok(critical == 0)
 }
 
 fn cluster_finding(node: &str, (detail, advice): (String, &str)) -> Finding {
