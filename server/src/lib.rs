@@ -1,4 +1,5 @@
-//! The Sprawl server library: the HTTP API, node configuration, and code shared by the binaries.
+//! The Sprawl server library: the HTTP API, the service layer beneath it, node configuration, and
+//! code shared by the binaries.
 //!
 //! [`serve`](serve::serve) takes listeners and a running node, and serves clients until shutdown.
 //! It runs the same way under Tokio and in simulation. Configuration and host statistics are not

@@ -315,12 +315,13 @@ mod tests {
         let topic = "t".parse().expect("a name");
         let subscription: sprawl_core::ids::SubscriptionId = "s".parse().expect("a name");
         let partition = PartitionId(1);
-        let damage = ReadFailure { partition, index: EntryIndex(7), reason: "a bit".to_owned() };
+        let damage =
+            ReadFailure { partition, index: EntryIndex(7), reason: "bad checksum".to_owned() };
         for (refused, status, retry) in [
             (Refused::NoTopic(topic), 404, None),
             (Refused::NoSubscription(subscription.clone()), 404, None),
             (Refused::SubscriptionDiffers(subscription, "topics"), 409, None),
-            (Refused::Overloaded("much waits"), 503, Some("1")),
+            (Refused::Overloaded("queue is full"), 503, Some("1")),
             (Refused::NotReady, 503, Some("1")),
             (Refused::Frozen, 503, Some("1")),
             (Refused::DiskFull, 503, Some("10")),

@@ -49,8 +49,8 @@ pub(crate) struct ApiState {
 
 impl ApiState {
     pub(crate) fn new(service: Service, http_port: u16) -> Arc<Self> {
-        let (sessions, traffic) = (sse::session::Sessions::default(), HttpMetrics::default());
-        Arc::new(Self { service, http_port, sessions, http_metrics: traffic })
+        let (sessions, http_metrics) = (sse::session::Sessions::default(), HttpMetrics::default());
+        Arc::new(Self { service, http_port, sessions, http_metrics })
     }
 }
 
@@ -195,7 +195,10 @@ async fn record_request(
     let route = route.as_ref().map_or("none", MatchedPath::as_str);
     let (status, latency) = (response.status().as_u16(), began.elapsed());
     state.http_metrics.record(route, status, latency);
-    tracing::debug!(%method, route, status, micros = latency.as_micros() as u64, "request completed");
+    tracing::debug!(
+        %method, route, status, micros = latency.as_micros() as u64,
+        "request completed"
+    );
     response
 }
 

@@ -465,26 +465,26 @@ mod tests {
     #[test]
     fn invalid_flags_give_one_line_errors() {
         let cases: [(&[&str], &str); 16] = [
-            (&["--http-port", "x"], "the flag --http-port: 'x': a port is"),
-            (&["-httpPort=70000"], "the flag --http-port: '70000'"),
-            (&["--bind-addr", "nowhere"], "the flag --bind-addr: 'nowhere': an address is"),
-            (&["--seeds", "a,b"], "'a' is no seed: write HOST:PORT"),
-            (&["--seeds", "a:1,::1:7946"], "'::1:7946' is no seed"),
-            (&["--seeds", "a:0"], "'a:0' is no seed"),
-            (&["--capacity", "0"], "a capacity is from 1"),
-            (&["-s3Bucket=b"], "the flag --s3-bucket: it is nothing without --storage-type s3"),
-            (&["-storageType=s3"], "the storage type needs --s3-bucket"),
+            (&["--http-port", "x"], "flag --http-port: 'x': must be a port number"),
+            (&["-httpPort=70000"], "flag --http-port: '70000'"),
+            (&["--bind-addr", "nowhere"], "flag --bind-addr: 'nowhere': must be an IP address"),
+            (&["--seeds", "a,b"], "invalid seed 'a': write HOST:PORT"),
+            (&["--seeds", "a:1,::1:7946"], "invalid seed '::1:7946'"),
+            (&["--seeds", "a:0"], "invalid seed 'a:0'"),
+            (&["--capacity", "0"], "--capacity: '0': must be a number between 1 and"),
+            (&["-s3Bucket=b"], "flag --s3-bucket: requires --storage-type s3"),
+            (&["-storageType=s3"], "this storage type requires --s3-bucket"),
             (&["-storageType=tape"], "the storage type is disk, memory, folder or s3"),
-            (&["--disk-max-size", "1KiB"], "'1KiB': it is from 64MiB"),
-            (&["--body-max-size", "1TiB"], "'1TiB': it is from 1KiB to 64MiB"),
-            (&["--shards", "0"], "a node has 1 to 256 shards"),
-            (&["--log-level", "loud"], "a level is"),
+            (&["--disk-max-size", "1KiB"], "'1KiB': must be between 64MiB and"),
+            (&["--body-max-size", "1TiB"], "'1TiB': must be between 1KiB and 64MiB"),
+            (&["--shards", "0"], "--shards: '0': must be a number between 1 and 256"),
+            (&["--log-level", "loud"], "must be off, error, warn, info, debug or trace"),
             (&["--nonsense"], "--nonsense"),
-            (&["--config", "/nowhere.toml"], "the configuration file /nowhere.toml"),
+            (&["--config", "/nowhere.toml"], "cannot read configuration file /nowhere.toml"),
         ];
         for (arguments, wanted) in cases {
-            let said = start(arguments, &[]).expect_err("invalid flag");
-            assert!(said.contains(wanted) && !said.contains('\n'), "{arguments:?}: {said:?}");
+            let output = start(arguments, &[]).expect_err("invalid flag");
+            assert!(output.contains(wanted) && !output.contains('\n'), "{arguments:?}: {output:?}");
         }
     }
 
@@ -492,15 +492,15 @@ mod tests {
     fn invalid_files_give_one_line_errors() {
         for (text, wanted) in [
             ("colour = 1", "unknown key 'colour'"),
-            ("seeds = 'a'", "the key seeds of the configuration file: 'a'"),
-            ("http_port = [1]", "the key 'http_port' is neither"),
+            ("seeds = 'a'", "configuration file key seeds: 'a'"),
+            ("http_port = [1]", "the key 'http_port' must be a string, a number"),
             ("http_port = ", "TOML parse error"),
-            ("http_port = 'x'", "the key http_port of the configuration file: 'x'"),
+            ("http_port = 'x'", "configuration file key http_port: 'x'"),
         ] {
             let file = file(text);
             let path = file.path().to_str().expect("UTF-8");
-            let said = start(&["--config", path], &[]).expect_err("invalid file");
-            assert!(said.contains(wanted) && !said.contains('\n'), "{text}: {said:?}");
+            let output = start(&["--config", path], &[]).expect_err("invalid file");
+            assert!(output.contains(wanted) && !output.contains('\n'), "{text}: {output:?}");
         }
     }
 
@@ -538,11 +538,11 @@ mod tests {
 
     #[test]
     fn help_and_version_are_printed() {
-        let said = start(&["--version"], &[]).expect_err("prints the version");
-        assert_eq!(said.trim(), format!("sprawl {}", crate::VERSION));
-        let said = start(&["--help"], &[]).expect_err("prints the help");
+        let output = start(&["--version"], &[]).expect_err("prints the version");
+        assert_eq!(output.trim(), format!("sprawl {}", crate::VERSION));
+        let output = start(&["--help"], &[]).expect_err("prints the help");
         for option in OPTIONS {
-            assert!(said.contains(&format!("--{}", option.flag)), "{}", option.flag);
+            assert!(output.contains(&format!("--{}", option.flag)), "{}", option.flag);
         }
     }
 }

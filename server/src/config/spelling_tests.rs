@@ -47,7 +47,7 @@ fn file_errors_name_the_cause() {
         (b"[storage]\ntype = 's3'", "'storage' is a section"),
         (b"storage.type = 's3'", "'storage' is a section"),
         (b"http_port = 1\nhttp-port = 2", "'http_port' is given twice"),
-        (b"log_levl = 'info'", "there are: log_level, "),
+        (b"log_levl = 'info'", "valid keys: log_level, "),
         (b"data_dir = '~other/a'", "only ~/ is expanded"),
         (b"data_dir = '$HOME/a'", "only ~/ is expanded"),
     ] {

@@ -52,9 +52,9 @@ impl Reading {
     /// whichever gives the higher value.
     #[must_use]
     pub fn disk_fullness(&self) -> f64 {
-        let share = |used: u64, of: u64| if of == 0 { 0.0 } else { used as f64 / of as f64 };
+        let fraction = |used: u64, of: u64| if of == 0 { 0.0 } else { used as f64 / of as f64 };
         let used = self.disk_total_bytes.saturating_sub(self.disk_available_bytes);
-        let bound = self.data_bytes_max.map_or(0.0, |bound| share(self.data_bytes, bound));
-        share(used, self.disk_total_bytes).max(bound)
+        let of_limit = self.data_bytes_max.map_or(0.0, |limit| fraction(self.data_bytes, limit));
+        fraction(used, self.disk_total_bytes).max(of_limit)
     }
 }

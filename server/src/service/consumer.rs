@@ -133,8 +133,12 @@ impl Drop for Consumer {
 async fn keep_alive(service: Service, id: SubscriptionId) {
     loop {
         // A settle request without tokens counts as use, and has no other effect.
-        let (subscription, tokens, verdict) = (id.clone(), Vec::new(), Settlement::Release);
-        service.0.node.request(Request::Settle { subscription, tokens, verdict }).await;
+        let release = Request::Settle {
+            subscription: id.clone(),
+            tokens: Vec::new(),
+            verdict: Settlement::Release,
+        };
+        service.0.node.request(release).await;
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
     }
 }

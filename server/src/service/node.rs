@@ -21,8 +21,8 @@ pub const SHARDS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The time that the node has to respond, beyond the wait that a request asks for. It exceeds all
 /// of the node's own deadlines, so it expires only if a state machine hangs.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(35);
-const _: () = assert!(ANSWER_WAIT_MAX.as_secs() > PUBLISH_ANSWER_MAX.as_secs());
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
+const _: () = assert!(RESPONSE_TIMEOUT.as_secs() > PUBLISH_ANSWER_MAX.as_secs());
 
 /// Statistics by partition. A partition is missing if no replica reported in time.
 pub(super) type StatsByPartition = BTreeMap<PartitionId, PartitionStats>;
@@ -41,20 +41,20 @@ impl Service {
 
     /// Sends a request that may block for `wait` to the data plane.
     pub(super) async fn request(&self, request: Request, wait: Duration) -> Response {
-        let response = timeout(wait + ANSWER_WAIT_MAX, self.0.node.request(request)).await;
+        let response = timeout(wait + RESPONSE_TIMEOUT, self.0.node.request(request)).await;
         response.unwrap_or(Response::Unknown)
     }
 
     /// Submits a batch of messages, and returns one response for each.
     pub(super) async fn submit_batch(&self, items: Vec<PublishRequest>) -> Vec<Response> {
         let count = items.len();
-        let responses = timeout(ANSWER_WAIT_MAX, self.0.node.publish_batch(items)).await;
+        let responses = timeout(RESPONSE_TIMEOUT, self.0.node.publish_batch(items)).await;
         responses.unwrap_or_else(|_| vec![Response::Unknown; count])
     }
 
     /// Sends a request to the control plane.
     pub(super) async fn control(&self, request: ControlRequest) -> ControlResponse {
-        let response = timeout(ANSWER_WAIT_MAX, self.0.node.control(request)).await;
+        let response = timeout(RESPONSE_TIMEOUT, self.0.node.control(request)).await;
         response.unwrap_or(ControlResponse::Unknown)
     }
 

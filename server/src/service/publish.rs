@@ -18,7 +18,7 @@ use super::topics::RESERVED_NAME;
 use super::{Caller, Service, ServiceError, response};
 
 /// The longest time that a publish waits for admission.
-const GATE_WAIT_MAX: Duration = Duration::from_secs(10);
+const ADMISSION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 4_096;
 /// The maximum number of headers of a message.
@@ -68,7 +68,7 @@ impl Service {
         bytes: usize,
     ) -> Result<Permit, ServiceError> {
         let permit = self.0.gate.acquire(caller.source, bytes);
-        tokio::time::timeout(GATE_WAIT_MAX, permit)
+        tokio::time::timeout(ADMISSION_WAIT_MAX, permit)
             .await
             .map_err(|_| ServiceError::AdmissionTimeout)
     }

@@ -17,7 +17,7 @@ const SPAN_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// A validated request to settle messages.
 pub(crate) struct SettleRequest {
     tokens: Vec<ClientToken>,
-    verdict: Settlement,
+    settlement: Settlement,
 }
 
 /// The result of a settlement.
@@ -56,10 +56,10 @@ impl SettleRequest {
     /// Acknowledges deliveries whose tokens the front end kept on behalf of its client.
     pub(crate) fn ack_tracked(tokens: Vec<AckToken>) -> Self {
         let tokens = tokens.into_iter().map(|token| ClientToken { token, scope: None });
-        Self { tokens: tokens.collect(), verdict: Settlement::Ack }
+        Self { tokens: tokens.collect(), settlement: Settlement::Ack }
     }
 
-    fn new(tokens: &[String], verdict: Settlement) -> Result<Self, ServiceError> {
+    fn new(tokens: &[String], settlement: Settlement) -> Result<Self, ServiceError> {
         if tokens.len() > TOKENS_MAX {
             let reason = format!("more than {TOKENS_MAX}; send them in parts");
             return Err(ServiceError::invalid("tokens", reason));
@@ -68,7 +68,7 @@ impl SettleRequest {
             text.parse::<ClientToken>()
                 .map_err(|error| ServiceError::invalid("tokens", format!("'{text}': {error}")))
         };
-        Ok(Self { tokens: tokens.iter().map(parse).collect::<Result<_, _>>()?, verdict })
+        Ok(Self { tokens: tokens.iter().map(parse).collect::<Result<_, _>>()?, settlement })
     }
 }
 
@@ -80,12 +80,15 @@ impl Service {
         subscription: &SubscriptionId,
         request: SettleRequest,
     ) -> Result<SettleOutcome, ServiceError> {
-        let SettleRequest { mut tokens, verdict } = request;
+        let SettleRequest { mut tokens, settlement } = request;
         let scope = self.token_scope(subscription);
         let in_scope = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
         let own: Vec<_> = tokens.iter().filter(|one| in_scope(one)).map(|one| one.token).collect();
-        let request =
-            Request::Settle { subscription: subscription.clone(), tokens: own.clone(), verdict };
+        let request = Request::Settle {
+            subscription: subscription.clone(),
+            tokens: own.clone(),
+            verdict: settlement,
+        };
         let (accepted, rejected) = response::settled(self.request(request, Duration::ZERO).await)?;
         // A partition cannot tell an unknown subscription from one without leases.
         if accepted == 0 && !self.view().subscriptions.contains_key(subscription) {
@@ -93,7 +96,7 @@ impl Service {
         }
         let rejected: BTreeSet<AckToken> = rejected.into_iter().collect();
         tokens.retain(|one| !in_scope(one) || rejected.contains(&one.token));
-        let finished = match verdict {
+        let finished = match settlement {
             Settlement::Ack | Settlement::Nack { .. } => own,
             Settlement::Extend { .. } | Settlement::Release => Vec::new(),
         };

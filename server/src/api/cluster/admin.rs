@@ -49,7 +49,8 @@ pub(crate) struct Balance {
              on another running node")),
     responses(
         (status = 200, description = "The decommission has started", body = Leaves),
-        (status = 409, description = "The last node of a cluster cannot leave", body = ProblemDocument),
+        (status = 409, description = "The last node of a cluster cannot leave",
+            body = ProblemDocument),
         (status = 503, description = "The change was not committed; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
@@ -77,7 +78,8 @@ pub(crate) async fn leave(
     responses(
         (status = 200, description = "The decommission has started", body = Leaves),
         (status = 404, description = "The node does not exist", body = ProblemDocument),
-        (status = 409, description = "The last node of a cluster cannot leave", body = ProblemDocument),
+        (status = 409, description = "The last node of a cluster cannot leave",
+            body = ProblemDocument),
         (status = 503, description = "The change was not committed; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )

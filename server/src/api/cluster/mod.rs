@@ -1,4 +1,5 @@
-//! GET /cluster/status: the state of the cluster as this node sees it.
+//! Cluster routes. This file has GET /cluster/status: the state of the cluster as this node sees
+//! it. Submodules cover node status, membership, the routing table and administration.
 
 pub(crate) mod admin;
 pub(crate) mod dht;

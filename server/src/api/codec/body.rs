@@ -20,7 +20,7 @@ const DISCARDED_BYTES_MAX: usize = 64 << 20;
 /// A request body, charged to its client's quota until it is dropped.
 pub(crate) struct BufferedBody {
     pub(crate) bytes: Bytes,
-    _share: Reservation,
+    _reservation: Reservation,
 }
 
 /// Reads a complete request body.
@@ -93,7 +93,7 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
         all.extend_from_slice(&part);
     }
     let bytes = if all.is_empty() { first } else { all.freeze() };
-    Ok(BufferedBody { bytes, _share: reservation })
+    Ok(BufferedBody { bytes, _reservation: reservation })
 }
 
 /// Charges a body that has already been received to the client's quota.
@@ -103,7 +103,7 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
 /// 429 if the client is over its quota.
 pub(crate) fn charge_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<BufferedBody, Problem> {
     let reservation = quota.reserve(bytes.len())?;
-    Ok(BufferedBody { bytes, _share: reservation })
+    Ok(BufferedBody { bytes, _reservation: reservation })
 }
 
 fn too_large(limit: usize) -> Problem {

@@ -36,11 +36,11 @@ impl Visitor<'_> for SizeVisitor {
     }
 
     fn visit_i64<E: Error>(self, bytes: i64) -> Result<u64, E> {
-        JsonInteger::deserialize(bytes.into_deserializer()).map(|whole| whole.0)
+        JsonInteger::deserialize(bytes.into_deserializer()).map(|integer| integer.0)
     }
 
     fn visit_f64<E: Error>(self, bytes: f64) -> Result<u64, E> {
-        JsonInteger::deserialize(bytes.into_deserializer()).map(|whole| whole.0)
+        JsonInteger::deserialize(bytes.into_deserializer()).map(|integer| integer.0)
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<u64, E> {

@@ -145,7 +145,7 @@ impl Query {
         Ok(self.optional(name)?.unwrap_or(default))
     }
 
-    /// `max`: how many messages, from 1 to [`MESSAGES_MAX`](super::MESSAGES_MAX).
+    /// Takes `max`, the number of messages, within the limits of [`check_count`].
     pub(crate) fn max(&mut self) -> Result<usize, Problem> {
         let max = self.number("max", MESSAGES_DEFAULT)?;
         check_count(max)?;

@@ -49,7 +49,7 @@ fn integer() -> ObjectBuilder {
     ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(i64::MIN)).maximum(Some(u64::MAX))
 }
 
-macro_rules! form {
+macro_rules! impl_schema {
     ($name:ident, $schema:expr) => {
         impl PartialSchema for $name {
             fn schema() -> RefOr<Schema> {
@@ -60,34 +60,34 @@ macro_rules! form {
     };
 }
 
-form!(
+impl_schema!(
     Name,
     text(r"^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$")
         .min_length(Some(1))
         .max_length(Some(NAME_BYTES_MAX))
 );
-form!(
+impl_schema!(
     Pattern,
     text(r"^(>|([A-Za-z0-9_-]+|\*)(\.([A-Za-z0-9_-]+|\*))*(\.>)?)$")
         .min_length(Some(1))
         .max_length(Some(NAME_BYTES_MAX))
 );
-form!(
+impl_schema!(
     Id,
     text(r"^[^\x00-\x1f\x7f-\x9f]+$").min_length(Some(1)).max_length(Some(MESSAGE_ID_BYTES_MAX))
 );
-form!(IdOrInteger, AnyOfBuilder::new().item(Id::schema()).item(integer()));
-form!(
+impl_schema!(IdOrInteger, AnyOfBuilder::new().item(Id::schema()).item(integer()));
+impl_schema!(
     TextOrInteger,
     AnyOfBuilder::new().item(ObjectBuilder::new().schema_type(Type::String)).item(integer())
 );
-form!(
+impl_schema!(
     Headers,
     ObjectBuilder::new()
         .schema_type(Type::Object)
         .additional_properties(Some(TextOrInteger::schema()))
 );
-form!(
+impl_schema!(
     SpanText,
     text(concat!(
         "^([0-9]{1,12}(\\.[0-9]{1,9})?ms",
@@ -104,7 +104,7 @@ form!(
         "|P([0-9]{1,4}D)?T([0-9]{1,4}H|([0-9]{1,4}H)?[0-9]{1,6}M))$",
     ))
 );
-form!(
+impl_schema!(
     Span,
     AnyOfBuilder::new().item(SpanText::schema()).item(
         ObjectBuilder::new()
@@ -113,20 +113,20 @@ form!(
             .maximum(Some(duration::SPAN_MAX.as_secs()))
     )
 );
-form!(
+impl_schema!(
     Position,
     ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(0)).maximum(Some(NUMBER_MAX))
 );
-form!(
+impl_schema!(
     Retained,
     ObjectBuilder::new()
         .schema_type(Type::Integer)
         .minimum(Some(*RETENTION_BYTES.start()))
         .maximum(Some(*RETENTION_BYTES.end()))
 );
-form!(Hexadecimal, text("^[0-9a-f]{32}$"));
-form!(Token, text("^[0-9a-f]{1,16}-[0-9a-f]{1,16}-[0-9a-f]{1,8}(-[0-9a-f]{8})?$"));
-form!(
+impl_schema!(Hexadecimal, text("^[0-9a-f]{32}$"));
+impl_schema!(Token, text("^[0-9a-f]{1,16}-[0-9a-f]{1,16}-[0-9a-f]{1,8}(-[0-9a-f]{8})?$"));
+impl_schema!(
     Beginning,
     AnyOfBuilder::new()
         .item(

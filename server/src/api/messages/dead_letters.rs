@@ -8,7 +8,7 @@ use sprawl_core::ids::TopicName;
 use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PathParam};
-use crate::api::codec::{body, integer, schema};
+use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
 use crate::service::{Caller, Service};
@@ -59,7 +59,7 @@ pub(crate) async fn redrive(
     let buffered = body::read(&service, request).await?;
     let params = match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
         true => Redrive { max: None },
-        false => crate::api::codec::decode::parse(&buffered.bytes)?,
+        false => decode::parse(&buffered.bytes)?,
     };
     let outcome = service.redrive(&caller, &topic, params.max.unwrap_or(100)).await?;
     Ok(json(StatusCode::OK, &Redriven { redriven: outcome.redriven, left: outcome.remaining }))

@@ -61,7 +61,8 @@ pub(crate) struct Messages {
         (status = 200, description = "The available messages, possibly none", body = Messages),
         (status = 409, description = "The offset is beyond the end, or the topic was re-created",
             body = ProblemDocument),
-        (status = "4XX", description = "The request is invalid, or the topic does not exist", body = ProblemDocument),
+        (status = "4XX", description = "The request is invalid, or the topic does not exist",
+            body = ProblemDocument),
         (status = 500, description = "Stored data is corrupt", body = ProblemDocument),
         (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
     )

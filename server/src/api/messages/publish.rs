@@ -47,7 +47,8 @@ pub(crate) struct Published {
 #[utoipa::path(
     post, path = "/publish", tag = "messages", request_body = Publish,
     responses(
-        (status = 200, description = "The message was stored with the topic's durability", body = Published),
+        (status = 200, description = "The message was stored with the topic's durability",
+            body = Published),
         (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
         (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; publish again with the same id",
@@ -124,10 +125,12 @@ pub(crate) fn outcome(
         ("topic" = inline(schema::Name), Path,
             description = "Topic name. A missing topic is created, unless auto-creation is \
                  disabled"),
-        ("Sprawl-Id" = inline(Option<schema::Id>), Header, description = "Message id, used for deduplication"),
+        ("Sprawl-Id" = inline(Option<schema::Id>), Header,
+            description = "Message id, used for deduplication"),
         ("Sprawl-Key" = Option<String>, Header, description = "Message key"),
         ("Sprawl-Ttl" = inline(Option<schema::SpanText>), Header, description = "Time to live"),
-        ("Sprawl-Delay" = inline(Option<schema::SpanText>), Header, description = "Delay before delivery to subscriptions"),
+        ("Sprawl-Delay" = inline(Option<schema::SpanText>), Header,
+            description = "Delay before delivery to subscriptions"),
         ("Sprawl-Priority" = Option<u8>, Header, minimum = 0, maximum = 9,
             description = "Delivery priority from 0 to 9. Defaults to 4"),
         ("Sprawl-Producer" = inline(Option<schema::Name>), Header,
@@ -139,7 +142,8 @@ pub(crate) fn outcome(
     ),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(
-        (status = 200, description = "The message was stored with the topic's durability", body = Published),
+        (status = 200, description = "The message was stored with the topic's durability",
+            body = Published),
         (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
         (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; publish again with the same id",

@@ -129,7 +129,8 @@ pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<R
     get, path = "/health/ready", tag = "health",
     responses(
         (status = 200, description = "The node is ready", body = Probe),
-        (status = 503, description = "The node is starting or shutting down", body = ProblemDocument),
+        (status = 503, description = "The node is starting or shutting down",
+            body = ProblemDocument),
     )
 )]
 pub(crate) async fn ready(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {

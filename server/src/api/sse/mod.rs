@@ -126,7 +126,7 @@ async fn resume(
     if !tokens.is_empty() {
         let request = SettleRequest::ack_tracked(tokens);
         let settled = ack::settle_request(state, caller, subscription, request).await;
-        tracing::debug!(%subscription, refused = settled.is_err(), "resumed event stream");
+        tracing::debug!(%subscription, rejected = settled.is_err(), "resumed event stream");
     }
 }
 

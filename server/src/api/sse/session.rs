@@ -115,11 +115,11 @@ impl Sessions {
     /// Removes settled messages from all sessions of the subscription.
     pub(crate) fn on_settled(&self, subscription: &SubscriptionId, tokens: &[AckToken]) {
         let mut table = self.lock();
-        let SessionTable { sessions, by_subscription, tokens: held, .. } = &mut *table;
+        let SessionTable { sessions, by_subscription, tokens: token_count, .. } = &mut *table;
         for id in by_subscription.get(subscription).into_iter().flatten() {
             let Some(session) = sessions.get_mut(id) else { continue };
             for token in tokens {
-                *held -= usize::from(session.forget(*token));
+                *token_count -= usize::from(session.forget(*token));
             }
         }
     }

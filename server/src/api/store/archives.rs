@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema::{given, nullable_duration};
-use crate::api::codec::{body, integer, schema};
+use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
 use crate::duration;
 use crate::duration::Span;
@@ -189,7 +189,8 @@ pub(crate) struct Adopted {
 #[utoipa::path(
     post, path = "/store/archives/adopt", tag = "store",
     responses(
-        (status = 200, description = "The cluster now archives to this object store", body = Adopted),
+        (status = 200, description = "The cluster now archives to this object store",
+            body = Adopted),
         (status = 409, description = "The node has no object store", body = ProblemDocument),
         (status = 503, description = "The object store is unavailable; retry",
             body = ProblemDocument),
@@ -218,11 +219,13 @@ pub(crate) async fn adopt(
     request_body = Wanted,
     responses(
         (status = 200, description = "The topic was restored", body = Restored),
-        (status = 404, description = "The cluster or topic is not in the archive", body = ProblemDocument),
+        (status = 404, description = "The cluster or topic is not in the archive",
+            body = ProblemDocument),
         (status = 409, description = "The topic already exists, no partition of this cluster's \
              topic is lost, or the node has no object store",
             body = ProblemDocument),
-        (status = 500, description = "Objects of the topic are missing or corrupt", body = ProblemDocument),
+        (status = 500, description = "Objects of the topic are missing or corrupt",
+            body = ProblemDocument),
         (status = 503, description = "Nothing was restored; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
@@ -233,8 +236,8 @@ pub(crate) async fn restore(
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let held = body::read(&service, request).await?;
-    let Wanted { cluster_id, topic, retention } = crate::api::codec::decode::parse(&held.bytes)?;
+    let buffered = body::read(&service, request).await?;
+    let Wanted { cluster_id, topic, retention } = decode::parse(&buffered.bytes)?;
     let retention = check_lifetime("retention", nullable_duration(retention))?;
     let (cluster, name): (ClusterId, TopicName) = (parse_name(cluster_id)?, parse_name(topic)?);
     let outcome = service.restore_topic(&caller, cluster, &name, retention).await?;
@@ -258,7 +261,8 @@ pub(crate) async fn restore(
     request_body = Check,
     responses(
         (status = 200, description = "The result of the check", body = Checked),
-        (status = 404, description = "The cluster or topic is not in the archive", body = ProblemDocument),
+        (status = 404, description = "The cluster or topic is not in the archive",
+            body = ProblemDocument),
         (status = 409, description = "The node has no object store", body = ProblemDocument),
         (status = 503, description = "The object store is unavailable; retry",
             body = ProblemDocument),
@@ -270,9 +274,8 @@ pub(crate) async fn check(
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let held = body::read(&service, request).await?;
-    let Check { cluster_id, topic, partition, from } =
-        crate::api::codec::decode::parse(&held.bytes)?;
+    let buffered = body::read(&service, request).await?;
+    let Check { cluster_id, topic, partition, from } = decode::parse(&buffered.bytes)?;
     let (cluster, name): (ClusterId, TopicName) = (parse_name(cluster_id)?, parse_name(topic)?);
     let start = ArchivePosition { partition: partition.unwrap_or(0), offset: from.unwrap_or(0) };
     let VerifyOutcome { objects, messages, bytes, problems, next } =

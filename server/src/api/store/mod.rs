@@ -98,14 +98,14 @@ pub(super) struct Compacting {
 impl Tier {
     fn of<'a>(
         partitions: impl Iterator<Item = &'a PartitionStatus>,
-        held: fn(&PartitionStatus) -> TierUsage,
+        usage_of: fn(&PartitionStatus) -> TierUsage,
     ) -> Self {
         let (mut topics, mut all) = (BTreeSet::<&TopicName>::new(), TierUsage::default());
         for partition in partitions {
-            let held = held(partition);
-            if held.messages > 0 {
+            let usage = usage_of(partition);
+            if usage.messages > 0 {
                 topics.insert(&partition.topic);
-                all = all.with(held);
+                all = all.with(usage);
             }
         }
         Self {
@@ -124,8 +124,8 @@ impl Archive {
         let mut archive = Self::default();
         for ArchiveStatus { waiting_bytes, problem, .. } in partitions.map(|one| &one.archive) {
             archive.waiting_bytes += waiting_bytes;
-            let has_room = archive.problems.len() < PROBLEMS_MAX;
-            archive.problems.extend(problem.clone().filter(|_| has_room));
+            let has_space = archive.problems.len() < PROBLEMS_MAX;
+            archive.problems.extend(problem.clone().filter(|_| has_space));
         }
         archive
     }
@@ -174,7 +174,9 @@ pub(super) async fn store(
 /// The node also does this automatically when the disk fills up. `/store` shows the progress.
 #[utoipa::path(
     post, path = "/store/compact", tag = "store",
-    responses((status = 202, description = "The compaction is running or scheduled", body = Compacting))
+    responses(
+        (status = 202, description = "The compaction is running or scheduled", body = Compacting),
+    )
 )]
 pub(super) async fn compact(
     State(service): State<Service>,

@@ -9,7 +9,7 @@ use sprawl_core::ids::TopicName;
 use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PathParam};
-use crate::api::codec::{body, schema};
+use crate::api::codec::{body, decode, schema};
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
 use crate::service::topic_settings::parse_tier;
@@ -98,7 +98,7 @@ pub(crate) async fn pin(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
-    let Pin { topic, tier: wanted } = crate::api::codec::decode::parse(&buffered.bytes)?;
+    let Pin { topic, tier: wanted } = decode::parse(&buffered.bytes)?;
     let name: TopicName = PathParam(topic).parse()?;
     let pinned = wanted.as_deref().map(parse_tier).transpose()?;
     service.pin_topic(&caller, &name, pinned).await?;

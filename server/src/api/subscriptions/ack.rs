@@ -10,7 +10,7 @@ use sprawl_core::ids::SubscriptionId;
 use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PathParam};
-use crate::api::codec::{body, schema};
+use crate::api::codec::{body, decode, schema};
 use crate::api::{ApiState, json};
 use crate::duration::Span;
 use crate::problem::{Problem, ProblemDocument};
@@ -173,7 +173,7 @@ where
 {
     let subscription: SubscriptionId = id.parse()?;
     let buffered = body::read(&state.service, request).await?;
-    let settlement = crate::api::codec::decode::parse::<T>(&buffered.bytes)?.try_into()?;
+    let settlement = decode::parse::<T>(&buffered.bytes)?.try_into()?;
     Ok(json(StatusCode::OK, &settle_request(state, caller, &subscription, settlement).await?))
 }
 

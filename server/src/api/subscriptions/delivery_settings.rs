@@ -1,4 +1,4 @@
-//! Validates the delivery settings of a subscription, for POST /subscribe and PATCH
+//! Decodes the delivery settings of a subscription, for POST /subscribe and PATCH
 //! /subscriptions/{id}.
 
 use serde::Deserialize;

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use crate::api::codec::bounded_list;
 
 /// The accepted forms of a condition, for error messages.
-const CONDITION_FORMS: &str = r#"a text, a list of texts, {"prefix": "…"} or {"exists": true}"#;
+const CONDITION_FORMS: &str = r#"a string, a list of strings, {"prefix": "…"} or {"exists": true}"#;
 
 /// A subscription filter. A message is delivered only if it meets every condition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -25,7 +25,7 @@ pub(crate) struct Filter {
     /// Conditions on headers, by header name. Names are case-insensitive.
     #[serde(
         default,
-        deserialize_with = "header_tests",
+        deserialize_with = "header_conditions",
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     headers: BTreeMap<String, Test>,
@@ -90,8 +90,10 @@ impl<'de> Visitor<'de> for TestVisitor {
     }
 }
 
-/// Reads one test more than a filter may have, and skips the rest: the service refuses it.
-fn header_tests<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Test>, D::Error> {
+/// Reads one condition more than a filter may have, so that the service rejects it. Skips the rest.
+fn header_conditions<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, Test>, D::Error> {
     from.deserialize_map(HeadersVisitor)
 }
 

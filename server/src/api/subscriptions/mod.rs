@@ -19,7 +19,7 @@ use utoipa::ToSchema;
 
 use super::codec::query::{NoQuery, PathParam, Query};
 use super::codec::schema::Deleted;
-use super::codec::{body, schema};
+use super::codec::{body, decode, schema};
 use super::json;
 use super::messages::fetch;
 use crate::duration;
@@ -161,8 +161,8 @@ pub(super) async fn update(
     let id: SubscriptionId = id.parse()?;
     // An unknown id is reported before an error in the body.
     service.subscription(&caller, &id)?;
-    let held = body::read(&service, request).await?;
-    let patch: SubscriptionPatch = super::codec::decode::parse(&held.bytes)?;
+    let buffered = body::read(&service, request).await?;
+    let patch: SubscriptionPatch = decode::parse(&buffered.bytes)?;
     let info = service.update_subscription(&caller, &id, patch.into()).await?;
     Ok(json(StatusCode::OK, &Subscription::of(&info)))
 }
@@ -174,8 +174,10 @@ pub(super) async fn update(
     responses(
         (status = 200, description = "The subscription was deleted", body = Deleted),
         (status = 404, description = "The subscription does not exist", body = ProblemDocument),
-        (status = 409, description = "The subscription was re-created during the request", body = ProblemDocument),
-        (status = 503, description = "The subscription was not deleted; retry", body = ProblemDocument),
+        (status = 409, description = "The subscription was re-created during the request",
+            body = ProblemDocument),
+        (status = 503, description = "The subscription was not deleted; retry",
+            body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]

@@ -1,4 +1,4 @@
-//! The `from` of a subscription, as clients write it.
+//! Parses `from`, the start position of a subscription.
 
 use std::fmt;
 
@@ -73,20 +73,20 @@ impl StartText {
             return Ok(StartFrom::Earliest);
         }
         if let Ok(offset) = text.parse::<u64>() {
-            let offset = Offset::try_from(offset).map_err(|error| impossible("from", &error))?;
+            let offset = Offset::try_from(offset).map_err(|error| invalid_field("from", &error))?;
             return Ok(StartFrom::Offset(offset));
         }
         duration::parse_time(&text).map(StartFrom::Time).map_err(|error| {
             if text.starts_with(|first: char| first.is_ascii_digit()) {
-                return impossible("from", &format!("{error}; {TIME_HINT}"));
+                return invalid_field("from", &format!("{error}; {TIME_HINT}"));
             }
             let why =
                 format!("must be \"latest\", \"earliest\", an offset, or a time; {TIME_HINT}");
-            impossible("from", &why)
+            invalid_field("from", &why)
         })
     }
 }
 
-fn impossible(field: &str, why: &dyn fmt::Display) -> Problem {
+fn invalid_field(field: &str, why: &dyn fmt::Display) -> Problem {
     Problem::new(Kind::Impossible, format!("{field}: {why}"))
 }

@@ -14,7 +14,7 @@ use super::start_position::StartText;
 use crate::api::codec::bounded_list::BoundedList;
 use crate::api::codec::query::NoQuery;
 use crate::api::codec::schema::given;
-use crate::api::codec::{body, integer, schema};
+use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
 use crate::duration::Span;
 use crate::problem::{Problem, ProblemDocument};
@@ -79,7 +79,8 @@ pub(crate) struct Subscribed {
 #[utoipa::path(
     post, path = "/subscribe", tag = "subscriptions", request_body = Subscribe,
     responses(
-        (status = 200, description = "The subscription exists, and its start position is fixed", body = Subscribed),
+        (status = 200, description = "The subscription exists, and its start position is fixed",
+            body = Subscribed),
         (status = 409, description = "A subscription with this id has different settings, or a \
              limit is reached",
             body = ProblemDocument),
@@ -96,7 +97,7 @@ pub(crate) async fn subscribe(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
-    let params: Subscribe = crate::api::codec::decode::parse(&buffered.bytes)?;
+    let params: Subscribe = decode::parse(&buffered.bytes)?;
     let subscription = service.prepare_subscription(&caller, params.id, &params.topics.0)?;
     let from = params.from.map_or(Ok(StartFrom::Latest), StartText::parse)?;
     // Here `null` is the same as omitting a field, except for `expires`.

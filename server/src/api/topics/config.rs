@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::schema::{Deleted, given, nullable_duration};
-use crate::api::codec::{body, byte_size, integer, schema};
+use crate::api::codec::{body, byte_size, decode, integer, schema};
 use crate::api::json;
 use crate::duration::Span;
 use crate::problem::{Kind, Problem, ProblemDocument};
@@ -200,8 +200,8 @@ async fn configure(
     mode: ConfigureMode,
 ) -> Result<Response, Problem> {
     let target = service.prepare_configure(caller, topic, mode)?;
-    let held = body::read(service, request).await?;
-    let settings = crate::api::codec::decode::parse::<Wishes>(&held.bytes)?.into();
+    let buffered = body::read(service, request).await?;
+    let settings = decode::parse::<Wishes>(&buffered.bytes)?.into();
     let ConfigureOutcome { topic, warnings } =
         service.configure_topic(caller, target, settings).await?;
     Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&topic.config) }))
@@ -214,7 +214,8 @@ async fn configure(
     responses(
         (status = 200, description = "The topic was deleted", body = Deleted),
         (status = 404, description = "The topic does not exist", body = ProblemDocument),
-        (status = 409, description = "The topic was re-created during the request", body = ProblemDocument),
+        (status = 409, description = "The topic was re-created during the request",
+            body = ProblemDocument),
         (status = 503, description = "The topic was not deleted; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
@@ -301,7 +302,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<ConfigPatch, Kind> {
-        let settings = crate::api::codec::decode::parse::<Wishes>(text.as_bytes());
+        let settings = decode::parse::<Wishes>(text.as_bytes());
         let patch = settings.and_then(|body| Ok(TopicSettings::from(body).validate()?));
         patch.map_err(|problem| problem.kind())
     }

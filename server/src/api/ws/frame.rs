@@ -77,18 +77,12 @@ fn parse_by_type(mut fields: BTreeMap<String, &RawValue>) -> Result<ClientFrame,
     };
     match kind.as_deref() {
         Some("credit") => {
-            let Credit { messages } = crate::api::codec::decode::parse(&rest()?)?;
+            let Credit { messages } = decode::parse(&rest()?)?;
             Ok(ClientFrame::Credit(usize::try_from(messages.0).unwrap_or(usize::MAX)))
         }
-        Some("ack") => Ok(ClientFrame::Settle(
-            crate::api::codec::decode::parse::<Acknowledge>(&rest()?)?.try_into()?,
-        )),
-        Some("nack") => Ok(ClientFrame::Settle(
-            crate::api::codec::decode::parse::<GiveBack>(&rest()?)?.try_into()?,
-        )),
-        Some("extend") => Ok(ClientFrame::Settle(
-            crate::api::codec::decode::parse::<Extend>(&rest()?)?.try_into()?,
-        )),
+        Some("ack") => Ok(ClientFrame::Settle(decode::parse::<Acknowledge>(&rest()?)?.try_into()?)),
+        Some("nack") => Ok(ClientFrame::Settle(decode::parse::<GiveBack>(&rest()?)?.try_into()?)),
+        Some("extend") => Ok(ClientFrame::Settle(decode::parse::<Extend>(&rest()?)?.try_into()?)),
         Some("publish") => Ok(ClientFrame::Publish(rest()?.into())),
         Some(other) => {
             let detail = format!("type: unknown frame type '{other}'; expected one of: {KINDS}");
@@ -117,7 +111,7 @@ struct ResponseFrame<'a, T> {
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
     reference: Option<&'a str>,
     #[serde(flatten)]
-    answer: T,
+    response: T,
 }
 
 /// An error response. The problem document is nested, because it has its own `type` field.
@@ -136,18 +130,18 @@ fn encode(server_frame: &ServerFrame<'_>) -> Frame {
 pub(super) fn message(delivered: &Delivered, scope: Option<TokenScope>) -> Frame {
     match Message::delivered_in(delivered, scope).map_err(fetch::corrupt_entry) {
         Ok(message) => encode(&ServerFrame::Message(Box::new(message))),
-        Err(damaged) => problem(None, &damaged),
+        Err(corrupt) => problem(None, &corrupt),
     }
 }
 
 /// Encodes the response to an ack, nack or extend.
-pub(super) fn acked(reference: Option<&str>, answer: Settled) -> Frame {
-    encode(&ServerFrame::Acked(ResponseFrame { reference, answer }))
+pub(super) fn acked(reference: Option<&str>, response: Settled) -> Frame {
+    encode(&ServerFrame::Acked(ResponseFrame { reference, response }))
 }
 
 /// Encodes the response to a publish.
-pub(super) fn published(reference: Option<&str>, answer: Published) -> Frame {
-    encode(&ServerFrame::Published(ResponseFrame { reference, answer }))
+pub(super) fn published(reference: Option<&str>, response: Published) -> Frame {
+    encode(&ServerFrame::Published(ResponseFrame { reference, response }))
 }
 
 /// Encodes an error response.
@@ -188,17 +182,17 @@ mod tests {
         for (text, expected) in [
             ("", "not a JSON object"),
             ("[]", "not a JSON object"),
-            ("{}", "every frame says its own"),
-            (r#"{"type":7}"#, "every frame says its own"),
-            (r#"{"type":"nod"}"#, "does not have 'nod'"),
+            ("{}", "every frame needs a type"),
+            (r#"{"type":7}"#, "every frame needs a type"),
+            (r#"{"type":"nod"}"#, "unknown frame type 'nod'"),
             (r#"{"type":"credit"}"#, "missing field `messages`"),
             (r#"{"type":"credit","messages":-1}"#, "expected form"),
             (r#"{"type":"credit","messages":1,"x":2}"#, "field 'x'"),
             (r#"{"type":"ack","tokens":7}"#, "expected form"),
-            (r#"{"type":"credit","messages":1,"ref":2}"#, "ref: it is a string"),
+            (r#"{"type":"credit","messages":1,"ref":2}"#, "ref: must be a string"),
         ] {
-            let said = parse_error(text);
-            assert!(said.contains(expected), "{text}: {said}");
+            let json = parse_error(text);
+            assert!(json.contains(expected), "{text}: {json}");
         }
         let long = format!(r#"{{"type":"credit","messages":1,"ref":"{}"}}"#, "x".repeat(257));
         assert!(parse_error(&long).contains("longer than 256 bytes"));
@@ -206,10 +200,10 @@ mod tests {
 
     #[test]
     fn problem_frame_nests_the_document() {
-        let refusal = problem(Some("a"), &Problem::new(Kind::Malformed, "why"));
-        let said: serde_json::Value =
-            serde_json::from_str(refusal.to_text().expect("text")).expect("JSON");
-        assert_eq!((&said["type"], &said["ref"]), (&"problem".into(), &"a".into()));
-        assert_eq!(said["problem"]["type"], "urn:sprawl:problem:malformed");
+        let frame = problem(Some("a"), &Problem::new(Kind::Malformed, "why"));
+        let json: serde_json::Value =
+            serde_json::from_str(frame.to_text().expect("text")).expect("JSON");
+        assert_eq!((&json["type"], &json["ref"]), (&"problem".into(), &"a".into()));
+        assert_eq!(json["problem"]["type"], "urn:sprawl:problem:malformed");
     }
 }

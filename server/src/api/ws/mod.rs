@@ -197,14 +197,16 @@ impl WsSession {
             let until = (self.last_ping + PING_INTERVAL).min(self.last_received + IDLE_TIMEOUT);
             tokio::select! {
                 biased;
-                () = service.shutting_down() => return (Some(CloseCode::Away), "the node is shutting down"),
+                () = service.shutting_down() => {
+                    return (Some(CloseCode::Away), "the node is shutting down");
+                }
                 Some(frame) = self.in_flight.next() => transport.push(Outgoing::Frame(frame)),
                 pulled = self.consumer.next_batch() => {
                     if let Some(end) = self.on_pulled(pulled, transport) {
                         return end;
                     }
                 }
-                news = transport.next_event(can_read) => match news {
+                event = transport.next_event(can_read) => match event {
                     TransportEvent::Sent => {}
                     TransportEvent::Frame(frame) => {
                         self.last_received = Instant::now();
@@ -212,8 +214,9 @@ impl WsSession {
                             return end;
                         }
                     }
-                    TransportEvent::Closed(code) => return (code, "the client disconnected or \
-                         violated the protocol"),
+                    TransportEvent::Closed(code) => {
+                        return (code, "the client disconnected or violated the protocol");
+                    }
                 },
                 () = tokio::time::sleep_until(until) => {
                     if self.last_received.elapsed() >= IDLE_TIMEOUT {
@@ -271,7 +274,7 @@ impl WsSession {
     }
 
     /// Returns a future that completes after those of all earlier publishes. One task polls all
-    /// publishes, so they are enqueued in frame order, whichever the gate admits first.
+    /// publishes, so they are enqueued in frame order, whichever is admitted first.
     fn next_turn(&mut self) -> impl Future<Output = ()> + Send + use<> {
         let (done, next) = oneshot::channel();
         let previous = self.last_publish.replace(next);

@@ -51,7 +51,7 @@ struct MeteredStream {
     stream: TokioIo<Upgraded>,
     /// Bytes received since the last complete data frame.
     partial_bytes: usize,
-    share: Reservation,
+    reservation: Reservation,
 }
 
 impl AsyncRead for MeteredStream {
@@ -65,7 +65,7 @@ impl AsyncRead for MeteredStream {
         let more = buffer.filled().len() - before;
         self.partial_bytes += more;
         // Small frames are not charged, so that acks get through even when the quota is exhausted.
-        let within_quota = self.partial_bytes <= BUFFER_BYTES || self.share.grow(more);
+        let within_quota = self.partial_bytes <= BUFFER_BYTES || self.reservation.grow(more);
         Poll::Ready(if within_quota { Ok(()) } else { Err(io::ErrorKind::OutOfMemory.into()) })
     }
 }
@@ -109,8 +109,7 @@ impl WsTransport {
             .write_buffer_size(BUFFER_BYTES)
             .max_message_size(Some(frame_bytes_max))
             .max_frame_size(Some(frame_bytes_max));
-        let stream =
-            MeteredStream { stream: TokioIo::new(stream), partial_bytes: 0, share: reservation };
+        let stream = MeteredStream { stream: TokioIo::new(stream), partial_bytes: 0, reservation };
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
         Self { socket, send_queue: VecDeque::new(), needs_flush: false }
     }
@@ -155,7 +154,7 @@ impl WsTransport {
                 if frame.is_text() || frame.is_binary() {
                     let metered = self.socket.get_mut();
                     metered.partial_bytes = 0;
-                    metered.share.clear();
+                    metered.reservation.clear();
                 }
                 TransportEvent::Frame(frame)
             }

@@ -374,7 +374,7 @@ fn public_name(url: &str) -> Option<String> {
 /// Returns the innermost cause of an error, which is the most specific one.
 fn root_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
-        return "no answer in time".to_owned();
+        return "the request timed out".to_owned();
     }
     let mut root: &dyn std::error::Error = error;
     while let Some(source) = root.source() {

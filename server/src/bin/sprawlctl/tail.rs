@@ -56,7 +56,9 @@ pub(crate) async fn tail(
     let node = client.with_retries(RETRY_TIMEOUT);
     tokio::select! {
         biased;
-        interrupted = tokio::signal::ctrl_c() => interrupted.context("cannot install a signal handler")?,
+        interrupted = tokio::signal::ctrl_c() => {
+            interrupted.context("cannot install a signal handler")?;
+        }
         ended = follow(&node, arguments, output) => ended?,
     }
     Ok(true)

@@ -8,9 +8,9 @@ use crate::text;
 
 /// Explains an error from decoding `body[start..]`.
 pub(super) fn explain(body: &[u8], start: usize, error: &serde_json::Error) -> Problem {
-    let place = format!(" at line {} column {}", error.line(), error.column());
+    let location = format!(" at line {} column {}", error.line(), error.column());
     let message = error.to_string();
-    let message = message.strip_suffix(&place).unwrap_or(&message);
+    let message = message.strip_suffix(&location).unwrap_or(&message);
     if let Some(reason) = message.strip_prefix(IMPOSSIBLE_VALUE) {
         return Problem::new(Kind::Impossible, reason.to_owned());
     }
@@ -123,8 +123,8 @@ mod tests {
             (&b"\xff\xfe{\0}\0"[..], "UTF-16, and must be UTF-8"),
             (b"{\"name\":\"caf\xe9\"}", "not UTF-8 at column 13"),
             (b"\xef\xbb\xbf\r\n", "the body is empty"),
-            (b"\xef\xbb\xbf[]", "it is a JSON array"),
-            (b"{}\n{}", "at line 2 column 1; it holds more than one JSON object"),
+            (b"\xef\xbb\xbf[]", "the body is a JSON array"),
+            (b"{}\n{}", "at line 2 column 1; the body holds more than one JSON object"),
             (b"{\n // note\n}", "at line 2 column 2; JSON has no comments"),
             (b"```json\n{}\n```", "Markdown"),
             (b"{\"name\":NaN}", "no NaN"),

@@ -23,7 +23,7 @@ const BACKOFF: Duration = Duration::from_millis(100);
 /// Failure kind of messages that were not sent before the deadline.
 const UNSENT: &str = "not sent before the end";
 /// Failure kind of messages that got no response before the deadline.
-const UNANSWERED: &str = "no answer before the end";
+const UNANSWERED: &str = "no response before the end";
 
 /// State shared by all workers.
 #[derive(Debug)]
@@ -133,7 +133,7 @@ impl Load {
                 return Ok(());
             }
             if Instant::now() + backoff > self.deadline {
-                self.fail(batch, "refused until the end", left.len() as u64);
+                self.fail(batch, "rejected until the end", left.len() as u64);
                 return Ok(());
             }
             sleep(backoff).await;
@@ -232,7 +232,7 @@ fn item_outcome(item: &Value) -> Outcome {
                 _ => Outcome::Failed { kind: rejection_kind(status, item) },
             }
         }
-        _ => Outcome::Failed { kind: "an answer that is no node's".to_owned() },
+        _ => Outcome::Failed { kind: "unrecognized response".to_owned() },
     }
 }
 
@@ -261,8 +261,8 @@ mod tests {
             (json!({ "type": "urn:sprawl:problem:malformed", "status": 400 }), {
                 failed("400 malformed")
             }),
-            (json!({ "status": "ok" }), failed("an answer that is no node's")),
-            (Value::Null, failed("an answer that is no node's")),
+            (json!({ "status": "ok" }), failed("unrecognized response")),
+            (Value::Null, failed("unrecognized response")),
         ] {
             assert_eq!(item_outcome(&item), outcome, "{item}");
         }

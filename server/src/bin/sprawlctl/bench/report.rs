@@ -13,7 +13,7 @@ use crate::output::Format;
 
 /// A run has kept up if its last batch was late by at most the run's length divided by this number,
 /// or by at most `BEHIND_MIN`.
-const BEHIND_SHARE: u32 = 100;
+const BEHIND_DIVISOR: u32 = 100;
 /// Lateness that is tolerated however short the run is.
 const BEHIND_MIN: Duration = Duration::from_millis(100);
 
@@ -55,7 +55,7 @@ impl Report<'_> {
 
     fn kept_up(&self) -> bool {
         let length = self.schedule.end() - self.schedule.began();
-        self.stats.behind <= BEHIND_MIN.max(length / BEHIND_SHARE)
+        self.stats.behind <= BEHIND_MIN.max(length / BEHIND_DIVISOR)
     }
 
     fn json(&self) -> Value {

@@ -34,7 +34,7 @@ impl Latencies {
     /// empty histogram.
     pub(super) fn summary(&self) -> [(&'static str, f64); 6] {
         let millis = |micros: u64| micros as f64 / 1_000.0;
-        let at = |share: f64| millis(self.0.value_at_quantile(share));
+        let at = |quantile: f64| millis(self.0.value_at_quantile(quantile));
         [
             ("p50", at(0.5)),
             ("p90", at(0.9)),

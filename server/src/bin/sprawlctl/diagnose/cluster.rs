@@ -107,8 +107,8 @@ mod tests {
             *status.pointer_mut(path).expect("a field") = value;
             find_problems(&status).into_iter().map(|(detail, _)| detail).collect::<Vec<_>>()
         };
-        assert_eq!(changed("/leader", Value::Null), ["nobody leads the cluster"]);
-        assert_eq!(changed("/registered", json!(false)), ["the node belongs to no cluster yet"]);
+        assert_eq!(changed("/leader", Value::Null), ["the cluster has no leader"]);
+        assert_eq!(changed("/registered", json!(false)), ["the node has not joined a cluster yet"]);
         assert_eq!(changed("/nodes/0/state", json!("failed")), ["node a is down"]);
         assert_eq!(changed("/nodes/0/down_since", json!("noon")), ["node a is down since noon"]);
         assert!(changed("/partitions/leaderless", json!(2))[0].starts_with("2 partitions"));

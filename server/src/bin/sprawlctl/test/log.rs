@@ -143,9 +143,8 @@ impl Check {
         let mut next = 0;
         loop {
             let name = &self.name;
-            let path = format!(
-                "/topics/{name}/messages?partition={partition}&offset={next}&max={PAGE_MESSAGES_MAX}"
-            );
+            let query = format!("partition={partition}&offset={next}&max={PAGE_MESSAGES_MAX}");
+            let path = format!("/topics/{name}/messages?{query}");
             let mut page = self.node.request(Method::GET, &path, None, Duration::ZERO).await?;
             for message in
                 page["messages"].as_array_mut().context("the node's response has no messages")?
