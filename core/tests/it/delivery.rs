@@ -147,11 +147,7 @@ fn size_retention_keeps_recently_due_message() {
         node.advance(60 * SECOND);
         node.sync();
     }
-    assert_eq!(
-        node.read_all(),
-        ["the message has been due for only four minutes", "now"],
-        "it has been due for four minutes"
-    );
+    assert_eq!(node.read_all(), ["late", "now"], "the message has been due for only four minutes");
     let mut node = node.crash();
     node.advance(60 * SECOND);
     node.sync();

@@ -1,5 +1,8 @@
 //! A minimal NATS client for JetStream publishes and pull consumers. It sends `PUB subject reply
 //! length` and receives `MSG subject sid reply length`.
+//!
+//! `async-nats` is not used, because it enables Tokio's `test-util` feature, which a build of the
+//! workspace would then compile into the broker.
 
 use std::time::{Duration, Instant};
 

@@ -262,7 +262,7 @@ mod tests {
         let payload = Bytes::from(vec![0; 1_024 - OVERHEAD_BYTES]);
         let draft = Draft { envelope, payload };
         let options = PublishOptions { priority, ..PublishOptions::default() };
-        let topic = "a valid name".parse().expect("a name");
+        let topic = "topic".parse().expect("a valid name");
         let submission = PublishRequest { source: Source(from), topic, draft, terms: options };
         let messages = vec![(ReplyTo::Client(RequestId(number)), submission)];
         QueuedPublishes { partition: PartitionId(partition), messages }

@@ -161,10 +161,7 @@ mod tests {
         }
         replica.persist(EntryIndex(3));
         replica.apply_to(EntryIndex(2));
-        assert!(
-            replica.remembers(id("the uncommitted entry has the id").hash()),
-            "the window has forgotten it, the log has not"
-        );
+        assert!(replica.remembers(id("x").hash()), "the uncommitted entry has the id");
         replica.apply_to(EntryIndex(3));
         assert!(replica.remembers(id("x").hash()));
         assert_eq!(replica.check(), Ok(()));

@@ -104,8 +104,8 @@ impl Dissemination {
             return Ok(());
         }
         Err(InvariantViolation {
-            invariant: "inconsistent dissemination state: {self:?}",
-            detail: format!("spreading: {self:?}"),
+            invariant: "BoundsHold",
+            detail: format!("inconsistent dissemination state: {self:?}"),
         })
     }
 }

@@ -128,8 +128,8 @@ impl Exchanges {
             return Ok(());
         }
         Err(InvariantViolation {
-            invariant: "too many (exchanges, contacts): {sizes:?}",
-            detail: format!("exchanges, contacts: {sizes:?}"),
+            invariant: "BoundsHold",
+            detail: format!("too many (exchanges, contacts): {sizes:?}"),
         })
     }
 }

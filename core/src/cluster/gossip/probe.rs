@@ -118,8 +118,8 @@ impl Prober {
             return Ok(());
         }
         Err(InvariantViolation {
-            invariant: "inconsistent probe state: {self:?}",
-            detail: format!("probing: {self:?}"),
+            invariant: "BoundsHold",
+            detail: format!("inconsistent probe state: {self:?}"),
         })
     }
 }

@@ -240,10 +240,7 @@ impl RaftModel {
             return violated("VoteDurable", detail);
         }
         if let Some(lost) = server.recover(found) {
-            return violated(
-                "{node} lost the synced entry {lost:?}",
-                format!("{node} had synced {lost:?}, and lost it"),
-            );
+            return violated("LogDurable", format!("{node} lost the synced entry {lost:?}"));
         }
         let is_other = |entry: &&Entry| {
             self.entries.get(&entry.id).is_none_or(|(content, _)| *content != entry.content)
@@ -304,8 +301,8 @@ impl RaftModel {
         let first = *self.leaders.entry(term).or_insert(node);
         if first != node {
             return violated(
-                "{first} and {node} both lead in term {term}",
-                format!("{first} and {node} lead in term {term}"),
+                "ElectionSafety",
+                format!("{first} and {node} both lead in term {term}"),
             );
         }
         self.counts.elections += 1;
@@ -359,8 +356,8 @@ impl RaftModel {
             return Ok(());
         }
         violated(
-            "{node} acknowledged {last:?}, which is not durable on its disk",
-            format!("{node} says that it has {last:?}, its disk does not"),
+            "LogMatching",
+            format!("{node} acknowledged {last:?}, which is not durable on its disk"),
         )
     }
 

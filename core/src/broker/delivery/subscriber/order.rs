@@ -199,7 +199,7 @@ mod tests {
 
     fn subscriber(cursor: Cursor) -> Subscriber {
         let subscription = Subscription {
-            id: "a valid name".parse().expect("a name"),
+            id: "s".parse().expect("a valid name"),
             created: ChangeIndex(1),
             topics: Vec::new(),
             matched: Default::default(),
