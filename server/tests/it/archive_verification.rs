@@ -45,7 +45,11 @@ fn nothing_is_evicted_while_a_node_uses_another_object_store() {
     publish(&nodes.node(0).address, MESSAGES..2 * MESSAGES);
     eventually("the leader reports the store mismatch", || {
         let view = |at| get(&nodes.node(at).address, "/store").json()["archive"].to_string();
-        nodes.live().any(|at| view(at).contains("another object store")).then_some(())
+        // The message depends on whether the node with the wrong store is the leader.
+        let names_mismatch = |text: String| {
+            text.contains("has a different object store") || text.contains("another object store")
+        };
+        nodes.live().any(|at| names_mismatch(view(at))).then_some(())
     });
     // Followers learn the latest commit offset slightly later.
     eventually("all new messages are on every disk", || {

@@ -51,9 +51,9 @@ fn assert_not_bootstrapped(nodes: &Nodes, at: usize) {
 
 #[test]
 fn ten_nodes_form_one_cluster_in_any_start_order() {
-    let straight: Vec<usize> = (0..NODES_MAX).collect();
+    let in_order: Vec<usize> = (0..NODES_MAX).collect();
     let shuffled: Vec<usize> = (0..NODES_MAX).map(|at| (at * 7 + 3) % NODES_MAX).collect();
-    for order in [straight, shuffled] {
+    for order in [in_order, shuffled] {
         let mut nodes = Nodes::new(NODES_MAX);
         let began = Instant::now();
         nodes.start_all(&order);

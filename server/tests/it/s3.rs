@@ -90,8 +90,8 @@ impl S3Service {
 
     /// Like `flags`, without credentials.
     fn flags_without_keys<'a>(&'a self, bucket: &'a str) -> Vec<&'a str> {
-        let place = ["--storage-type", "s3", "--s3-bucket", bucket, "--s3-endpoint"];
-        [&place[..], &[&self.endpoint], &FAST_TIERING].concat()
+        let store = ["--storage-type", "s3", "--s3-bucket", bucket, "--s3-endpoint"];
+        [&store[..], &[&self.endpoint], &FAST_TIERING].concat()
     }
 }
 

@@ -169,8 +169,8 @@ fn object_store_outage_is_reported_and_uploads_catch_up() {
     let flags = archive_flags(&store);
     let node = Node::start_with(&folder.path().join("data"), &flags);
     // Imitate an unmounted archive disk.
-    let aside = folder.path().join("aside");
-    std::fs::rename(&store, &aside).expect("the directory exists");
+    let moved_store = folder.path().join("moved_store");
+    std::fs::rename(&store, &moved_store).expect("the directory exists");
     publish(&node.address, 0..500);
     let view = eventually("an archive problem is reported", || {
         let view = get(&node.address, "/store").json();
@@ -182,7 +182,7 @@ fn object_store_outage_is_reported_and_uploads_catch_up() {
     again.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("other")).args(&flags);
     let text = run(&mut again);
     assert!(String::from_utf8_lossy(&text.stderr).contains("is its disk mounted?"), "{text:?}");
-    std::fs::rename(&aside, &store).expect("move the directory back");
+    std::fs::rename(&moved_store, &store).expect("move the directory back");
     eventually("all messages are archived", || {
         let view = get(&node.address, "/store").json();
         (tier_count(&view, "cloud") == 500 && tier_count(&view, "disk") == 0).then_some(())

@@ -86,8 +86,8 @@ fn partitions_are_rebalanced_as_nodes_join_and_leave() {
     load.update_addresses(&nodes);
     let address = format!("http://{}", nodes.node(0).address);
     nodes.wait_for("a cluster of five", |view| all_healthy(view, 5));
-    let asked = run(command(SPRAWLCTL).args(["-n", &address, "cluster", "rebalance"]));
-    assert!(asked.status.success(), "{asked:?}");
+    let output = run(command(SPRAWLCTL).args(["-n", &address, "cluster", "rebalance"]));
+    assert!(output.status.success(), "{output:?}");
     let view =
         nodes.wait_for("five balanced nodes", |view| all_healthy(view, 5) && is_balanced(view));
     println!("two nodes joined: balanced after {:?}: {:?}", began.elapsed(), loads(&view));
@@ -106,8 +106,8 @@ fn remove_leader(nodes: &mut Nodes, load: &Load, subcommand: &str) {
     let led_by = nodes.owners()[&topic(0)].clone();
     let at = nodes.index_of(&led_by.as_str().into());
     let is_target = |other: &usize| (subcommand == "leave") == (*other == at);
-    let asked = nodes.live().find(is_target).expect("a matching node exists");
-    let address = format!("http://{}", nodes.node(asked).address);
+    let target = nodes.live().find(is_target).expect("a matching node exists");
+    let address = format!("http://{}", nodes.node(target).address);
     let began = Instant::now();
     let mut sprawlctl = command(SPRAWLCTL);
     sprawlctl.args(["-n", &address, "cluster", subcommand]);
