@@ -353,7 +353,7 @@ impl Node {
                 let partition = store.partition;
                 let log = self.disk.logs.entry(partition).or_default();
                 if let (Some(EntryIndex(0)), Some(start)) = (store.cut_after, store.cut) {
-                    // Pad the log with placeholders up to its start.
+                    // Pad the log with filler entries up to its start.
                     log.resize(start.0 as usize - 1, Bytes::new());
                 }
                 for record in &store.records {

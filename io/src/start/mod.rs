@@ -16,10 +16,13 @@ use sprawl_core::broker::log::{Recovery, Replica};
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::control::ControlInit;
+use sprawl_core::cluster::event::Report;
 use sprawl_core::cluster::gossip::{MEMBER_NAME_BYTES_MAX, ZONE_BYTES_MAX};
 use sprawl_core::cluster::metadata::{Registration, View};
 use sprawl_core::cluster::time::{is_far_ahead, start_time};
-use sprawl_core::ids::{ClusterId, Epoch, PartitionId, SHARDS_MAX, ShardId, shard_of};
+use sprawl_core::ids::{
+    Boot, ClusterId, DiskId, Epoch, PartitionId, SHARDS_MAX, ShardId, shard_of,
+};
 use sprawl_core::time::{Now, WallTime};
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{mpsc, oneshot};
@@ -29,7 +32,7 @@ use crate::call::{ExitReason, ShardSenders};
 use crate::clock::Clock;
 use crate::data_dir::{Directory, Identity, IdentityError, Name};
 use crate::discovery::Discovery;
-use crate::driver::inbound::InboundLanes;
+use crate::driver::inbound::{InboundLanes, ShardInbound};
 use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
 use crate::load::{Gauge, Gauges};
@@ -53,6 +56,9 @@ use supervisor::{Supervisor, SupervisorEvents};
 
 /// Approximate number of log bytes that recovery reads at a time.
 const RECOVERY_READ_BYTES: usize = 4 << 20;
+
+/// The replicas on disk, each with the highest epoch that it has accepted, by shard.
+type RecoveredReplicas = BTreeMap<ShardId, Vec<(Replica, Epoch)>>;
 
 /// The options that a node starts with.
 #[derive(Clone, Debug)]
@@ -143,7 +149,7 @@ where
 
     let stop = WatchSender::new(None);
     let (writer, syncer, to_writer) = Writer::new(storage.clone(), directory.clone(), &stop);
-    let (finished, closed) = oneshot::channel();
+    let (finished, database_closed) = oneshot::channel();
     spawn("sprawl-syncer".to_owned(), &stop, syncer.run())?;
     spawn("sprawl-writer".to_owned(), &stop, writer.run(finished))?;
     let own_registration = registration(&directory.identity, &options);
@@ -167,41 +173,24 @@ where
         membership::spawn_gossip(seed, io, &mut inbound, inputs, &stop, is_known)?;
     let registered = gossip.registered.subscribe();
     let (bootstrap_id, view) = (Some(known.unwrap_or(cluster)), Arc::new(view));
-    let newest = replicas.values().flatten().map(|(replica, _)| replica.time()).max();
-    let newest = newest.unwrap_or_default();
+    let newest = newest_entry_time(&replicas);
     let origin = cluster_origin(origin, newest, &view);
     let seed = ControlInit { said: own_registration, founds: bootstrap_id, view, origin, newest };
     let fence = WatchSender::new(None);
     let links = ClusterLinks::open(&network, &mut inbound, group, gossip, discovery, &fence);
-    let (writers, loop_stop) = (to_writer.clone(), stop.clone());
-    let resources = LoopResources {
-        origin,
-        storage,
-        clock,
-        trace,
-        to_writer: writers,
-        gauges,
-        stop: loop_stop,
-    };
+    let resources = LoopResources { origin, storage, clock, trace, to_writer, gauges, stop };
     let (shutdown_sender, shutdown_requests) = mpsc::channel(1);
     let ended = WatchSender::new(None);
-    let watched = ended.subscribe();
-    let identity = directory.identity.clone();
-    let handle = resources.spawn_loops(
-        identity,
-        seed,
-        links,
-        replicas,
-        &options,
-        (shutdown_sender, watched),
-    )?;
-    let (membership, writer) = (handle.membership.clone(), to_writer);
+    let (identity, exit) = (directory.identity.clone(), (shutdown_sender, ended.subscribe()));
+    let handle = resources.spawn_loops(identity, seed, links, replicas, &options, exit)?;
+    let LoopResources { to_writer: writer, stop, .. } = resources;
+    let membership = handle.membership.clone();
     let fenced = network.fenced();
     let close_network = move || network.close();
     let events = SupervisorEvents {
         membership,
         shutdown_requests,
-        database_closed: closed,
+        database_closed,
         gossip_stopped,
         fenced,
         registered,
@@ -210,6 +199,11 @@ where
         Supervisor { directory, events, writer, stop: stop.clone(), ended, fence, close_network };
     spawn("sprawl-keeper".to_owned(), &stop, supervisor.run())?;
     Ok(handle)
+}
+
+/// The timestamp of the newest entry in any replica.
+fn newest_entry_time(replicas: &RecoveredReplicas) -> WallTime {
+    replicas.values().flatten().map(|(replica, _)| replica.time()).max().unwrap_or_default()
 }
 
 /// The clocks at the start, with the wall clock replaced by the first guess at cluster time.
@@ -288,8 +282,8 @@ async fn recover<S: Storage>(
     storage: &S,
     view: &View,
     shards: u16,
-) -> Result<BTreeMap<ShardId, Vec<(Replica, Epoch)>>, StartError> {
-    let mut replicas: BTreeMap<ShardId, Vec<(Replica, Epoch)>> = BTreeMap::new();
+) -> Result<RecoveredReplicas, StartError> {
+    let mut replicas: RecoveredReplicas = BTreeMap::new();
     for partition in storage.partitions().await? {
         // A partition that was deleted but not yet erased is known. Its shard erases it.
         if !view.has_known(partition) && !planted(Bug::SnapshotHeadFirst) {
@@ -348,6 +342,14 @@ struct LoopResources<S, C, T> {
     stop: WatchSender<Option<ExitReason>>,
 }
 
+/// The channels to and from the running shard loops.
+struct RunningShards {
+    senders: ShardSenders,
+    updates: Vec<mpsc::UnboundedSender<control::ControlUpdate>>,
+    inbound: Vec<ShardInbound>,
+    reports: mpsc::UnboundedReceiver<(ShardId, Report)>,
+}
+
 /// The node's inputs from other nodes, and its handles to Raft, gossip and discovery.
 struct ClusterLinks<N> {
     network: N,
@@ -394,48 +396,93 @@ where
     C: Clock,
     T: NodeObserver + Clone,
 {
+    /// Spawns the shard and control loops and their helpers, and returns the handle to them.
     fn spawn_loops<N: Network>(
-        self,
+        &self,
         identity: Identity,
         seed: ControlInit,
         links: ClusterLinks<N>,
-        mut replicas: BTreeMap<ShardId, Vec<(Replica, Epoch)>>,
+        replicas: RecoveredReplicas,
         options: &Options,
         (stop, ended): (mpsc::Sender<()>, WatchReceiver<Option<ExitReason>>),
     ) -> std::io::Result<NodeHandle> {
-        let node = (identity.disk, identity.boot);
-        // Bounded by the work that the shards have in flight (core's `*_MAX`).
-        let (reports, reported) = mpsc::unbounded_channel();
-        let shared_view = links.discovery.view.clone();
-        let ClusterLinks {
-            network,
-            peers,
-            data,
-            stats_requests,
-            raft: group,
-            traffic,
-            gossip,
+        let (node, view) = ((identity.disk, identity.boot), links.discovery.view.clone());
+        let client = |archive| ArchiveClient::new(archive, view.clone());
+        let archive = options.archive.clone().map(client);
+        let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
+        let RunningShards { senders: shards, updates, inbound, reports } = running;
+        let ClusterLinks { network, peers, raft, traffic, gossip, fence, .. } = links;
+        let (me, io) = ((identity.disk, view.clone()), (network.clone(), links.stats_requests));
+        let stats = StatsCollector::spawn(me, io, shards.clone(), &self.stop);
+
+        let (control, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
+        let GossipHandle { membership, verdicts, retired, is_leaving, registered } = gossip;
+        let stopped = self.stop.subscribe();
+        let inbox = control::Inbox { reports, requests, peers, verdicts, stopped };
+        let outputs = control::Outputs {
+            shards: updates,
+            view: view.clone(),
+            retired,
+            is_leaving,
+            registered,
             fence,
-            ..
-        } = links;
-        let ShardChannels {
-            control_updates: views,
-            requests: request_senders,
-            local_messages,
-            inbound: inbound_senders,
-            inboxes,
-        } = ShardChannels::open(options.shards, &self.stop);
+        };
+        let (raft_status, wait_reason) = (raft.status.clone(), raft.wait_reason.clone());
+        let io = (self.clock.clone(), self.trace.clone(), raft, network);
+        let (creation, writer) = (options.budget.creation, self.to_writer.clone());
+        let machine = Control::recover(seed).with_policy(creation);
+        let driver = ControlLoop::new(machine, inbox, io, self.stop.clone(), writer, outputs);
+        spawn("sprawl-control".to_owned(), &self.stop, driver.run())?;
+
+        let stopped = self.stop.subscribe();
+        let data = InboundLoop::new(links.data, inbound, view.clone(), traffic.clone(), stopped);
+        spawn_task(&self.stop, data.run());
+        if let Some(client) = archive.clone() {
+            let (view, raft_status) = (view.clone(), raft_status.clone());
+            let (control, stopped) = (control.clone(), self.stop.subscribe());
+            let uploader = MetadataUploader { client, node, view, raft_status, control, stopped };
+            spawn("sprawl-catalogue".to_owned(), &self.stop, uploader.run())?;
+        }
+        Ok(NodeHandle {
+            identity: Arc::new(identity),
+            view,
+            control,
+            shards,
+            pins: crate::entry_pins::EntryPins::default(),
+            stats,
+            raft_status,
+            wait_reason,
+            membership,
+            foreign_seeds: links.discovery.foreign_seeds.subscribe(),
+            traffic,
+            reclaimer: self.to_writer.reclaimer.clone(),
+            archive,
+            creation,
+            stop,
+            ended,
+        })
+    }
+
+    fn spawn_shards<N: Network>(
+        &self,
+        node: (DiskId, Boot),
+        links: &ClusterLinks<N>,
+        mut replicas: RecoveredReplicas,
+        options: &Options,
+        archive: Option<&ArchiveClient>,
+    ) -> RunningShards {
+        // Bounded by the work that the shards have in flight (core's `*_MAX`).
+        let (report_sender, reports) = mpsc::unbounded_channel();
+        let ShardChannels { control_updates, requests, local_messages, inbound, inboxes } =
+            ShardChannels::open(options.shards, &self.stop);
         let transport = LocalTransport::new(local_messages);
-        let shard_links =
-            shard::ShardLinks { transport, network: network.clone(), traffic: traffic.clone() };
-        let archive = options.archive.as_ref();
-        let archive_client =
-            archive.cloned().map(|archive| ArchiveClient::new(archive, shared_view.clone()));
+        let (network, traffic) = (links.network.clone(), links.traffic.clone());
+        let shard_links = shard::ShardLinks { transport, network, traffic };
         let share = ShardOptions {
-            archive: archive.map(|archive| archive.options),
+            archive: options.archive.as_ref().map(|archive| archive.options),
             ..shard_budget(options.budget, options.shards)
         };
-        for (number, (inbox, complete)) in (0..).zip(inboxes) {
+        for (number, (inbox, completions)) in (0..).zip(inboxes) {
             let me = ShardId(number);
             let replicas = replicas.remove(&me).unwrap_or_default();
             let (shards, origin) = (options.shards, self.origin);
@@ -443,76 +490,13 @@ where
             let seed = ShardSeed { me, shards, node, options: share, origin, replicas, seed };
             let io =
                 (self.storage.clone(), self.clock.clone(), self.trace.clone(), shard_links.clone());
-            let (reports, gauge) = (reports.clone(), self.gauges[usize::from(number)].clone());
-            let outbox = shard::Outbox { reports, completions: complete, gauge };
+            let gauge = self.gauges[usize::from(number)].clone();
+            let outbox = shard::Outbox { reports: report_sender.clone(), completions, gauge };
             let (shard, writer) = (Shard::recover(seed), self.to_writer.clone());
-            let archive_client = archive_client.clone();
-            let driver = ShardLoop::new(shard, me, inbox, io, archive_client, writer, outbox);
+            let driver = ShardLoop::new(shard, me, inbox, io, archive.cloned(), writer, outbox);
             spawn_task(&self.stop, driver.run());
         }
-        let shards: ShardSenders = request_senders.into();
-        let (me, stats_network) = ((identity.disk, shared_view.clone()), network.clone());
-        let stats =
-            StatsCollector::spawn(me, (stats_network, stats_requests), shards.clone(), &self.stop);
-        let (control_sender, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
-        let GossipHandle { membership, verdicts, retired, is_leaving, registered } = gossip;
-        let stopped = self.stop.subscribe();
-        let inbox = control::Inbox { reports: reported, requests, peers, verdicts, stopped };
-        let (control_view, writer) = (shared_view.clone(), self.to_writer.clone());
-        let outputs = control::Outputs {
-            shards: views,
-            view: control_view,
-            retired,
-            is_leaving,
-            registered,
-            fence,
-        };
-        let (status, wait_reason) = (group.status.clone(), group.wait_reason.clone());
-        let io = (self.clock.clone(), self.trace.clone(), group, network);
-        let control = Control::recover(seed).with_policy(share.creation);
-        let driver = ControlLoop::new(control, inbox, io, self.stop.clone(), writer, outputs);
-        spawn("sprawl-control".to_owned(), &self.stop, driver.run())?;
-        let data = InboundLoop::new(
-            data,
-            inbound_senders,
-            shared_view.clone(),
-            traffic.clone(),
-            self.stop.subscribe(),
-        );
-        spawn_task(&self.stop, data.run());
-        if let Some(archive_client) = archive_client.clone() {
-            let (view, group, stopped) =
-                (shared_view.clone(), status.clone(), self.stop.subscribe());
-            let control = control_sender.clone();
-            let uploader = MetadataUploader {
-                client: archive_client,
-                node,
-                view,
-                raft_status: group,
-                control,
-                stopped,
-            };
-            spawn("sprawl-catalogue".to_owned(), &self.stop, uploader.run())?;
-        }
-
-        Ok(NodeHandle {
-            identity: Arc::new(identity),
-            view: shared_view,
-            control: control_sender,
-            shards,
-            pins: crate::entry_pins::EntryPins::default(),
-            stats,
-            raft_status: status,
-            wait_reason,
-            membership,
-            foreign_seeds: links.discovery.foreign_seeds.subscribe(),
-            traffic,
-            reclaimer: self.to_writer.reclaimer,
-            archive: archive_client,
-            creation: share.creation,
-            stop,
-            ended,
-        })
+        RunningShards { senders: requests.into(), updates: control_updates, inbound, reports }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sprawl_core::broker::ArchiveOptions;
 use sprawl_io::archive::objects::{S3Keys, S3Options};
 
-use super::options::Key;
+use super::options::OptionId;
 use super::{ConfigError, RawOptions, Source, path, rate};
 use crate::duration;
 
@@ -51,21 +51,26 @@ impl StorageKind {
     }
 
     /// Returns the options that do not apply to this storage type.
-    fn inapplicable_options(self) -> &'static [Key] {
-        const FOLDER: Key = Key::ArchiveFolder;
-        const S3: [Key; 5] =
-            [Key::S3Bucket, Key::S3Endpoint, Key::S3AccessKey, Key::S3SecretKey, Key::S3Region];
-        const ARCHIVE_OPTIONS: [Key; 10] = [
+    fn inapplicable_options(self) -> &'static [OptionId] {
+        const FOLDER: OptionId = OptionId::ArchiveFolder;
+        const S3: [OptionId; 5] = [
+            OptionId::S3Bucket,
+            OptionId::S3Endpoint,
+            OptionId::S3AccessKey,
+            OptionId::S3SecretKey,
+            OptionId::S3Region,
+        ];
+        const ARCHIVE_OPTIONS: [OptionId; 10] = [
             FOLDER,
             S3[0],
             S3[1],
             S3[2],
             S3[3],
             S3[4],
-            Key::DiskToCloudAge,
-            Key::SegmentSize,
-            Key::SegmentAge,
-            Key::ArchiveRate,
+            OptionId::DiskToCloudAge,
+            OptionId::SegmentSize,
+            OptionId::SegmentAge,
+            OptionId::ArchiveRate,
         ];
         match self {
             Self::Disk | Self::Memory => &ARCHIVE_OPTIONS,
@@ -79,9 +84,10 @@ impl RawOptions {
     /// Returns whether the storage type is `memory`, and rejects the options that conflict with it.
     pub(super) fn in_memory(&self) -> Result<bool, ConfigError> {
         let is_memory =
-            self.parsed(Key::StorageType, StorageKind::parse)? == Some(StorageKind::Memory);
-        let conflicting =
-            [Key::Seeds, Key::ClusterKey, Key::DataDir].iter().find_map(|key| self.0.get(key));
+            self.parsed(OptionId::StorageType, StorageKind::parse)? == Some(StorageKind::Memory);
+        let conflicting = [OptionId::Seeds, OptionId::ClusterKey, OptionId::DataDir]
+            .iter()
+            .find_map(|key| self.0.get(key));
         match conflicting.filter(|_| is_memory) {
             Some((source, _)) => {
                 let why = "cannot be used with --storage-type memory, which runs a single node \
@@ -94,13 +100,14 @@ impl RawOptions {
 
     /// Returns the archive settings, if the storage type has an object store.
     pub(super) fn archive(&self) -> Result<Option<Archive>, ConfigError> {
-        let kind = self.parsed(Key::StorageType, StorageKind::parse)?.unwrap_or(StorageKind::Disk);
+        let kind =
+            self.parsed(OptionId::StorageType, StorageKind::parse)?.unwrap_or(StorageKind::Disk);
         // `MINIO_*` variables may be set for other programs, so they are not an error.
         let is_explicit = |source: &Source| match source {
             Source::Variable(name) => !name.starts_with("MINIO_"),
             Source::Flag(_) | Source::Key(_) => true,
         };
-        let given = |key: &Key| {
+        let given = |key: &OptionId| {
             self.0.get(key).filter(|(source, _)| is_explicit(source)).map(|found| (*key, found))
         };
         if let Some((key, (source, _))) = kind.inapplicable_options().iter().find_map(given) {
@@ -116,26 +123,26 @@ impl RawOptions {
         let place = match kind {
             StorageKind::Disk | StorageKind::Memory => return Ok(None),
             StorageKind::Folder => ObjectStoreConfig::Folder(self.required(
-                Key::ArchiveFolder,
+                OptionId::ArchiveFolder,
                 "--archive-folder",
                 path,
             )?),
             StorageKind::S3 => ObjectStoreConfig::S3(S3Options {
-                bucket: self.required(Key::S3Bucket, "--s3-bucket", non_empty)?,
-                endpoint: self.parsed(Key::S3Endpoint, endpoint)?,
+                bucket: self.required(OptionId::S3Bucket, "--s3-bucket", non_empty)?,
+                endpoint: self.parsed(OptionId::S3Endpoint, endpoint)?,
                 region: self
-                    .parsed(Key::S3Region, non_empty)?
+                    .parsed(OptionId::S3Region, non_empty)?
                     .unwrap_or_else(|| "us-east-1".to_owned()),
                 keys: self.s3_keys()?,
             }),
         };
         let default = ArchiveOptions::default();
-        let segment_bytes = self.size(Key::SegmentSize, SEGMENT_BYTES.0, SEGMENT_BYTES.1)?;
+        let segment_bytes = self.size(OptionId::SegmentSize, SEGMENT_BYTES.0, SEGMENT_BYTES.1)?;
         let options = ArchiveOptions {
             segment_bytes: segment_bytes.unwrap_or(default.segment_bytes),
-            segment_age: self.parsed(Key::SegmentAge, age)?.unwrap_or(default.segment_age),
-            keep: self.parsed(Key::DiskToCloudAge, age)?.unwrap_or(default.keep),
-            rate: self.parsed(Key::ArchiveRate, rate)?.unwrap_or(default.rate),
+            segment_age: self.parsed(OptionId::SegmentAge, age)?.unwrap_or(default.segment_age),
+            keep: self.parsed(OptionId::DiskToCloudAge, age)?.unwrap_or(default.keep),
+            rate: self.parsed(OptionId::ArchiveRate, rate)?.unwrap_or(default.rate),
             ..default
         };
         Ok(Some(Archive { place, options }))
@@ -143,19 +150,22 @@ impl RawOptions {
 
     /// Returns the S3 credentials, if set. The access key and the secret key must be set together.
     fn s3_keys(&self) -> Result<Option<S3Keys>, ConfigError> {
-        if ![Key::S3AccessKey, Key::S3SecretKey].iter().any(|key| self.0.contains_key(key)) {
+        if ![OptionId::S3AccessKey, OptionId::S3SecretKey]
+            .iter()
+            .any(|key| self.0.contains_key(key))
+        {
             return Ok(None);
         }
         Ok(Some(S3Keys {
-            access_key: self.required(Key::S3AccessKey, "--s3-access-key", non_empty)?,
-            secret_key: self.required(Key::S3SecretKey, "--s3-secret-key", non_empty)?,
+            access_key: self.required(OptionId::S3AccessKey, "--s3-access-key", non_empty)?,
+            secret_key: self.required(OptionId::S3SecretKey, "--s3-secret-key", non_empty)?,
         }))
     }
 
     /// Parses an option that the storage type requires.
     fn required<T, E: std::fmt::Display>(
         &self,
-        key: Key,
+        key: OptionId,
         flag: &'static str,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Result<T, ConfigError> {

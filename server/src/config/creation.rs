@@ -2,15 +2,15 @@
 
 use sprawl_core::cluster::creation::CreationPolicy;
 
-use super::options::Key;
+use super::options::OptionId;
 use super::{ConfigError, RawOptions, boolean};
 
 impl RawOptions {
     pub(super) fn creation(&self) -> Result<CreationPolicy, ConfigError> {
         let default = CreationPolicy::default();
-        let topics = self.parsed(Key::MaxTopics, count)?;
-        let subscriptions = self.parsed(Key::MaxSubscriptions, count)?;
-        let auto_create = self.parsed(Key::AutoCreateTopics, boolean)?;
+        let topics = self.parsed(OptionId::MaxTopics, count)?;
+        let subscriptions = self.parsed(OptionId::MaxSubscriptions, count)?;
+        let auto_create = self.parsed(OptionId::AutoCreateTopics, boolean)?;
         Ok(CreationPolicy {
             topics_max: topics.unwrap_or(default.topics_max),
             subscriptions_max: subscriptions.unwrap_or(default.subscriptions_max),

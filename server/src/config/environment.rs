@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::options::{Key, OPTIONS, OptionSpec};
+use super::options::{OPTIONS, OptionId, OptionSpec};
 use super::{ConfigError, RawOptions, Source};
 
 const PREFIX: &str = "SPRAWL_";
@@ -17,7 +17,7 @@ impl RawOptions {
     /// Replaces a leading `~` in a path option with the home directory.
     pub(super) fn expand_home(
         &mut self,
-        key: Key,
+        key: OptionId,
         variables: Variables<'_>,
         warnings: &mut Vec<String>,
     ) -> Result<(), ConfigError> {
@@ -43,13 +43,13 @@ impl RawOptions {
 
     /// Falls back to the region variables of Amazon's tools if the storage type is `s3`.
     pub(super) fn default_region(&mut self, variables: Variables<'_>) {
-        let storage_type = self.0.get(&Key::StorageType);
+        let storage_type = self.0.get(&OptionId::StorageType);
         if !storage_type.is_some_and(|(_, name)| name.trim().eq_ignore_ascii_case("s3")) {
             return;
         }
         for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
             if let Some(region) = variables(name) {
-                self.set_if_absent(Key::S3Region, Source::Variable(name), region);
+                self.set_if_absent(OptionId::S3Region, Source::Variable(name), region);
             }
         }
     }

@@ -34,7 +34,7 @@ mod spelling_tests;
 pub use crate::compat::config::*;
 use addresses::{host, seeds};
 pub use archive::{Archive, ObjectStoreConfig};
-use options::{Key, OPTIONS};
+use options::{OPTIONS, OptionId};
 
 /// Minimum of `--disk-max-size`. Below it, the database's own files do not fit.
 const DISK_BYTES_MIN: u64 = 64 << 20;
@@ -234,14 +234,14 @@ pub fn read(
         }
     }
     let mut warnings = Vec::new();
-    raw.expand_home(Key::Config, &variables, &mut warnings)?;
-    if let Some((_, path)) = raw.0.get(&Key::Config) {
+    raw.expand_home(OptionId::Config, &variables, &mut warnings)?;
+    if let Some((_, path)) = raw.0.get(&OptionId::Config) {
         for (option, value) in file::read(&PathBuf::from(path), &mut warnings)? {
             raw.set_if_absent(option.key, Source::Key(option.key_name), value);
         }
     }
-    raw.expand_home(Key::DataDir, &variables, &mut warnings)?;
-    raw.expand_home(Key::ArchiveFolder, &variables, &mut warnings)?;
+    raw.expand_home(OptionId::DataDir, &variables, &mut warnings)?;
+    raw.expand_home(OptionId::ArchiveFolder, &variables, &mut warnings)?;
     raw.default_region(&variables);
     let config = raw.validate()?;
     if !matches!(config.archive, Some(Archive { place: ObjectStoreConfig::S3(_), .. })) {
@@ -259,17 +259,17 @@ fn printable(value: &str) -> String {
 
 /// Unparsed option values with their sources. The first source that sets an option wins.
 #[derive(Default)]
-struct RawOptions(BTreeMap<Key, (Source, String)>);
+struct RawOptions(BTreeMap<OptionId, (Source, String)>);
 
 impl RawOptions {
-    fn set_if_absent(&mut self, key: Key, source: Source, value: String) {
+    fn set_if_absent(&mut self, key: OptionId, source: Source, value: String) {
         self.0.entry(key).or_insert((source, value));
     }
 
     /// Parses the value of an option. Returns `None` if it is not set.
     fn parsed<T, E: std::fmt::Display>(
         &self,
-        key: Key,
+        key: OptionId,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Result<Option<T>, ConfigError> {
         let Some((source, value)) = self.0.get(&key) else { return Ok(None) };
@@ -283,17 +283,17 @@ impl RawOptions {
         })
     }
 
-    fn port(&self, key: Key) -> Result<Option<u16>, ConfigError> {
+    fn port(&self, key: OptionId) -> Result<Option<u16>, ConfigError> {
         self.parsed(key, |text| {
             text.parse().map_err(|_| "must be a port number from 0 to 65535; 0 picks a free port")
         })
     }
 
-    fn address(&self, key: Key) -> Result<Option<IpAddr>, ConfigError> {
+    fn address(&self, key: OptionId) -> Result<Option<IpAddr>, ConfigError> {
         self.parsed(key, addresses::ip)
     }
 
-    fn size(&self, key: Key, least: u64, most: u64) -> Result<Option<u64>, ConfigError> {
+    fn size(&self, key: OptionId, least: u64, most: u64) -> Result<Option<u64>, ConfigError> {
         self.parsed(key, |text| {
             let bytes = size::parse(text)?;
             if (least..=most).contains(&bytes) {
@@ -304,44 +304,49 @@ impl RawOptions {
     }
 
     fn validate(&self) -> Result<Config, ConfigError> {
-        let bind_addr = self.address(Key::BindAddr)?.unwrap_or(IpAddr::from([127, 0, 0, 1]));
-        let bind = SocketAddr::new(bind_addr, self.port(Key::BindPort)?.unwrap_or(7946));
-        let advertise_addr = self.parsed(Key::AdvertiseAddr, host)?;
+        let bind_addr = self.address(OptionId::BindAddr)?.unwrap_or(IpAddr::from([127, 0, 0, 1]));
+        let bind = SocketAddr::new(bind_addr, self.port(OptionId::BindPort)?.unwrap_or(7946));
+        let advertise_addr = self.parsed(OptionId::AdvertiseAddr, host)?;
         let advertise_addr = advertise_addr.unwrap_or_else(|| bind_addr.to_string());
-        let advertise_port = self.port(Key::AdvertisePort)?.unwrap_or(bind.port());
-        let http_addr = self.address(Key::HttpAddr)?.unwrap_or(bind_addr);
-        let http = SocketAddr::new(http_addr, self.port(Key::HttpPort)?.unwrap_or(9070));
-        let disk_max_bytes = self.size(Key::DiskMaxSize, DISK_BYTES_MIN, DISK_BYTES_MAX)?;
-        let memory_max_bytes = self.size(Key::MemoryMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
-        let body_max_bytes = self.size(Key::BodyMaxSize, BODY_BYTES_MIN, BODY_BYTES_MAX)?;
+        let advertise_port = self.port(OptionId::AdvertisePort)?.unwrap_or(bind.port());
+        let http_addr = self.address(OptionId::HttpAddr)?.unwrap_or(bind_addr);
+        let http = SocketAddr::new(http_addr, self.port(OptionId::HttpPort)?.unwrap_or(9070));
+        let disk_max_bytes = self.size(OptionId::DiskMaxSize, DISK_BYTES_MIN, DISK_BYTES_MAX)?;
+        let memory_max_bytes =
+            self.size(OptionId::MemoryMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
+        let body_max_bytes = self.size(OptionId::BodyMaxSize, BODY_BYTES_MIN, BODY_BYTES_MAX)?;
         Ok(Config {
             bind,
             advertise: (advertise_addr, advertise_port),
             http,
-            health: self.port(Key::HealthPort)?.map(|port| SocketAddr::new(http_addr, port)),
-            data_dir: self.parsed(Key::DataDir, path)?,
-            name: self.parsed(Key::NodeId, name)?,
-            seeds: self.parsed(Key::Seeds, seeds)?.unwrap_or_default(),
-            founds: self.parsed(Key::Bootstrap, boolean)?.unwrap_or(false),
-            cluster_key: self.parsed(Key::ClusterKey, secret)?,
-            compresses: self.parsed(Key::CompressPeers, boolean)?.unwrap_or(false),
-            zone: self.parsed(Key::Zone, name)?.unwrap_or_default(),
-            capacity: self.parsed(Key::Capacity, capacity)?.unwrap_or(CAPACITY_NORMAL),
+            health: self.port(OptionId::HealthPort)?.map(|port| SocketAddr::new(http_addr, port)),
+            data_dir: self.parsed(OptionId::DataDir, path)?,
+            name: self.parsed(OptionId::NodeId, name)?,
+            seeds: self.parsed(OptionId::Seeds, seeds)?.unwrap_or_default(),
+            founds: self.parsed(OptionId::Bootstrap, boolean)?.unwrap_or(false),
+            cluster_key: self.parsed(OptionId::ClusterKey, secret)?,
+            compresses: self.parsed(OptionId::CompressPeers, boolean)?.unwrap_or(false),
+            zone: self.parsed(OptionId::Zone, name)?.unwrap_or_default(),
+            capacity: self.parsed(OptionId::Capacity, capacity)?.unwrap_or(CAPACITY_NORMAL),
             archive: self.archive()?,
             in_memory: self.in_memory()?,
             disk_max_bytes,
             memory_max_bytes: memory_max_bytes
                 .map_or_else(crate::host::default_cache_bytes, |bytes| bytes as usize),
-            memory_max_age: self.parsed(Key::MemoryToDiskAge, archive::age)?,
+            memory_max_age: self.parsed(OptionId::MemoryToDiskAge, archive::age)?,
             copy_rate: self
-                .parsed(Key::CopyRate, rate)?
+                .parsed(OptionId::CopyRate, rate)?
                 .unwrap_or(ShardOptions::default().older_rate),
             body_max_bytes: body_max_bytes.map_or(10 << 20, |bytes| bytes as usize),
             creation: self.creation()?,
-            shards: self.parsed(Key::Shards, shards)?.unwrap_or_else(shards_default),
-            log_level: self.parsed(Key::LogLevel, log_filter)?.unwrap_or_else(|| "info".to_owned()),
-            log_format: self.parsed(Key::LogFormat, log_format)?.unwrap_or(LogFormat::Text),
-            cors_origins: self.parsed(Key::CorsOrigins, AllowedOrigins::parse)?.unwrap_or_default(),
+            shards: self.parsed(OptionId::Shards, shards)?.unwrap_or_else(shards_default),
+            log_level: self
+                .parsed(OptionId::LogLevel, log_filter)?
+                .unwrap_or_else(|| "info".to_owned()),
+            log_format: self.parsed(OptionId::LogFormat, log_format)?.unwrap_or(LogFormat::Text),
+            cors_origins: self
+                .parsed(OptionId::CorsOrigins, AllowedOrigins::parse)?
+                .unwrap_or_default(),
             warnings: Vec::new(),
         })
     }

@@ -3,7 +3,7 @@
 
 /// Identifies an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Key {
+pub(super) enum OptionId {
     BindAddr,
     BindPort,
     AdvertiseAddr,
@@ -45,7 +45,7 @@ pub(super) enum Key {
     LogFormat,
 }
 
-impl Key {
+impl OptionId {
     /// Returns whether the value must never appear in an error or a log.
     pub(super) fn is_secret(self) -> bool {
         matches!(self, Self::ClusterKey | Self::S3SecretKey)
@@ -61,7 +61,7 @@ impl Key {
 /// The names and help text of an option.
 #[derive(Debug)]
 pub(super) struct OptionSpec {
-    pub(super) key: Key,
+    pub(super) key: OptionId,
     /// The long flag, without dashes. The Go-style form (`bindAddr`) is also accepted.
     pub(super) flag: &'static str,
     /// An alternative flag name.
@@ -70,7 +70,7 @@ pub(super) struct OptionSpec {
     pub(super) variable: &'static str,
     /// The key in the configuration file.
     pub(super) key_name: &'static str,
-    /// The value placeholder in `--help`.
+    /// The name of the value in `--help`.
     pub(super) value: &'static str,
     /// The description in `--help`.
     pub(super) help: &'static str,
@@ -79,7 +79,7 @@ pub(super) struct OptionSpec {
 }
 
 const fn option(
-    key: Key,
+    key: OptionId,
     flag: &'static str,
     variable: &'static str,
     key_name: &'static str,
@@ -92,7 +92,7 @@ const fn option(
 /// All options, in the order of `--help`.
 pub(super) const OPTIONS: &[OptionSpec] = &[
     option(
-        Key::BindAddr,
+        OptionId::BindAddr,
         "bind-addr",
         "SPRAWL_BIND_ADDR",
         "bind_addr",
@@ -101,7 +101,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          [default: 127.0.0.1]",
     ),
     option(
-        Key::BindPort,
+        OptionId::BindPort,
         "bind-port",
         "SPRAWL_BIND_PORT",
         "bind_port",
@@ -110,7 +110,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          named after it [default: 7946]",
     ),
     option(
-        Key::AdvertiseAddr,
+        OptionId::AdvertiseAddr,
         "advertise-addr",
         "SPRAWL_ADVERTISE_ADDR",
         "advertise_addr",
@@ -118,7 +118,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Address advertised to other nodes [default: the bind address]",
     ),
     option(
-        Key::AdvertisePort,
+        OptionId::AdvertisePort,
         "advertise-port",
         "SPRAWL_ADVERTISE_PORT",
         "advertise_port",
@@ -126,7 +126,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Port advertised to other nodes [default: the bind port]",
     ),
     option(
-        Key::HttpAddr,
+        OptionId::HttpAddr,
         "http-addr",
         "SPRAWL_HTTP_ADDR",
         "http_addr",
@@ -134,7 +134,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Address to listen on for the HTTP API [default: the bind address]",
     ),
     option(
-        Key::HttpPort,
+        OptionId::HttpPort,
         "http-port",
         "SPRAWL_HTTP_PORT",
         "http_port",
@@ -142,7 +142,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Port of the HTTP API; 0 picks a free port [default: 9070]",
     ),
     option(
-        Key::HealthPort,
+        OptionId::HealthPort,
         "health-port",
         "SPRAWL_HEALTH_PORT",
         "health_port",
@@ -153,7 +153,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
     OptionSpec {
         alias: Some("disk-storage-path"),
         ..option(
-            Key::DataDir,
+            OptionId::DataDir,
             "data-dir",
             "SPRAWL_DATA_DIR",
             "data_dir",
@@ -162,7 +162,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         )
     },
     option(
-        Key::NodeId,
+        OptionId::NodeId,
         "node-id",
         "SPRAWL_NODE_ID",
         "node_id",
@@ -171,7 +171,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          advertised address at the first start]",
     ),
     option(
-        Key::Seeds,
+        OptionId::Seeds,
         "seeds",
         "SPRAWL_CLUSTER_SEEDS",
         "seeds",
@@ -183,7 +183,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
     OptionSpec {
         is_switch: true,
         ..option(
-            Key::Bootstrap,
+            OptionId::Bootstrap,
             "found",
             "SPRAWL_FOUND",
             "found",
@@ -192,7 +192,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         )
     },
     option(
-        Key::ClusterKey,
+        OptionId::ClusterKey,
         "cluster-key",
         "SPRAWL_CLUSTER_KEY",
         "cluster_key",
@@ -203,7 +203,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
     OptionSpec {
         is_switch: true,
         ..option(
-            Key::CompressPeers,
+            OptionId::CompressPeers,
             "compress-peers",
             "SPRAWL_COMPRESS_PEERS",
             "compress_peers",
@@ -212,7 +212,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         )
     },
     option(
-        Key::Zone,
+        OptionId::Zone,
         "zone",
         "SPRAWL_ZONE",
         "zone",
@@ -221,7 +221,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          replicas are spread across zones [default: none]",
     ),
     option(
-        Key::Capacity,
+        OptionId::Capacity,
         "capacity",
         "SPRAWL_CAPACITY",
         "capacity",
@@ -230,7 +230,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          [default: 100]",
     ),
     option(
-        Key::Config,
+        OptionId::Config,
         "config",
         "SPRAWL_CONFIG",
         "config",
@@ -238,7 +238,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "TOML configuration file; its keys are these options in snake_case",
     ),
     option(
-        Key::StorageType,
+        OptionId::StorageType,
         "storage-type",
         "SPRAWL_STORAGE_TYPE",
         "storage_type",
@@ -247,7 +247,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          store that all nodes share), or memory (lost when the node stops) [default: disk]",
     ),
     option(
-        Key::S3Bucket,
+        OptionId::S3Bucket,
         "s3-bucket",
         "SPRAWL_STORAGE_S3_BUCKET",
         "s3_bucket",
@@ -255,7 +255,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Bucket for --storage-type s3; it must already exist",
     ),
     option(
-        Key::S3Endpoint,
+        OptionId::S3Endpoint,
         "s3-endpoint",
         "MINIO_ENDPOINT",
         "s3_endpoint",
@@ -263,7 +263,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "URL of the S3 service, such as http://127.0.0.1:9000 [default: Amazon S3]",
     ),
     option(
-        Key::S3AccessKey,
+        OptionId::S3AccessKey,
         "s3-access-key",
         "MINIO_ACCESS_KEY",
         "s3_access_key",
@@ -272,7 +272,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          instance role]",
     ),
     option(
-        Key::S3SecretKey,
+        OptionId::S3SecretKey,
         "s3-secret-key",
         "MINIO_SECRET_KEY",
         "s3_secret_key",
@@ -280,7 +280,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "S3 secret key. Prefer the environment variable, which does not appear in the process list",
     ),
     option(
-        Key::S3Region,
+        OptionId::S3Region,
         "s3-region",
         "MINIO_REGION",
         "s3_region",
@@ -288,7 +288,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]",
     ),
     option(
-        Key::ArchiveFolder,
+        OptionId::ArchiveFolder,
         "archive-folder",
         "SPRAWL_STORAGE_ARCHIVE_FOLDER",
         "archive_folder",
@@ -296,7 +296,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Directory for --storage-type folder, on a file system that all nodes share",
     ),
     option(
-        Key::DiskToCloudAge,
+        OptionId::DiskToCloudAge,
         "disk-to-cloud-age",
         "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE",
         "disk_to_cloud_age",
@@ -305,7 +305,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          immediately [default: 24h]",
     ),
     option(
-        Key::SegmentSize,
+        OptionId::SegmentSize,
         "segment-size",
         "SPRAWL_STORAGE_SEGMENT_SIZE",
         "segment_size",
@@ -314,7 +314,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          [default: 32MiB]",
     ),
     option(
-        Key::SegmentAge,
+        OptionId::SegmentAge,
         "segment-age",
         "SPRAWL_STORAGE_SEGMENT_AGE",
         "segment_age",
@@ -322,7 +322,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Age at which a partly filled segment is uploaded [default: 10m]",
     ),
     option(
-        Key::DiskMaxSize,
+        OptionId::DiskMaxSize,
         "disk-max-size",
         "SPRAWL_STORAGE_DISK_MAX_SIZE",
         "disk_max_size",
@@ -331,7 +331,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          [default: the whole disk]",
     ),
     option(
-        Key::MemoryMaxSize,
+        OptionId::MemoryMaxSize,
         "memory-max-size",
         "SPRAWL_STORAGE_MEMORY_MAX_SIZE",
         "memory_max_size",
@@ -339,7 +339,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Size of the read cache for the newest messages [default: 64MiB]",
     ),
     option(
-        Key::MemoryToDiskAge,
+        OptionId::MemoryToDiskAge,
         "memory-to-disk-age",
         "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE",
         "memory_to_disk_age",
@@ -348,7 +348,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          when the cache is full]",
     ),
     option(
-        Key::ArchiveRate,
+        OptionId::ArchiveRate,
         "archive-rate",
         "SPRAWL_STORAGE_ARCHIVE_RATE",
         "archive_rate",
@@ -357,7 +357,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          for no limit [default: 0]",
     ),
     option(
-        Key::CopyRate,
+        OptionId::CopyRate,
         "copy-rate",
         "SPRAWL_STORAGE_COPY_RATE",
         "copy_rate",
@@ -366,7 +366,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          no limit [default: 64MiB]",
     ),
     option(
-        Key::BodyMaxSize,
+        OptionId::BodyMaxSize,
         "body-max-size",
         "SPRAWL_BODY_MAX_SIZE",
         "body_max_size",
@@ -374,7 +374,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Maximum size of a request body [default: 10MiB]",
     ),
     option(
-        Key::CorsOrigins,
+        OptionId::CorsOrigins,
         "cors-origins",
         "SPRAWL_CORS_ORIGINS",
         "cors_origins",
@@ -383,7 +383,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          allows all [default: none]",
     ),
     option(
-        Key::MaxTopics,
+        OptionId::MaxTopics,
         "max-topics",
         "SPRAWL_MAX_TOPICS",
         "max_topics",
@@ -391,7 +391,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Maximum number of topics in the cluster [default: 1000000]",
     ),
     option(
-        Key::MaxSubscriptions,
+        OptionId::MaxSubscriptions,
         "max-subscriptions",
         "SPRAWL_MAX_SUBSCRIPTIONS",
         "max_subscriptions",
@@ -399,7 +399,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Maximum number of subscriptions in the cluster [default: 1000000]",
     ),
     option(
-        Key::AutoCreateTopics,
+        OptionId::AutoCreateTopics,
         "auto-create-topics",
         "SPRAWL_AUTO_CREATE_TOPICS",
         "auto_create_topics",
@@ -407,7 +407,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Create a missing topic when a client publishes or subscribes to it [default: true]",
     ),
     option(
-        Key::Shards,
+        OptionId::Shards,
         "shards",
         "SPRAWL_SHARDS",
         "shards",
@@ -415,7 +415,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Number of shards over which the node's partitions are spread [default: one per CPU]",
     ),
     option(
-        Key::LogLevel,
+        OptionId::LogLevel,
         "log-level",
         "SPRAWL_LOG_LEVEL",
         "log_level",
@@ -424,7 +424,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          [default: info]",
     ),
     option(
-        Key::LogFormat,
+        OptionId::LogFormat,
         "log-format",
         "SPRAWL_LOG_FORMAT",
         "log_format",

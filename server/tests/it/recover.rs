@@ -25,6 +25,19 @@ fn publish(nodes: &Nodes, at: usize, topic: &str) -> u16 {
     request(&nodes.node(at).address, "POST", "/publish", &body).status
 }
 
+/// Checks what `recover` prints on the stopped third node when it changes nothing.
+fn check_dry_runs(nodes: &Nodes) {
+    let (code, printed) = recover(nodes, 2, &["--keep", &nodes.name(1), "--unsafe"]);
+    assert!(code == Some(1) && printed.contains("have a majority"), "two of three: {printed}");
+    let (code, printed) = recover(nodes, 2, &[]);
+    assert!(code == Some(1) && printed.contains("nothing was changed"), "{printed}");
+    for lost in [0, 1] {
+        assert!(printed.contains(&nodes.name(lost)), "{printed}");
+    }
+    assert!(printed.matches("WARNING").count() >= 3, "{printed}");
+    assert!(printed.contains("every partition has a replica on a surviving node"), "{printed}");
+}
+
 #[test]
 fn last_node_recovers_without_the_lost_ones() {
     let mut nodes = Nodes::new(3);
@@ -53,15 +66,7 @@ fn last_node_recovers_without_the_lost_ones() {
             .then_some(())
     });
     nodes.kill(2);
-    let (code, printed) = recover(&nodes, 2, &["--keep", &nodes.name(1), "--unsafe"]);
-    assert!(code == Some(1) && printed.contains("have a majority"), "two of three: {printed}");
-    let (code, printed) = recover(&nodes, 2, &[]);
-    assert!(code == Some(1) && printed.contains("nothing was changed"), "{printed}");
-    for lost in [0, 1] {
-        assert!(printed.contains(&nodes.name(lost)), "{printed}");
-    }
-    assert!(printed.matches("WARNING").count() >= 3, "{printed}");
-    assert!(printed.contains("every partition has a replica on a surviving node"), "{printed}");
+    check_dry_runs(&nodes);
     // The dry run changed nothing, so the node still has no quorum.
     nodes.start_bare(2, &[]);
     let own_view =

@@ -19,8 +19,8 @@ pub(crate) struct Heading {
     pub(crate) chain: String,
 }
 
-/// The placeholder for the data in `page.html`.
-const PLACEHOLDER: &str = "/*TIMELINE*/null";
+/// The marker for the data in `page.html`.
+const DATA_MARKER: &str = "/*TIMELINE*/null";
 
 /// Renders the page.
 pub(crate) fn render_page(heading: &Heading, timeline: &Timeline) -> String {
@@ -38,7 +38,7 @@ pub(crate) fn render_page(heading: &Heading, timeline: &Timeline) -> String {
     let page_data = PageData { heading, timeline: recorded.as_deref().unwrap_or(&empty) };
     let data = serde_json::to_string(&page_data).expect("a timeline serializes to JSON");
     // Escape `</`, so that no text can close the enclosing script element.
-    include_str!("page.html").replacen(PLACEHOLDER, &data.replace("</", "<\\/"), 1)
+    include_str!("page.html").replacen(DATA_MARKER, &data.replace("</", "<\\/"), 1)
 }
 
 #[cfg(test)]
@@ -61,6 +61,6 @@ mod tests {
             1,
             "the page has exactly one closing script tag"
         );
-        assert!(!page.contains(PLACEHOLDER));
+        assert!(!page.contains(DATA_MARKER));
     }
 }

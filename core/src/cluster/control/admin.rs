@@ -118,19 +118,13 @@ impl Control {
         }
     }
 
-    fn serve(&mut self, asked: ReceivedRequest, now: Now, effects: &mut Vec<ControlEffect>) {
-        let ReceivedRequest { id, request, received_at: since } = asked;
+    fn serve(&mut self, received: ReceivedRequest, now: Now, effects: &mut Vec<ControlEffect>) {
+        let ReceivedRequest { id, request, received_at: since } = received;
         let refused = match request {
             ControlRequest::Subscribe { id: subscription, topics, from, delivery } => {
-                let (deadline, ask_at) = (since + SUBSCRIBE_WAIT, since);
-                let asked = delivery;
-                let requested = PendingSubscribe {
-                    subscription,
-                    topics,
-                    delivery: asked,
-                    deadline,
-                    query_at: ask_at,
-                };
+                let (deadline, query_at) = (since + SUBSCRIBE_WAIT, since);
+                let requested =
+                    PendingSubscribe { subscription, topics, delivery, deadline, query_at };
                 self.subscribe(id, requested, from, now, effects)
             }
             ControlRequest::Unsubscribe { id: subscription } => {
@@ -141,21 +135,15 @@ impl Control {
             }
             ControlRequest::ConfigureTopic { name, patch, reset } => {
                 let refused = self.config_error(&name, &patch, reset);
-                refused.or_else(|| self.check_topics([name.clone()]).err()).or_else(|| {
-                    self.propose_change(
-                        id,
-                        Change::ConfigureTopic { name, patch, reset },
-                        since,
-                        effects,
-                    )
-                })
+                let refused = refused.or_else(|| self.check_topics([name.clone()]).err());
+                let change = Change::ConfigureTopic { name, patch, reset };
+                refused.or_else(|| self.propose_change(id, change, since, effects))
             }
             ControlRequest::RestoreTopic(topic) => {
                 let refused = self.restore_conflict(&topic);
-                refused.or_else(|| self.check_restore(&topic).err()).or_else(|| {
-                    let change = Change::RestoreTopic { topic, at: self.clock.at(now) };
-                    self.propose_change(id, change, since, effects)
-                })
+                let refused = refused.or_else(|| self.check_restore(&topic).err());
+                let change = Change::RestoreTopic { topic, at: self.clock.at(now) };
+                refused.or_else(|| self.propose_change(id, change, since, effects))
             }
             ControlRequest::UpdateSubscription { id: subscription, patch } => {
                 match self.view.update_of(&subscription, patch, self.clock.at(now)) {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// The progress from the longest to the shortest suspicion timeout, in thousandths: log(received +
-/// 1) / log(needed + 1). Rows are the confirmations needed, from one; columns are those received,
-/// from zero.
+/// The progress from the longest to the shortest suspicion timeout, in thousandths:
+/// `log(received + 1) / log(needed + 1)`. Rows are the confirmations needed, from one; columns are
+/// those received, from zero.
 const CONFIRMED: [[u64; 4]; 3] =
     [[0, 1_000, 1_000, 1_000], [0, 631, 1_000, 1_000], [0, 500, 792, 1_000]];
 

@@ -3,12 +3,6 @@
 //!
 //! `cargo run --release -p sprawl-bench --bin metadata-cost`
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "the benchmark reads the clock and its own memory use"
-)]
-
 use std::net::SocketAddr;
 use std::time::Instant;
 

@@ -6,7 +6,7 @@ use super::assert_clean;
 use super::source::{Source, paths, tree};
 
 /// The folders whose direct children may not import each other in a cycle.
-const LAYERED: [&str; 8] = [
+const LAYERED: [&str; 7] = [
     "core/src",
     "core/src/broker",
     "core/src/cluster",
@@ -14,7 +14,6 @@ const LAYERED: [&str; 8] = [
     "server/src",
     "server/src/api",
     "sim-tests/src",
-    "sim-tests/src/worlds",
 ];
 
 /// For each child of a folder, the siblings that it imports, with one place where it does.

@@ -81,7 +81,7 @@ fn biased(source: &Source) -> Vec<String> {
 /// own queues are checked by each state machine's `check`.
 fn bounded(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
-    if !source.path.contains("/src/") {
+    if !source.is_product() {
         return found;
     }
     for (at, call) in source.code.match_indices("mpsc::channel(") {

@@ -82,7 +82,7 @@ fn catches_all(pattern: &str) -> bool {
 
 fn catch_all(source: &Source, enums: &[String]) -> Vec<String> {
     let mut found = Vec::new();
-    if !source.path.contains("/src/") {
+    if !source.is_product() {
         return found; // a test may expect one variant and panic on the others
     }
     for (at, patterns) in matches(&source.code) {

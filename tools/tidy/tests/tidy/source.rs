@@ -35,6 +35,11 @@ impl Source {
     pub(super) fn is_test(&self) -> bool {
         self.path.contains("/tests/")
     }
+
+    /// Whether the file is source code of the broker or the simulator.
+    pub(super) fn is_product(&self) -> bool {
+        self.path.contains("/src/") && !self.path.starts_with("tools/")
+    }
 }
 
 /// The root of the workspace.

@@ -101,67 +101,37 @@ impl MetricWriter<'_, '_> {
             kind,
         )?;
         let full = u64::from(storage.disk_full);
-        self.gauge(
-            "sprawl_disk_full",
-            "1 if publishes are rejected because the disk is full",
-            full,
-        )?;
+        let help = "1 if publishes are rejected because the disk is full";
+        self.gauge("sprawl_disk_full", help, full)?;
         self.gauge("sprawl_archived_messages", "Messages in the object store", storage.archived)?;
         let waiting = storage.archive_waiting_bytes;
-        self.gauge(
-            "sprawl_archive_waiting_bytes",
-            "Bytes waiting to be uploaded to the object store",
-            waiting,
-        )?;
+        let help = "Bytes waiting to be uploaded to the object store";
+        self.gauge("sprawl_archive_waiting_bytes", help, waiting)?;
         let failing = storage.archive_failing;
-        self.gauge(
-            "sprawl_archive_failing",
-            "Partitions whose last archive attempt failed",
-            failing,
-        )?;
-        self.gauge(
-            "sprawl_partitions",
-            "Partitions with a replica on this node",
-            storage.partitions,
-        )?;
-        self.gauge(
-            "sprawl_partitions_serving",
-            "Partitions that this node leads and serves",
-            storage.serving,
-        )?;
-        self.gauge(
-            "sprawl_partitions_damaged",
-            "Partitions whose local log is corrupt",
-            storage.damaged,
-        )?;
+        let help = "Partitions whose last archive attempt failed";
+        self.gauge("sprawl_archive_failing", help, failing)?;
+        let help = "Partitions with a replica on this node";
+        self.gauge("sprawl_partitions", help, storage.partitions)?;
+        let help = "Partitions that this node leads and serves";
+        self.gauge("sprawl_partitions_serving", help, storage.serving)?;
+        let help = "Partitions whose local log is corrupt";
+        self.gauge("sprawl_partitions_damaged", help, storage.damaged)?;
         self.gauge("sprawl_messages", "Messages retained", storage.messages)?;
         let in_flight = storage.in_flight_bytes;
         self.gauge("sprawl_in_flight_bytes", "Bytes waiting to be written to disk", in_flight)?;
         let level = storage.level as u64;
-        self.gauge(
-            "sprawl_load_level",
-            "Load of the busiest shard: 0 calm, 1 elevated, 2 high, 3 severe",
-            level,
-        )?;
+        let help = "Load of the busiest shard: 0 calm, 1 elevated, 2 high, 3 severe";
+        self.gauge("sprawl_load_level", help, level)?;
         let waiting = storage.waiting_bytes;
         self.gauge("sprawl_waiting_bytes", "Bytes of publishes in the admission queues", waiting)?;
-        self.gauge(
-            "sprawl_waiting_clients",
-            "Clients with queued publishes, on the shard with the most",
-            storage.waiting_clients,
-        )?;
+        let help = "Clients with queued publishes, on the shard with the most";
+        self.gauge("sprawl_waiting_clients", help, storage.waiting_clients)?;
         let window = storage.window_bytes;
-        self.gauge(
-            "sprawl_window_bytes",
-            "Admission window: bytes that may be in flight to the disk",
-            window,
-        )?;
+        let help = "Admission window: bytes that may be in flight to the disk";
+        self.gauge("sprawl_window_bytes", help, window)?;
         let seconds = storage.commit_seconds;
-        self.float_gauge(
-            "sprawl_commit_seconds",
-            "Smoothed commit latency of the slowest shard",
-            seconds,
-        )?;
+        let help = "Smoothed commit latency of the slowest shard";
+        self.float_gauge("sprawl_commit_seconds", help, seconds)?;
         self.gauge("sprawl_cached_bytes", "Bytes in the read cache", storage.cached_bytes)?;
         self.counter("sprawl_cache_hits", "Reads served from the cache", storage.cache_hits)?;
         self.counter("sprawl_cache_misses", "Reads served from disk", storage.cache_misses)
